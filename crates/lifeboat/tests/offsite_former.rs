@@ -18,7 +18,7 @@ use std::process::{Command, Output};
 use std::time::SystemTime;
 use tempfile::TempDir;
 use test_support::etcd_binaries::{Binaries, require_usual};
-use test_support::etcd_server::Server;
+use test_support::etcd_server::{Prepared, Server};
 
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
@@ -454,4 +454,80 @@ fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() 
         fetched < newest && said.contains("If you mean the other one"),
         "{said}"
     );
+}
+
+#[test]
+fn who_comes_after_the_weekend_learns_of_the_cluster_that_was_lost_before_it() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let last = stage.lose_a_cluster();
+    for (pause, is_named) in [(3 * DAY, true), (40 * DAY, false)] {
+        stage.copy();
+        stage.clock.move_by(pause);
+        stage.write(1);
+        let newest = stage.back_up();
+        stage.copy();
+        let (fetched, said) = stage.fetch("latest");
+        assert_eq!(fetched, newest);
+        assert_eq!(said.contains(&last), is_named, "{said}");
+    }
+}
+
+#[test]
+fn a_server_that_was_set_back_as_a_whole_does_not_hide_its_newer_copies() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.write(3);
+    stage.back_up();
+    stage.copy();
+    stage.server.stop();
+    // A snapshot of the virtual machine.
+    for dir in [stage.server.data_dir(), stage.path("backups")] {
+        let other = dir.with_extension("other");
+        let copied = Command::new("cp").arg("-a").args([dir, other]).status();
+        assert!(copied.unwrap().success());
+    }
+    stage.server.start_again(&stage.binaries);
+    stage.clock.move_by(3 * DAY);
+    stage.write(30);
+    let lost = stage.back_up();
+    stage.copy();
+    stage.clock.move_by(HOUR);
+    stage.go_to_the_other_site();
+    stage.write(1);
+    let running = stage.back_up();
+    stage.copy();
+    let (fetched, said) = stage.fetch("latest");
+    assert_eq!(fetched, lost, "{said}");
+    assert!(said.contains(&running), "{said}");
+}
+
+#[test]
+fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_another_id() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.create_cluster("first", "2026-05-03T10:00:00Z");
+    stage.write(3);
+    let before = stage.back_up();
+    stage.copy();
+    let member = Prepared::new(&stage.binaries);
+    let (backup, data_dir) = (stage.path("backups").join(before), member.data_dir());
+    let flags = member.flags();
+    let mut restore = vec!["restore", text(&backup), "--data-dir", text(&data_dir)];
+    restore.extend(["--bump-revision", "1000000", "--mark-compacted"]);
+    restore.extend(flags.iter().map(String::as_str));
+    stage.run(&restore);
+    stage.server = Prepared::start(vec![member]).remove(0);
+    for pause in [HOUR, 2 * DAY] {
+        stage.clock.move_by(pause);
+        stage.write(1);
+        let newest = stage.back_up();
+        stage.copy();
+        let (fetched, said) = stage.fetch("latest");
+        assert_eq!(fetched, newest, "{said}");
+        assert!(said.contains("one after the other"), "{said}");
+    }
 }

@@ -2,6 +2,7 @@
 //! apart.
 
 use crate::backups::{TOGETHER, has_one_history};
+use crate::behind::without_cut_off;
 use crate::fetch::{Copy, manifest};
 use crate::fetch_error::FetchError;
 use crate::format::LineageId;
@@ -29,15 +30,15 @@ const MOST_COMPARED: usize = 100;
 /// What `latest` means.
 pub struct Latest {
     pub best: Copy,
-    /// It, and the newest one of another life of the cluster, if a person can mean that as well.
-    pub either: Option<[(Copy, Record); 2]>,
+    /// It, and the newest ones of other lives of the cluster, if a person can mean these as well. Otherwise empty.
+    pub possible: Vec<(Copy, Record)>,
     /// Whether these are of clusters that were at work side by side.
     pub are_beside: bool,
     /// What could not be read, and so was not considered.
     pub left_out: Vec<FetchError>,
 }
 
-/// The copy that people mean, of those of one cluster, which come newest first.
+/// The copy that people mean, of those of one cluster and of the ones that it was restored from, which come newest first.
 ///
 /// # Errors
 /// The store did not answer, or refused.
@@ -52,7 +53,7 @@ pub fn latest(
     };
     let mut found = Latest {
         best: Copy::clone(newest),
-        either: None,
+        possible: Vec::new(),
         are_beside: false,
         left_out: Vec::new(),
     };
@@ -89,7 +90,7 @@ pub fn latest(
         && let Ok(others) = read(other)
         && (is_other_history || is_other_cluster(&record, &others))
     {
-        found.either = Some([(found.best.clone(), record), (Copy::clone(other), others)]);
+        found.possible = vec![(found.best.clone(), record), (Copy::clone(other), others)];
         found.are_beside = true;
         return Ok(Some(found));
     }
@@ -101,38 +102,65 @@ pub fn latest(
         if let Ok(other) = read(rival)
             && is_other_cluster(&record, &other)
         {
-            found.either = Some([(found.best.clone(), record), (Copy::clone(rival), other)]);
+            found.possible = vec![(found.best.clone(), record), (Copy::clone(rival), other)];
             found.are_beside = true;
             return Ok(Some(found));
         }
     }
-    let has_life = record.life.is_some();
-    let mut known = vec![(*newest, record)];
-    let first = first_of_life(copies).filter(|first| !has_life && *first != *newest);
-    if let Some(first) = first {
-        known.extend(read(first).ok().map(|record| (first, record)));
+    if let Some(others) = without_cut_off(copies) {
+        return latest(store, &others, identities, signer);
     }
-    if !is_settled(&candidates(&known)) {
-        for copy in ends.into_iter().filter(|end| end != newest).take(MOST) {
-            match read(copy) {
-                Ok(record) => known.push((copy, record)),
-                Err(FetchError::Store(error)) if !matches!(error, StoreError::Missing { .. }) => {
-                    return Err(error.into());
-                }
-                Err(error) => found.left_out.push(error),
+    let mut known = vec![(*newest, record)];
+    // Its record can name a life that began before the state of its node was set back.
+    let first = first_of_life(copies).filter(|first| *first != *newest);
+    let first = first.and_then(|first| Some((first, read(first).ok()?)));
+    // A restore that raises the revision does not show in the names.
+    known.extend(first.filter(|(_, first)| began.is_none() || first.life == began));
+    let seems_settled = is_settled(&candidates(&known));
+    let can_be_meant = |end: &&Copy| {
+        let apart = time_of_name(&newest.made).zip(time_of_name(&end.made));
+        let is_old = apart.is_some_and(|(newest, end)| newest.duration_since(end) > KNOWN);
+        end != newest && !(seems_settled && is_old)
+    };
+    for copy in ends.into_iter().filter(can_be_meant).take(MOST) {
+        match read(copy) {
+            Ok(record) => known.push((copy, record)),
+            Err(FetchError::Store(error))
+                if !seems_settled && !matches!(error, StoreError::Missing { .. }) =>
+            {
+                return Err(error.into());
             }
+            Err(error) => found.left_out.push(error),
         }
     }
     let candidates = candidates(&known);
+    let is_settled = is_settled(&candidates);
+    if is_settled {
+        found.left_out.clear();
+    }
     let named = |wanted: &Candidate| {
         let mut known = known.iter();
         let (copy, record) = known.find(|(copy, _)| copy.key.short() == wanted.name)?;
         Some((Copy::clone(copy), record.clone()))
     };
     let latest = best::latest(&candidates, |one| one.cluster_uid.clone());
-    if let Some((best, latest)) = latest.and_then(|latest| Some((named(latest.best)?, latest))) {
+    let Some(latest) = latest else {
+        return Ok(Some(found));
+    };
+    // Only a few copies were read. Among them, one that a node sent before it was set back can have the highest revision.
+    let best = match is_settled {
+        true => known
+            .first()
+            .map(|(copy, record)| (Copy::clone(copy), record.clone())),
+        false => named(latest.best),
+    };
+    if let Some(best) = best {
         found.best = best.0.clone();
-        found.either = latest.other.and_then(named).map(|other| [best, other]);
+        let others = latest.others.into_iter().filter_map(named);
+        found.possible = std::iter::once(best).chain(others).collect();
+        if found.possible.len() < 2 {
+            found.possible.clear();
+        }
     }
     Ok(Some(found))
 }
@@ -149,6 +177,7 @@ fn beside<'c>(newest: &Copy, copies: &[&'c Copy]) -> Option<(&'c Copy, bool)> {
         copy.key.holder.node == newest.key.holder.node && !copy.key.is_last_of_former()
     });
     let is_own = |copy: &Copy| copy.key.holder == newest.key.holder;
+    let of_node = of_node.filter(|copy| copy.key.holder.cluster == newest.key.holder.cluster);
     let first = of_node.clone().rfind(|copy| is_own(copy))?;
     let now = time_of_name(&newest.made)?;
     let other = of_node.clone().find(|copy| {
@@ -188,7 +217,7 @@ fn newest_of_other_nodes<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
     others.take(MOST).copied().collect()
 }
 
-/// Of each node, the newest copy of each life that there can be by the names: the revision fell, or another lineage began. Newest first.
+/// Of each node, the newest copy of each life that there can be by the names: the revision fell, or another lineage or cluster began. Newest first.
 fn ends_of_lives<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
     let mut later: BTreeMap<&str, &Copy> = BTreeMap::new();
     let mut seen = BTreeSet::new();
@@ -196,7 +225,7 @@ fn ends_of_lives<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
     for copy in copies {
         let node = copy.key.holder.node.as_str();
         let is_end = later.insert(node, copy).is_none_or(|later| {
-            later.revision < copy.revision || later.key.holder.lineage != copy.key.holder.lineage
+            later.revision < copy.revision || later.key.holder != copy.key.holder
         });
         // A backup can have several copies.
         if is_end && seen.insert((node, copy.backup.as_str())) {
@@ -233,6 +262,8 @@ fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
     let mut oldest_first: Vec<_> = known.iter().collect();
     oldest_first.sort_by_key(|(copy, _)| (&copy.made, &copy.backup, &copy.key));
     let newest = oldest_first.last().map(|(copy, _)| &copy.key.holder);
+    // Of the last copy of each node: what its record names the life, and what that is named here.
+    let mut seen: BTreeMap<&str, (&Copy, RecordedLife, RecordedLife)> = BTreeMap::new();
     let candidates = (1..).zip(oldest_first).map(|(sequence, (copy, record))| {
         let name = copy.key.short();
         let known = candidate_of(&name, record);
@@ -240,15 +271,31 @@ fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
         // life has lasted.
         let has_records = copy.key.is_last_of_former() || newest == Some(&copy.key.holder);
         let LineageId(lineage) = copy.key.holder.lineage;
+        let recorded_life = known.recorded_life.map(|recorded| {
+            let named = RecordedLife {
+                node: match has_records {
+                    true => recorded.node.clone(),
+                    false => format!("{}/{lineage:x}", recorded.node),
+                },
+                ..recorded.clone()
+            };
+            let node = copy.key.holder.node.as_str();
+            let life = match seen.get(node).filter(|(_, before, _)| *before == recorded) {
+                // A server that was set back as a whole has old records, too, and goes on with the life that these name.
+                Some((before, _, _)) if copy.revision < before.revision => RecordedLife {
+                    first: name.clone(),
+                    since: known.started_at,
+                    ..named
+                },
+                Some((before, _, life)) if before.key.holder == copy.key.holder => life.clone(),
+                _ => named,
+            };
+            seen.insert(node, (copy, recorded, life.clone()));
+            life
+        });
         Candidate {
             sequence,
-            recorded_life: known.recorded_life.map(|life| RecordedLife {
-                node: match has_records {
-                    true => life.node,
-                    false => format!("{}/{lineage:x}", life.node),
-                },
-                ..life
-            }),
+            recorded_life,
             ..known
         }
     });

@@ -4,6 +4,7 @@
 //! right to delete or to change anything, and no index has to be kept.
 
 pub mod backups;
+pub mod behind;
 pub mod condition;
 pub mod copy;
 pub mod copy_error;
@@ -35,6 +36,7 @@ mod state;
 pub mod store;
 pub mod stored;
 pub mod theft;
+pub mod turns;
 pub mod verify;
 pub mod whose;
 

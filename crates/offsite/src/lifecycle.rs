@@ -107,7 +107,7 @@ mod tests {
     fn the_rules_of_each_cloud_name_the_objects_of_a_class_and_their_days() {
         // The names of objects have some characters in another form.
         let s3 = &rules("s3://backups/~etcd")["Rules"][3];
-        assert_eq!(s3["ID"], "etcd-copies-backups-etcd-m");
+        assert_eq!(s3["ID"], "etcd-copies-backups-etcd-846f73-m");
         assert_eq!(s3["Filter"]["Prefix"], "%7Eetcd/lifeboat1/m/");
         assert_eq!(s3["Expiration"]["Days"], 466);
         let azure = &rules("az://backups/etcd")["rules"][2]["definition"];

@@ -1,13 +1,34 @@
 //! The name of what is set up in an object store for the copies of one place. Whatever has the same name there is replaced, and each cluster has a place of its own.
 
+use crate::format::sum_of;
+
 /// What is added to it must fit as well. The shortest limit is that of Amazon's policies, 128 characters:
 /// <https://docs.aws.amazon.com/IAM/latest/APIReference/API_PutUserPolicy.html>
-const MOST: usize = 120;
+const MOST: usize = 100;
+const SUM_DIGITS: usize = 6;
 
 pub(crate) fn own_name(bucket: &str, prefix: &str) -> String {
     let place = format!("{bucket} {prefix}");
     let words = place.split(|c: char| !c.is_ascii_alphanumeric());
     let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-    let name = format!("etcd-copies-{}", words.join("-"));
-    name.chars().take(MOST).collect()
+    // Different places can have the same words.
+    let sum = sum_of(place.as_bytes());
+    format!("etcd-copies-{:.MOST$}-{sum:.SUM_DIGITS$}", words.join("-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn the_policy_of_one_place_never_replaces_that_of_another() {
+        let long = ["a", "b"].map(|end| "x".repeat(200) + end);
+        let prefixes = [
+            "prod-1", "prod_1", "prod/1", "北京", "上海", &long[0], &long[1],
+        ];
+        let names = BTreeSet::from(prefixes.map(|prefix| own_name("backups", prefix)));
+        assert_eq!(names.len(), prefixes.len());
+        assert!(names.iter().all(|name| name.len() <= 120));
+    }
 }

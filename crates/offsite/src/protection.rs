@@ -295,10 +295,10 @@ mod tests {
         let minio = commands("s3://backups/etcd", Some("MinIO"), &careless());
         assert_eq!(minio[0], "mc version enable ALIAS/backups");
         assert!(minio[1].contains(r#""arn:aws:s3:::backups/etcd/lifeboat1/*""#));
-        assert!(minio[1].ends_with("> etcd-copies-backups-etcd.json"));
+        assert!(minio[1].ends_with("> etcd-copies-backups-etcd-076dee.json"));
         assert_eq!(
             minio[3],
-            "mc admin policy attach ALIAS etcd-copies-backups-etcd --user USER"
+            "mc admin policy attach ALIAS etcd-copies-backups-etcd-076dee --user USER"
         );
         assert_eq!(
             commands("s3://backups", None, &careless())[0],

@@ -1,7 +1,7 @@
 //! Removes what nobody needs any more. Nodes never do it, so that one in wrong hands cannot erase history.
 
 use crate::condition::needs_beside;
-use crate::format::{Beside, Class, Holder, Key, ROOT, nodes_at_work, removable};
+use crate::format::{Beside, Class, Holder, Key, ROOT, removable};
 use crate::made::{latest_believed, when_made};
 use crate::store::{Store, StoreError};
 use crate::whose::{Whose, clusters};
@@ -48,19 +48,10 @@ pub fn prune(
         Some(cluster) => BTreeSet::from([cluster]),
         None => clusters(store)?,
     };
-    let manifests = manifests(store, whose.node)?;
-    let now = time_now(store, &manifests, forget);
-    let made = when_made(manifests.iter().map(|(key, at)| (key, *at)), now);
-    let made = |key: &Key| made.get(key).cloned().unwrap_or_default();
-    let known = Known {
-        at_work: nodes_at_work(manifests.iter().map(|(key, _)| key), &made, now),
-        made: &made,
-        now,
-    };
     let mut pruned = Pruned::default();
     // One after another, because all together can have more objects than fit in memory.
     for cluster in clusters {
-        prune_cluster(store, cluster, whose, &known, forget, dry_run, &mut pruned)?;
+        prune_cluster(store, cluster, whose, forget, dry_run, &mut pruned)?;
     }
     if !dry_run {
         store.remove_unfinished(ROOT)?;
@@ -68,35 +59,9 @@ pub fn prune(
     Ok(pruned)
 }
 
-/// What the manifests of all clusters say.
-struct Known<'k> {
-    at_work: BTreeSet<&'k str>,
-    made: &'k dyn Fn(&Key) -> String,
-    now: Timestamp,
-}
-
-/// The manifests of all clusters that have a node of this name, or of all nodes, and when the store got them.
-fn manifests(
-    store: &dyn Store,
-    node: Option<&str>,
-) -> Result<Vec<(Key, Option<Timestamp>)>, StoreError> {
-    let whose = Whose {
-        node,
-        cluster: None,
-    };
-    let mut manifests = Vec::new();
-    for dir in whose.manifest_dirs(store)? {
-        manifests.extend(store.list(&dir)?.into_iter().filter_map(|found| {
-            let key: Key = found.name.parse().ok()?;
-            key.is_manifest().then_some((key, found.written_at))
-        }));
-    }
-    Ok(manifests)
-}
-
 /// The store's own clock, if it has one: that of this machine may be wrong. In a directory, the newest copy shows how far ahead it can be at least. Nodes
 /// that make no copies keep theirs anyway.
-fn time_now(store: &dyn Store, manifests: &[(Key, Option<Timestamp>)], forget: bool) -> Timestamp {
+fn time_now(store: &dyn Store, manifests: &[(&Key, Option<Timestamp>)], forget: bool) -> Timestamp {
     if let Some((theirs, _)) = store.clock() {
         return theirs;
     }
@@ -110,7 +75,6 @@ fn prune_cluster(
     store: &dyn Store,
     cluster: u64,
     whose: &Whose<'_>,
-    known: &Known<'_>,
     forget: bool,
     dry_run: bool,
     pruned: &mut Pruned,
@@ -153,8 +117,13 @@ fn prune_cluster(
         let packs = needs.of(&manifest.short())?.into_iter();
         Some(packs.map(|pack| pack.key.clone()).collect())
     };
-    let Known { at_work, made, now } = known;
-    let mut expired = removable(&keys, at_work, made, &needed, *now, forget);
+    let manifests = keys.iter().filter(|key| key.is_manifest());
+    let manifests = manifests.map(|key| (key, written.get(&key.to_string()).copied()));
+    let manifests: Vec<_> = manifests.collect();
+    let now = time_now(store, &manifests, forget);
+    let made = when_made(manifests, now);
+    let made = |key: &Key| made.get(key).cloned().unwrap_or_default();
+    let mut expired = removable(&keys, &made, &needed, now, forget);
     // Manifests first: one without its packs would be a copy that cannot come back. What a policy protects for a while is at the end.
     expired.sort_by_key(|key| (!key.is_manifest(), key.expires));
     let mut protected: HashMap<&Holder, Timestamp> = HashMap::new();

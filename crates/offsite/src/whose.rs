@@ -65,6 +65,27 @@ pub fn clusters(store: &dyn Store) -> Result<BTreeSet<u64>, StoreError> {
     Ok(clusters)
 }
 
+/// The clusters in a store that have had one of these nodes.
+///
+/// # Errors
+/// The store did not answer, or refused.
+pub fn clusters_of_nodes(
+    store: &dyn Store,
+    nodes: &BTreeSet<String>,
+) -> Result<BTreeSet<u64>, StoreError> {
+    let mut clusters = BTreeSet::new();
+    for class in Class::ALL {
+        for cluster in store.dirs(&format!("{ROOT}/{}/manifest", class.letter()))? {
+            let of_nodes = store.dirs(&cluster)?;
+            let mut of_nodes = of_nodes.iter().filter_map(|dir| node_of(dir));
+            let id = cluster.rsplit_once('/').map(|(_, id)| id);
+            let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
+            clusters.extend(id.filter(|_| of_nodes.any(|node| nodes.contains(node))));
+        }
+    }
+    Ok(clusters)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -95,5 +116,8 @@ mod tests {
         assert_eq!(dirs(Some("a"), Some(1)), [""; 0]);
         assert_eq!(dirs(None, None).len(), Class::ALL.len());
         assert_eq!(clusters(&*store).unwrap(), BTreeSet::from([1, 2, 3]));
+        let of_nodes = |name: &str| clusters_of_nodes(&*store, &BTreeSet::from([name.into()]));
+        assert_eq!(of_nodes("a-1").unwrap(), BTreeSet::from([1, 2]));
+        assert_eq!(of_nodes("b").unwrap(), BTreeSet::new());
     }
 }

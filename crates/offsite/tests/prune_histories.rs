@@ -100,6 +100,14 @@ fn assert_whole(stored: &Stored, history: u64) {
     }
 }
 
+/// No clock was wrong, so a copy was made when its name says.
+fn name(key: &Key) -> String {
+    match &key.kind {
+        Kind::Manifest { backup, .. } => backup.clone(),
+        Kind::Pack { .. } => String::new(),
+    }
+}
+
 #[test]
 fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
     let keeps = ["h=48,d=14,w=8,m=12", "h=3", "d=7", "w=2,h=5", "m=2"];
@@ -125,7 +133,7 @@ fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
                     let keys: Vec<_> = stored.keys().cloned().collect();
                     // The clocks of a node and of the store differ by up to 5 minutes.
                     let theirs = now + SignedDuration::from_mins(random.below(11) as i64 - 5);
-                    for key in removable(&keys, &|_| None, &|_| None, theirs, false) {
+                    for key in removable(&keys, &name, &|_| None, theirs, false) {
                         assert!(key.expires < now, "history {history}: {key} is needed");
                         stored.remove(key);
                         removed_in_all += 1;
@@ -173,11 +181,11 @@ fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
         let later = now + DAY * 3000;
         let keys: Vec<_> = stored.keys().cloned().collect();
         assert!(
-            removable(&keys, &|_| None, &|_| None, later, false).is_empty(),
+            removable(&keys, &name, &|_| None, later, false).is_empty(),
             "history {history}"
         );
         assert_eq!(
-            removable(&keys, &|_| None, &|_| None, later, true).len(),
+            removable(&keys, &name, &|_| None, later, true).len(),
             keys.len(),
             "history {history}"
         );

@@ -32,14 +32,14 @@ pub trait Console {
     /// The person did not, or cannot be asked. Nothing may be changed then.
     fn confirm(&self, member: &str, what: &str) -> Result<(), NotConfirmed>;
 
-    /// Lets the person choose one of two, by their names and what they are. Returns the name.
+    /// Lets the person choose one of several, by their names and what they are. Returns the name.
     ///
     /// # Errors
     /// The person did not choose.
     fn choose<'o>(
         &self,
         question: &str,
-        options: &[(&'o str, String); 2],
+        options: &[(&'o str, String)],
     ) -> Result<&'o str, NotConfirmed>;
 
     /// Shows the progress of long work.

@@ -13,7 +13,7 @@ use backup_plan::restore::diagnosis::{
 use backup_plan::restore::initial_cluster::InitialCluster;
 use backup_store::member::{MemberClient, MemberError};
 use backup_store::restore::{
-    LATEST, OldMember, RestoreError, StoredMember, choose, is_locked, latest, question,
+    LATEST, OldMember, QUESTION, RestoreError, StoredMember, choose, is_locked, latest,
 };
 use std::path::{Path, PathBuf};
 use tokio::task::JoinSet;
@@ -264,12 +264,11 @@ pub(super) fn chosen_backup(node: &Node, text: &str, console: &dyn Console) -> R
         let root = root.display();
         problem!("{root} has no proven backup of this cluster: run `list` to see what is there")
     })?;
-    let Some(other) = &latest.other else {
+    if latest.others.is_empty() {
         console.show(Shown::Reason(&latest.reason));
         return Ok(root.join(latest.entry.name));
-    };
-    let (question, options) = question(&latest.entry, other);
-    Ok(root.join(console.choose(question, &options)?))
+    }
+    Ok(root.join(console.choose(QUESTION, &latest.options())?))
 }
 
 /// All at once, because each may take its time.

@@ -7,12 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A life that has lasted so long is the one that people mean.
 const SETTLED: SignedDuration = SignedDuration::from_hours(24);
 
+/// What was lost so long ago can still be missed.
+const MISSED: SignedDuration = SignedDuration::from_hours(32 * 24);
+/// How many others a person is asked about.
+const MOST_OTHERS: usize = 3;
+
 /// What `latest` means.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Latest<'c> {
     pub best: &'c Candidate,
-    /// The newest one of another life, if a person can mean that as well: etcd began again less than a day ago, or for an hour with a wrong backup.
-    pub other: Option<&'c Candidate>,
+    /// The newest ones of other lives that a person can mean as well, newest first: etcd began again less than a day ago, ran for an hour with a wrong backup, or
+    /// was built again in the last weeks, and has much less data since.
+    pub others: Vec<&'c Candidate>,
 }
 
 /// The backup that people mean with `latest`: the newest state of the running life, once it has lived for a day. Before that, it is the one with the most
@@ -27,20 +33,37 @@ pub fn latest(
             .filter(|one| one.verified && !one.is_empty())
     };
     let running = with_data().max_by_key(|one| one.order());
-    if let Some(running) = running.filter(|_| is_settled(candidates)) {
-        let of_life = with_data().filter(|one| one.life == running.life);
-        let best = of_life.max_by_key(|one| by_revision(one))?;
-        return Some(Latest { best, other: None });
-    }
+    let settled = running.filter(|_| is_settled(candidates));
     let meant = lives_that_are_meant(candidates);
-    let best = with_most_data(best(candidates, &meant, cluster_uid)?, candidates, &meant);
-    let others = || with_data().filter(|one| one.life != best.life && meant.contains(&one.life));
-    // What was lost last, if it is as large, or else what runs now.
-    let as_large = others().filter(|one| one.keys >= best.keys / 2);
-    let is_running = |one: &&Candidate| running.is_some_and(|running| running.life == one.life);
-    let other = as_large.max_by_key(|one| one.order());
-    let other = other.or_else(|| others().filter(is_running).max_by_key(|one| one.order()));
-    Some(Latest { best, other })
+    let best = match settled {
+        Some(running) => {
+            let of_life = with_data().filter(|one| one.life == running.life);
+            of_life.max_by_key(|one| by_revision(one))?
+        }
+        None => with_most_data(best(candidates, &meant, cluster_uid)?, candidates, &meant),
+    };
+    let is_possible = |one: &&Candidate| {
+        let is_running = running.is_some_and(|running| running.life == one.life);
+        let age = running.map(|running| running.started_at.duration_since(one.started_at));
+        // A cluster that was cleaned up, or restored from before a flood of objects, has fewer keys, too.
+        let uids = one.cluster_uid.as_ref().zip(best.cluster_uid.as_ref());
+        let is_lost = uids.map_or(one.revision > best.revision, |(one, best)| one != best);
+        let is_missed = is_lost && age.is_some_and(|age| age < MISSED) && one.keys / 2 > best.keys;
+        let is_meant = settled.is_none() && meant.contains(&one.life);
+        one.life != best.life
+            && (is_missed || is_meant && (is_running || one.keys >= best.keys / 2))
+    };
+    let mut newest: BTreeMap<Option<usize>, &Candidate> = BTreeMap::new();
+    for one in with_data().filter(is_possible) {
+        let known = newest.entry(one.life).or_insert(one);
+        if one.order() > known.order() {
+            *known = one;
+        }
+    }
+    let mut others: Vec<_> = newest.into_values().collect();
+    others.sort_by_key(|one| std::cmp::Reverse(one.order()));
+    others.truncate(MOST_OTHERS);
+    Some(Latest { best, others })
 }
 
 /// The lives back to the last one that has lasted for a day. Nobody means what was there before that.
@@ -82,7 +105,7 @@ fn with_most_data<'c>(
         .unwrap_or(best)
 }
 
-/// Whether the running life has lasted for a day. Then nobody means what was there before it.
+/// Whether the running life has lasted for a day. Then a script gets its data, and not what was there before it.
 #[must_use]
 pub fn is_settled(candidates: &[Candidate]) -> bool {
     let Some(newest) = candidates.iter().max_by_key(|one| one.order()) else {
@@ -307,21 +330,64 @@ mod tests {
         (all[0].keys, all[1].keys, all[2].keys, all[3].keys) = (100, 10, 110, 120);
         let of = |all: &[Candidate]| {
             let latest = latest(all, |_| None).unwrap();
-            (
-                latest.best.name.clone(),
-                latest.other.map(|one| one.name.clone()),
-            )
+            let names = std::iter::once(latest.best).chain(latest.others);
+            names.map(|one| one.name.clone()).collect::<Vec<_>>()
         };
-        assert_eq!(of(&all[..2]), ("x1".into(), Some("x2".into())));
-        assert_eq!(of(&all), ("x4".into(), None));
+        assert_eq!(of(&all[..2]), ["x1", "x2"]);
+        assert_eq!(of(&all), ["x4"]);
         all[3].started_at = Timestamp::from_second(100_000).unwrap();
-        assert_eq!(of(&all), ("x4".into(), None));
-        // Rebuilt with nothing: after a day, that is the cluster.
+        assert_eq!(of(&all), ["x4"]);
+    }
+
+    #[test]
+    fn who_comes_after_the_weekend_is_asked_if_most_data_is_missing() {
         let mut all = candidates(&[("a1", "c", 1000), ("b2", "c", 5), ("b3", "c", 60)]);
         (all[0].keys, all[2].keys) = (100, 10);
-        assert_eq!(of(&all), ("a1".into(), Some("b3".into())));
+        let of = |all: &[Candidate]| {
+            let latest = latest(all, |_| None).unwrap();
+            let names = std::iter::once(latest.best).chain(latest.others);
+            names.map(|one| one.name.clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(of(&all), ["a1", "b3"]);
+        // After a day, what runs is the cluster for a script.
         all[2].started_at = Timestamp::from_second(100_000).unwrap();
-        assert_eq!(of(&all), ("b3".into(), None));
+        assert_eq!(of(&all), ["b3", "a1"]);
+        all[2].keys = 60;
+        assert_eq!(of(&all), ["b3"]);
+        all[2].keys = 10;
+        all[2].started_at = Timestamp::from_second(3_000_000).unwrap();
+        assert_eq!(of(&all), ["b3"]);
+    }
+
+    #[test]
+    fn nobody_is_asked_for_weeks_because_a_cluster_was_cleaned_up_or_restored() {
+        let others = |revision, uid: Option<&str>| {
+            let later = [("a2", "d", revision), ("a3", "d", revision + 1)];
+            let mut all = candidates(&[("a1", "c", 1000), later[0], later[1]]);
+            (all[0].keys, all[2].keys) = (100, 10);
+            all[2].started_at = Timestamp::from_second(100_000).unwrap();
+            for one in &mut all {
+                one.cluster_uid = uid.map(String::from);
+            }
+            latest(&all, |_| None).unwrap().others.len()
+        };
+        assert_eq!([others(2000, None), others(500, Some("a"))], [0, 0]);
+        assert_eq!(others(500, None), 1);
+    }
+
+    #[test]
+    fn after_several_losses_each_cluster_that_had_data_can_be_chosen() {
+        let mut all = candidates(&[
+            ("a1", "c", 1000),
+            ("b2", "d", 1_000_000_100),
+            ("c3", "c", 7),
+            ("d4", "c", 5),
+        ]);
+        (all[0].keys, all[1].keys) = (100, 110);
+        let latest = latest(&all, |one| Some(one.name[..1].into())).unwrap();
+        assert_eq!(latest.best.name, "b2");
+        let others: Vec<_> = latest.others.iter().map(|one| &*one.name).collect();
+        assert_eq!(others, ["d4", "a1"]);
     }
 
     #[test]

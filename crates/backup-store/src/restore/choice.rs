@@ -19,10 +19,8 @@ pub struct Chosen {
     pub path: PathBuf,
     /// The repository of the node, and the one that the snapshot is in.
     pub repositories: Vec<PathBuf>,
-    /// Which backup was chosen, and why, if nobody named it.
-    pub reason: Option<String>,
-    /// It, and the newest backup of another life of the cluster, if a person can mean that as well.
-    pub either: Option<[Entry; 2]>,
+    /// How it was chosen, if nobody named it.
+    pub latest: Option<Latest>,
 }
 
 #[derive(Debug, Clone)]
@@ -30,21 +28,23 @@ pub struct Latest {
     pub entry: Entry,
     /// Which one it is, and why.
     pub reason: String,
-    /// The newest backup of another life of the cluster, if a person can mean that as well: etcd began again less than a day ago.
-    pub other: Option<Entry>,
+    /// The newest backups of other lives of the cluster that a person can mean as well.
+    pub others: Vec<Entry>,
 }
 
-/// The question which of two backups is meant, and the two as a person tells them apart. The first one is what a script gets.
-#[must_use]
-pub fn question<'e>(best: &'e Entry, other: &'e Entry) -> (&'static str, [(&'e str, String); 2]) {
-    let described = |entry: &Entry| entry.record().map(described).unwrap_or_default();
-    let options = [best, other].map(|entry| (entry.name.as_str(), described(entry)));
-    (QUESTION, options)
+impl Latest {
+    /// The backups that a person can mean, with what tells them apart. The first one is what a script gets.
+    #[must_use]
+    pub fn options(&self) -> Vec<(&str, String)> {
+        let described = |entry: &Entry| entry.record().map(described).unwrap_or_default();
+        let all = std::iter::once(&self.entry).chain(&self.others);
+        all.map(|entry| (entry.name.as_str(), described(entry)))
+            .collect()
+    }
 }
 
 /// Which data people are asked for.
-pub const QUESTION: &str =
-    "etcd began again with other data, less than a day ago. Which data do you mean?";
+pub const QUESTION: &str = "etcd began again with other data. Which data do you mean?";
 
 /// A backup as people tell it from those of another life of the cluster.
 #[must_use]
@@ -90,17 +90,17 @@ pub fn latest(
             let recorded = one.cluster_uid.clone();
             recorded.or_else(|| cluster_uid(&root.join(&one.name)))
         };
-        let Some(best::Latest { best, other }) = best::latest(&candidates, uid) else {
+        let Some(best::Latest { best, others }) = best::latest(&candidates, uid) else {
             return Ok(None);
         };
         let named = |name: &str| entries.iter().find(|entry| entry.name == name).cloned();
-        let other = other.map(|other| other.name.as_str());
-        let other = other.filter(|name| is_of_cluster(&root.join(name)));
+        let others = others.into_iter().map(|other| other.name.as_str());
+        let others = others.filter(|name| is_of_cluster(&root.join(name)));
         if is_of_cluster(&root.join(&best.name)) {
             return Ok(named(&best.name).map(|entry| Latest {
                 entry,
                 reason: explained(best, &all) + &of_foreign(most.as_ref(), best),
-                other: other.and_then(named),
+                others: others.filter_map(named).collect(),
             }));
         }
         let foreign = best.name.clone();
@@ -159,18 +159,12 @@ pub fn choose(wanted: &(impl AsRef<OsStr> + ?Sized), root: &Path) -> Result<Chos
         return Ok(Chosen {
             path: path.into(),
             repositories,
-            reason: None,
-            either: None,
+            latest: None,
         });
     }
-    let (name, reason, either) = if text == LATEST {
+    let latest = if text == LATEST {
         let latest = latest(root, |_| true, cluster_uid)?;
-        let latest = latest.ok_or_else(|| ChoiceError::None { root: root.into() })?;
-        (
-            PathBuf::from(&latest.entry.name),
-            Some(latest.reason),
-            latest.other.map(|other| [latest.entry, other]),
-        )
+        Some(latest.ok_or_else(|| ChoiceError::None { root: root.into() })?)
     } else {
         // A damaged backup is found, too: what is wrong with it is said when it is opened.
         let is_named = |entry: &Entry| {
@@ -184,13 +178,15 @@ pub fn choose(wanted: &(impl AsRef<OsStr> + ?Sized), root: &Path) -> Result<Chos
                 root: root.into(),
             });
         }
-        (PathBuf::from(text), None, None)
+        None
     };
+    let name = latest
+        .as_ref()
+        .map_or(text, |latest| latest.entry.name.as_ref());
     Ok(Chosen {
         path: root.join(name),
         repositories: vec![root.into()],
-        reason,
-        either,
+        latest,
     })
 }
 

@@ -39,7 +39,7 @@ pub use etcd_file::keyspace::ChangeType;
 pub use etcd_file::membership::StoredMember;
 
 pub use choice::{
-    ChoiceError, Chosen, LATEST, Latest, QUESTION, choose, described, latest, one_before, question,
+    ChoiceError, Chosen, LATEST, Latest, QUESTION, choose, described, latest, one_before,
 };
 pub use data_dir::{Restored, restore};
 pub use difference::{ChangedKey, Difference, KeyRecord, LogPart, Side};

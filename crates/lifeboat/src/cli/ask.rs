@@ -40,34 +40,39 @@ impl Consent {
     }
 }
 
-/// Lets the person choose one of two, and returns its name. A script gets the first one, and a warning that names the other.
-pub(crate) fn choose<'o>(
-    question: &str,
-    [first, second]: &[(&'o str, String); 2],
-) -> anyhow::Result<&'o str> {
+/// Lets the person choose one of several, and returns its name. A script gets the first one, and a warning that names the others.
+pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyhow::Result<&'o str> {
+    let (first, others) = options.split_first().context("nothing to choose from")?;
     let text = |(name, text): &(&str, String)| output::one_line(&format!("{name}: {text}"));
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
+        let others: Vec<_> = others.iter().map(text).collect();
+        let other = if others.len() > 1 {
+            "another"
+        } else {
+            "the other"
+        };
         output::note(&format!(
-            "{question} This takes {}. If you mean the other one, give its name: {}",
+            "{question} This takes {}. If you mean {other} one, give its name: {}",
             text(first),
-            text(second)
+            others.join("; ")
         ));
         return Ok(first.0);
     }
     loop {
-        eprint!(
-            "\n{question}\n  1  {}\n  2  {}\nType 1 or 2: ",
-            text(first),
-            text(second)
-        );
+        eprintln!("\n{question}");
+        for (number, option) in (1..).zip(options) {
+            eprintln!("  {number}  {}", text(option));
+        }
+        eprint!("Type a number: ");
         std::io::stderr().flush().context("cannot ask")?;
         let mut line = String::new();
         let bytes = std::io::stdin().read_line(&mut line);
-        match (bytes.context("cannot read the answer")?, line.trim()) {
-            (0, _) => bail!("stopped without an answer; nothing was changed"),
-            (_, "1") => return Ok(first.0),
-            (_, "2") => return Ok(second.0),
-            _ => {}
+        if bytes.context("cannot read the answer")? == 0 {
+            bail!("stopped without an answer; nothing was changed");
+        }
+        let number = line.trim().parse::<usize>().ok();
+        if let Some((name, _)) = number.and_then(|number| options.get(number.checked_sub(1)?)) {
+            return Ok(name);
         }
     }
 }

@@ -9,6 +9,7 @@ use backup_store::repository::{name_of, time_of_name};
 use backup_store::restore::{QUESTION, described};
 use jiff::{SignedDuration, Timestamp};
 use offsite::backups::{TOGETHER, is_other_cluster, of_clusters};
+use offsite::behind::newer_than;
 use offsite::condition::conditions;
 use offsite::fetch::{Copy, copies, fetch};
 use offsite::fetch_error::FetchError;
@@ -16,13 +17,14 @@ use offsite::format::Holder;
 use offsite::latest::latest;
 use offsite::sealed::Identities;
 use offsite::store::Store;
-use offsite::whose::Whose;
-use std::collections::{BTreeMap, BTreeSet};
+use offsite::turns::is_one_line;
+use offsite::whose::{Whose, clusters_of_nodes};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// The copies of all nodes are about as old, if each node makes one an hour.
-const BEHIND: SignedDuration = SignedDuration::from_hours(2);
+/// Of how many other clusters of the same nodes the copies are listed, for a warning alone.
+const MOST_CLUSTERS: usize = 8;
 /// How many copies are tried at most if the newest ones are lost.
 const MOST_TRIES: usize = 100;
 /// How many nodes of a cluster a message names.
@@ -45,22 +47,6 @@ pub(crate) struct Bringing<'b> {
     pub(crate) signer: Option<&'b str>,
     /// The directory in which it gets a directory of its own.
     pub(crate) to: &'b Path,
-}
-
-/// Whether a node had one cluster after the other, as after a restore, which makes another ID. Two clusters that have nodes with one name make copies side by side.
-fn follow_each_other<'c>(of_node: impl Iterator<Item = &'c Copy>) -> bool {
-    let mut times: BTreeMap<u64, (&str, &str)> = BTreeMap::new();
-    for copy in of_node {
-        let backup = copy.made.as_str();
-        let (first, last) = times
-            .entry(copy.key.holder.cluster)
-            .or_insert((backup, backup));
-        (*first, *last) = (backup.min(*first), backup.max(*last));
-    }
-    let mut times: Vec<_> = times.into_iter().collect();
-    times.sort_unstable_by_key(|(_, times)| *times);
-    let mut follow = times.iter().zip(times.iter().skip(1));
-    follow.all(|((_, (_, last)), (_, (next, _)))| last < next)
 }
 
 type Fetched = Result<(PathBuf, Report), FetchError>;
@@ -182,12 +168,10 @@ impl WantedCopy<'_> {
     fn choose<'c>(&self, all: &'c [Copy], store: &str) -> anyhow::Result<&'c Copy> {
         let ours = || all.iter().filter(|copy| self.is(&copy.key.holder));
         // `list` shows one name for the copies of all nodes. Two clusters can have made a backup in the same second.
-        let has_name = |cluster: &u64| {
-            let mut copies = all.iter();
-            copies.any(|copy| self.has_name(copy) && copy.key.holder.cluster == *cluster)
-        };
+        let named = all.iter().filter(|copy| self.has_name(copy));
+        let named: BTreeSet<_> = named.map(|copy| copy.key.holder.cluster).collect();
         let clusters = ours().map(|copy| copy.key.holder.cluster);
-        let clusters: BTreeSet<_> = clusters.filter(has_name).collect();
+        let clusters: BTreeSet<_> = clusters.filter(|id| named.contains(id)).collect();
         let described = |clusters: &BTreeSet<u64>| {
             let described = clusters.iter().map(|id| {
                 let copies = || all.iter().filter(|copy| copy.key.holder.cluster == *id);
@@ -199,7 +183,7 @@ impl WantedCopy<'_> {
             described.collect::<Vec<_>>().join(", ")
         };
         // The newest copy of all clusters is that of another one sooner or later.
-        let is_one_line = self.name.is_none() && self.node.is_some() && follow_each_other(ours());
+        let is_one_line = self.name.is_none() && is_one_line(ours().rev());
         if clusters.len() > 1 && !is_one_line {
             let wanted = self.name.unwrap_or("latest");
             anyhow::bail!(
@@ -209,7 +193,7 @@ impl WantedCopy<'_> {
         }
         if clusters.len() > 1 {
             output::note(&format!(
-                "{store} has copies of several clusters of this node, one after the other: {}. `--cluster ID` chooses one",
+                "{store} has copies of several clusters, one after the other: {}. `--cluster ID` chooses one",
                 described(&clusters)
             ));
         }
@@ -229,7 +213,7 @@ impl WantedCopy<'_> {
         })
     }
 
-    /// What `latest` means on a node, too: the newest copy can be of a cluster that has just begun again. Asks, if a person can mean both.
+    /// What `latest` means on a node, too: the newest copy can be of a cluster that has just begun again. Asks, if a person can mean several.
     fn latest(
         &self,
         store: &dyn Store,
@@ -243,7 +227,7 @@ impl WantedCopy<'_> {
             let ours = all.iter().filter(|copy| self.is(&copy.key.holder));
             ours.filter(|copy| self.is_in_time(copy))
         };
-        let is_one_line = self.node.is_some() && follow_each_other(of_node());
+        let is_one_line = is_one_line(of_node().rev());
         let ours = of_node().filter(|copy| is_one_line || copy.key.holder.cluster == cluster);
         let ours: Vec<_> = ours.collect();
         let Some(found) = latest(store, &ours, how.identities, how.signer)? else {
@@ -254,28 +238,34 @@ impl WantedCopy<'_> {
                 "an older copy is not considered as the latest one: {problem}"
             ));
         }
-        let Some(either) = found.either else {
+        if found.possible.is_empty() {
             return Ok(Some(found.best));
-        };
+        }
+        let mut names = BTreeSet::new();
+        let mut names_alone = found.possible.iter();
         // Two clusters can have backups of the same second.
-        let has_one_name = either[0].0.backup == either[1].0.backup;
-        let names = either.each_ref().map(|(copy, _)| match has_one_name {
-            true => format!("{}-r{}", copy.backup, copy.revision),
-            false => copy.backup.clone(),
-        });
-        let [first, second] = &either;
-        let options = [
-            (names[0].as_str(), described(&first.1)),
-            (names[1].as_str(), described(&second.1)),
-        ];
+        let are_different = names_alone.all(|(copy, _)| names.insert(&copy.backup));
+        let name = |copy: &Copy| match are_different {
+            true => copy.backup.clone(),
+            false => format!("{}-r{}", copy.backup, copy.revision),
+        };
+        let possible = found.possible.iter();
+        let named: Vec<_> = possible
+            .map(|(copy, record)| (name(copy), described(record), copy))
+            .collect();
+        let options = named.iter();
+        let options: Vec<_> = options
+            .map(|(name, text, _)| (name.as_str(), text.clone()))
+            .collect();
         let question = match found.are_beside {
             true => {
-                "This place has copies of two clusters with the same ID. Which data do you mean?"
+                "This place has copies of two clusters that are side by side. Which data do you mean?"
             }
             false => QUESTION,
         };
-        let is_first = ask::choose(question, &options)? == names[0];
-        Ok(Some(if is_first { &first.0 } else { &second.0 }.clone()))
+        let meant = ask::choose(question, &options)?;
+        let meant = named.iter().find(|(name, _, _)| name == meant);
+        Ok(meant.map(|(_, _, copy)| Copy::clone(copy)))
     }
 
     /// Brings the copy back, and proves it.
@@ -343,28 +333,32 @@ impl WantedCopy<'_> {
         })
     }
 
-    /// Whoever asks for the newest copy of a node may not know that this one was lost before the others.
+    /// Whoever asks for the newest copy of a node may not know that this one was lost before the others, or left behind.
     fn newer_elsewhere(&self, store: &dyn Store, chosen: &Copy) -> Option<String> {
         self.node.filter(|_| self.name.is_none())?;
-        let whose = Whose {
-            cluster: Some(chosen.key.holder.cluster),
-            node: None,
+        let cluster = chosen.key.holder.cluster;
+        let of_cluster = |cluster| {
+            let (node, cluster) = (None, Some(cluster));
+            copies(store, &Whose { node, cluster }).ok()
         };
-        let all = copies(store, &whose).ok()?;
-        let newest = all.iter().find(|copy| self.is_in_time(copy))?;
-        let own = time_of_name(&chosen.made)?;
-        let behind = time_of_name(&newest.made)?.duration_since(own);
-        let has_more = newest.revision > chosen.revision && behind > BEHIND;
-        has_more.then(|| {
-            format!(
-                "warning: {} has a newer copy, {}, than {}, whose newest one is {}: `--node {}` takes it",
-                newest.key.holder.node,
-                newest.backup,
-                chosen.key.holder.node,
-                chosen.backup,
-                newest.key.holder.node,
-            )
-        })
+        let mut all = of_cluster(cluster)?;
+        if self.cluster.is_none() {
+            let nodes = all.iter().map(|copy| copy.key.holder.node.clone());
+            let nodes: BTreeSet<_> = nodes.collect();
+            let others = clusters_of_nodes(store, &nodes).ok()?.into_iter();
+            for other in others.filter(|id| *id != cluster).take(MOST_CLUSTERS) {
+                let copies = of_cluster(other)?.into_iter();
+                all.extend(copies.filter(|copy| nodes.contains(&copy.key.holder.node)));
+            }
+        }
+        let mut all: Vec<_> = all.iter().filter(|copy| self.is_in_time(copy)).collect();
+        all.sort_by(|one, other| other.made.cmp(&one.made));
+        let newer = newer_than(chosen, &all)?;
+        let (node, other) = (&chosen.key.holder.node, &newer.copy.key.holder.node);
+        Some(format!(
+            "warning: {other} has a newer copy, {}. {node} has nothing newer than {}: `--node {other}` takes the newer one",
+            newer.copy.backup, newer.unchanged_since.backup,
+        ))
     }
 
     /// The older copies of the same life of the cluster, newest first.

@@ -1,7 +1,7 @@
 //! The backup or snapshot that a person names, for all commands that read one: also a copy off the node, as `s3://BUCKET/PREFIX`.
 
 use super::ask;
-use backup_store::restore::{Chosen, FoundPoint, LATEST, Wanted, choose, find_point, question};
+use backup_store::restore::{Chosen, FoundPoint, LATEST, QUESTION, Wanted, choose, find_point};
 use std::ffi::OsStr;
 use std::path::Path;
 
@@ -156,17 +156,16 @@ impl SourceArgs {
     }
 }
 
-/// `latest` can mean two backups, if etcd began again less than a day ago.
+/// `latest` can mean several backups, if etcd has begun again.
 fn meant(chosen: Chosen, root: &Path) -> anyhow::Result<Chosen> {
-    let Some([best, other]) = &chosen.either else {
+    let several = chosen.latest.as_ref().filter(|one| !one.others.is_empty());
+    let Some(latest) = several else {
         return Ok(chosen);
     };
-    let (question, options) = question(best, other);
-    let name = ask::choose(question, &options)?;
     Ok(Chosen {
-        path: root.join(name),
-        reason: None,
-        ..chosen.clone()
+        path: root.join(ask::choose(QUESTION, &latest.options())?),
+        latest: None,
+        ..chosen
     })
 }
 

@@ -63,8 +63,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let from = args.source.find(&args.from, root, dir)?;
     let (to, found) = args.source.find_at(&args.to, root, dir, moment)?;
     let (from, to) = (&from.chosen, &to.chosen);
-    if let Some(reason) = from.reason.as_ref().or(to.reason.as_ref()) {
-        output::note(reason);
+    if let Some(latest) = from.latest.as_ref().or(to.latest.as_ref()) {
+        output::note(&latest.reason);
     }
     let bar = Bar::new();
     let later = match found.and_then(|found| found.point) {

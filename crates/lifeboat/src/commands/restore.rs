@@ -168,8 +168,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         .source
         .find_at(&args.snapshot, &args.backup_path, beside, moment)?;
     let chosen = &source.chosen;
-    if let Some(reason) = &chosen.reason {
-        output::note(reason);
+    if let Some(latest) = &chosen.latest {
+        output::note(&latest.reason);
     }
     if let Some(found) = &found {
         let rows = found.rows(&TimeZone::system());

@@ -109,8 +109,8 @@ impl Args {
             return Ok(None);
         };
         let source = self.source.find(name, &self.backup_path, Path::new("."))?;
-        if let Some(reason) = &source.chosen.reason {
-            output::note(reason);
+        if let Some(latest) = &source.chosen.latest {
+            output::note(&latest.reason);
         }
         Ok(Some(source))
     }

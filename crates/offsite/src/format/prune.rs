@@ -16,28 +16,21 @@ const MOST_ENDS: usize = 16;
 /// When the copy with this manifest was made, as the name of a backup of that time.
 type Made<'m> = dyn Fn(&Key) -> String + 'm;
 
-/// The names of the nodes that make copies now, of all manifests of a place. A restored cluster has another ID, and its nodes have their names.
-#[must_use]
-pub fn nodes_at_work<'k>(
-    manifests: impl IntoIterator<Item = &'k Key>,
-    made: &Made<'_>,
-    now: Timestamp,
-) -> BTreeSet<&'k str> {
+/// The nodes that make copies now. A cluster with another ID shows nothing of this one: it can be a restored one, or just have nodes with the same names.
+fn nodes_at_work<'k>(keys: &'k [Key], made: &Made<'_>, now: Timestamp) -> BTreeSet<(u64, &'k str)> {
     // One that was named by a wrong clock is no sign of life.
     let tomorrow = day(now.checked_add(GRACE).unwrap_or(Timestamp::MAX));
     let a_month_ago = day(now.checked_sub(MONTH).unwrap_or(Timestamp::MIN));
     let is_recent = |backup: &String| (&a_month_ago..=&tomorrow).contains(&backup);
-    let mut newest: BTreeMap<&str, (String, Timestamp)> = BTreeMap::new();
-    for key in manifests {
+    let mut newest: BTreeMap<_, (String, Timestamp)> = BTreeMap::new();
+    for key in keys.iter().filter(|key| key.is_manifest()) {
         // The last copy of a former cluster is made by the next one.
         if key.is_last_of_former() {
             continue;
         }
         let copy = (made(key), key.expires);
         if is_recent(&copy.0) {
-            let newest = newest
-                .entry(&key.holder.node)
-                .or_insert_with(|| copy.clone());
+            let newest = newest.entry(node(key)).or_insert_with(|| copy.clone());
             *newest = newest.clone().max(copy);
         }
     }
@@ -56,13 +49,13 @@ fn day(time: Timestamp) -> String {
 #[must_use]
 pub fn removable<'k>(
     keys: &'k [Key],
-    at_work: &BTreeSet<&str>,
     made: &Made<'_>,
     needed: &dyn Fn(&Key) -> Option<BTreeSet<String>>,
     now: Timestamp,
     forget: bool,
 ) -> Vec<&'k Key> {
-    let is_active = |key: &Key| at_work.contains(&*key.holder.node);
+    let at_work = nodes_at_work(keys, made, now);
+    let is_active = |key: &Key| at_work.contains(&node(key));
     let is_expired = |key: &Key| now.duration_since(key.expires) > GRACE;
     let since = day(now.checked_sub(YEAR).unwrap_or(Timestamp::MIN));
     let mut lost = ends_of_lineages(keys, made, &since);
@@ -182,9 +175,7 @@ mod tests {
         now: Timestamp,
         forget: bool,
     ) -> Vec<&'k Key> {
-        let manifests = keys.iter().filter(|key| key.is_manifest());
-        let at_work = nodes_at_work(manifests, &name, now);
-        removable(keys, &at_work, &name, needed, now, forget)
+        removable(keys, &name, needed, now, forget)
     }
 
     #[test]
@@ -331,30 +322,21 @@ mod tests {
         ];
         assert!(removed(&keys, &|_| None, now, false).is_empty());
         let made = |_: &Key| "2026-11-21_000000".to_string();
-        let at_work = nodes_at_work(&keys, &made, now);
-        assert_eq!(
-            removable(&keys, &at_work, &made, &|_| None, now, false),
-            [&keys[0]]
-        );
+        assert_eq!(removable(&keys, &made, &|_| None, now, false), [&keys[0]]);
     }
 
     #[test]
-    fn of_a_cluster_that_was_restored_with_another_id_the_last_copy_stays_and_the_others_go() {
+    fn a_lost_cluster_keeps_its_copies_though_another_one_has_a_node_of_the_same_name() {
         let now: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
         let old = now - 100 * HOUR;
+        let mut other = manifest("master-0", 2, "2026-11-21_000000", now + HOUR);
+        other.holder.cluster = 2;
         let keys = [
-            manifest("node", 1, "2026-11-01_000000", old),
-            manifest("node", 1, "2026-11-02_000000", old),
-            manifest("left-behind", 1, "2026-11-01_000000", old),
-            manifest("left-behind", 1, "2026-11-02_000000", old),
+            manifest("master-0", 1, "2025-01-01_000000", old),
+            manifest("master-0", 1, "2025-01-02_000000", old),
+            other,
         ];
-        let mut restored = manifest("node", 2, "2026-11-21_000000", now + HOUR);
-        restored.holder.cluster = 2;
-        let at_work = nodes_at_work(keys.iter().chain([&restored]), &name, now);
-        assert_eq!(
-            removable(&keys, &at_work, &name, &|_| None, now, false),
-            [&keys[0]]
-        );
+        assert!(removed(&keys, &|_| None, now, false).is_empty());
     }
 
     #[test]

@@ -36,7 +36,7 @@ impl Console for Terminal {
     fn choose<'o>(
         &self,
         question: &str,
-        options: &[(&'o str, String); 2],
+        options: &[(&'o str, String)],
     ) -> Result<&'o str, NotConfirmed> {
         choose(question, options).map_err(|error| NotConfirmed(output::with_causes(&error)))
     }

@@ -40,8 +40,8 @@ impl ObjectSource {
         };
         let scratch = std::env::temp_dir();
         let source = args.source.find(from, &args.backup_path, &scratch)?;
-        if let Some(reason) = &source.chosen.reason {
-            output::note(reason);
+        if let Some(latest) = &source.chosen.latest {
+            output::note(&latest.reason);
         }
         Ok(of(Data::Snapshot(Box::new(source), OnceCell::new())))
     }

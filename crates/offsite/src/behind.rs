@@ -1,0 +1,169 @@
+//! Nodes whose copies have older data than those of the others: one that died early, and one whose member is cut off. That one goes on to back up and copy
+//! what it had. All copies come newest first.
+
+use crate::fetch::Copy;
+use backup_store::repository::time_of_name;
+use jiff::SignedDuration;
+use std::collections::BTreeMap;
+
+/// The copies of all nodes are about as old, if each node makes one an hour.
+const BEHIND: SignedDuration = SignedDuration::from_hours(2);
+
+fn node(copy: &Copy) -> &str {
+    &copy.key.holder.node
+}
+
+/// The first copy with the data of this one, which is the newest of its node, and the copy before that.
+fn unchanged_since<'c>(newest: &'c Copy, copies: &[&'c Copy]) -> (&'c Copy, Option<&'c Copy>) {
+    let data = |copy: &Copy| (copy.key.holder.cluster, copy.revision);
+    let mut first = newest;
+    for copy in copies.iter().filter(|copy| node(copy) == node(newest)) {
+        if data(copy) != data(newest) {
+            return (first, Some(copy));
+        }
+        first = copy;
+    }
+    (first, None)
+}
+
+/// If the member of the newest copy has stood still while others went on: all copies, except those that it made meanwhile.
+pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> {
+    let newest = copies.first()?;
+    let (first, before) = unchanged_since(newest, copies);
+    // Then it was restored or built again, and the one with the higher revision was left behind.
+    let has_fallen = before.is_some_and(|before| before.revision > first.revision);
+    let meanwhile = || copies.iter().take_while(|copy| copy.made > first.made);
+    let mut revisions = BTreeMap::new();
+    let have_gone_on = meanwhile().any(|other| {
+        let later = revisions.insert(&other.key.holder, other.revision);
+        let is_ahead = other.revision > newest.revision && !has_fallen;
+        other.key.holder.cluster == newest.key.holder.cluster
+            && (is_ahead || later.is_some_and(|later| later > other.revision))
+    });
+    let is_news = |copy: &&Copy| node(copy) != node(newest) || copy.made <= first.made;
+    have_gone_on.then(|| copies.iter().copied().filter(is_news).collect())
+}
+
+/// A copy of another node that has much newer data.
+pub struct Newer<'c> {
+    pub copy: &'c Copy,
+    /// The first copy with the data of the one that was chosen.
+    pub unchanged_since: &'c Copy,
+}
+
+/// What another node has that is newer than the newest copy of one. After a restore, its cluster has another ID.
+#[must_use]
+pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
+    let own = copies.iter().find(|copy| node(copy) == node(chosen));
+    // Who takes an older one has a reason.
+    let own = own.filter(|own| own.backup == chosen.backup)?;
+    let (unchanged_since, _) = unchanged_since(own, copies);
+    let since = time_of_name(&unchanged_since.made)?;
+    let cluster = chosen.key.holder.cluster;
+    let copy = *copies.iter().find(|copy| node(copy) != node(chosen))?;
+    let of_its_node = copies.iter().filter(|other| node(other) == node(copy));
+    let clusters = of_its_node.map(|other| other.key.holder.cluster);
+    let mut earlier = clusters
+        .skip_while(|id| *id == copy.key.holder.cluster)
+        .peekable();
+    let has_more = match copy.key.holder.cluster == cluster {
+        true => copy.revision > chosen.revision,
+        // Two clusters that have a node of this name take turns.
+        false => {
+            earlier.peek() == Some(&cluster) && earlier.all(|id| id != copy.key.holder.cluster)
+        }
+    };
+    let is_later = time_of_name(&copy.made)?.duration_since(since) > BEHIND;
+    (has_more && is_later).then_some(Newer {
+        copy,
+        unchanged_since,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::turns::tests::copies;
+
+    /// The node whose copy is the newest one that counts.
+    fn newest(all: &[(&str, u64, u32, i64)]) -> String {
+        let all = copies(all);
+        let mut all: Vec<_> = all.iter().collect();
+        while let Some(others) = without_cut_off(&all) {
+            all = others;
+        }
+        node(all[0]).into()
+    }
+
+    #[test]
+    fn a_member_that_is_cut_off_does_not_have_the_latest_copy_though_it_copied_last() {
+        let cut_off = [("c", 1, 9, 50), ("a", 1, 8, 900), ("c", 1, 2, 50)];
+        assert_eq!(newest(&cut_off), "a");
+        // Left behind when the others were restored with older data.
+        let restored = [
+            ("c", 1, 9, 50),
+            ("a", 1, 8, 9),
+            ("a", 1, 7, 8),
+            ("c", 1, 2, 50),
+        ];
+        assert_eq!(newest(&restored), "a");
+        // Without a quorum, all stand still.
+        let all = [
+            ("c", 1, 9, 50),
+            ("b", 1, 8, 51),
+            ("a", 1, 7, 52),
+            ("c", 1, 3, 50),
+            ("b", 1, 2, 51),
+        ];
+        assert_eq!(newest(&all), "a");
+    }
+
+    #[test]
+    fn a_cluster_that_nobody_writes_to_is_not_cut_off() {
+        assert_eq!(
+            newest(&[("c", 1, 9, 50), ("a", 1, 8, 50), ("c", 1, 2, 50)]),
+            "c"
+        );
+        let restored = [
+            ("c", 1, 9, 7),
+            ("a", 1, 8, 50),
+            ("c", 1, 2, 7),
+            ("c", 1, 1, 50),
+        ];
+        assert_eq!(newest(&restored), "c");
+    }
+
+    #[test]
+    fn who_wants_the_copy_of_a_node_that_is_behind_learns_of_a_newer_one() {
+        let newer = |chosen: usize, all: &[(&str, u64, u32, i64)]| {
+            let all = copies(all);
+            let listed: Vec<_> = all.iter().collect();
+            newer_than(&all[chosen], &listed).map(|newer| node(newer.copy).to_string())
+        };
+        let a = Some("a".to_string());
+        assert_eq!(newer(1, &[("a", 1, 9, 90), ("c", 1, 2, 50)]), a);
+        assert_eq!(newer(1, &[("a", 1, 9, 90), ("c", 1, 8, 50)]), None);
+        let left_behind = [
+            ("c", 1, 9, 50),
+            ("a", 2, 8, 7),
+            ("c", 1, 2, 50),
+            ("a", 1, 1, 50),
+        ];
+        assert_eq!(newer(0, &left_behind), a);
+        // The copy from before the cluster was built again was chosen on purpose.
+        let built_again = [
+            ("a", 2, 9, 7),
+            ("c", 2, 8, 7),
+            ("c", 1, 2, 50),
+            ("a", 1, 1, 50),
+        ];
+        assert_eq!(newer(2, &built_again), None);
+        let beside = [
+            ("a", 2, 9, 7),
+            ("a", 1, 3, 50),
+            ("c", 1, 2, 50),
+            ("a", 2, 1, 5),
+        ];
+        assert_eq!(newer(2, &beside), None);
+    }
+}
