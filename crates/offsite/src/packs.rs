@@ -14,9 +14,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver};
 
 const MAX_PACK_BYTES: u64 = 64 << 20;
-/// How many packs are read at once: while one is on its way, the others are decrypted, unpacked and written. Our packs have 4 MiB, so all of them together
-/// need some 20 MiB. Fewer are read at once if they are larger, so that they never need more than one pack of the largest size.
-const AT_ONCE: u64 = 3;
+/// How many packs are read at once: while some are on their way, the others are decrypted, unpacked and written. Our packs have 4 MiB, so all of them together
+/// need some 40 MiB. Fewer are read at once if they are larger, so that they never need more than one pack of the largest size. More would not arrive in time
+/// on the slowest line.
+const AT_ONCE: u64 = 6;
 
 /// Takes a row of units, with the index of its file and the first unit in that.
 pub(crate) type TakeUnits<'t> = dyn Fn(usize, u64, &[u8]) -> Result<(), FetchError> + Sync + 't;
@@ -168,12 +169,13 @@ fn read_pack(
     let name = format!("{ROOT}/{}", pack.key);
     let sum = |object: &Bytes| hex(digest(&SHA256, object).as_ref());
     let mut object = get(store, &name, MAX_PACK_BYTES)?;
-    if sum(&object) != pack.sha256 {
+    let mut found = sum(&object);
+    if found != pack.sha256 {
         // What went wrong on its way once does not go wrong again.
         drop(object);
         object = get(store, &name, MAX_PACK_BYTES)?;
+        found = sum(&object);
     }
-    let found = sum(&object);
     if found != pack.sha256 {
         return Err(FetchError::Pack {
             is_marked: mark_damaged(store, &name),

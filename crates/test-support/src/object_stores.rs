@@ -65,6 +65,12 @@ impl S3 {
         Some(server)
     }
 
+    /// The directory in which it has its buckets.
+    #[must_use]
+    pub fn files(&self) -> PathBuf {
+        self.dir.join("files")
+    }
+
     /// Whether it lists its buckets. Some stores listen before they can.
     fn is_ready(&self) -> bool {
         let is_there = TcpStream::connect(&self.address).is_ok();

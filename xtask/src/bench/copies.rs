@@ -10,8 +10,11 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use test_support::etcd_client::Change;
 use test_support::etcd_server::Server;
+use test_support::http_server::HttpServer;
+use test_support::object_stores::{PLAIN_BUCKET, S3};
 use xtask::command::{output, target_dir};
 
 const CHANGES_AT_ONCE: u64 = 50;
@@ -30,6 +33,9 @@ pub(super) struct Args {
     /// Copies of each series, of which the median counts
     #[arg(long, default_value = "5")]
     runs: usize,
+    /// Copy to an object store that answers after so many milliseconds, instead of a directory
+    #[arg(long, value_name = "MS")]
+    store_delay_ms: Option<u64>,
     /// The program, instead of a new build
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -39,6 +45,26 @@ pub(super) struct Args {
 struct Ways {
     lifeboat: PathBuf,
     dir: PathBuf,
+    far: Option<FarStore>,
+}
+
+/// An object store, and what delays each request to it.
+struct FarStore {
+    store: S3,
+    way: HttpServer,
+}
+
+impl FarStore {
+    fn start(dir: &Path, delay: Duration) -> Result<Self> {
+        let store = S3::start(dir).context("no object store: run `cargo xtask kubernetes`")?;
+        let address = store.address.clone();
+        let way = HttpServer::start(move |request| {
+            std::thread::sleep(delay);
+            let body = request.body();
+            request.pass_on(&address, &body)
+        });
+        Ok(FarStore { store, way })
+    }
 }
 
 struct Sent {
@@ -54,9 +80,12 @@ pub(super) fn run(args: &Args) -> Result<()> {
         binaries, lifeboat, ..
     } = programs::provide(args.program.as_deref())?;
     let scratch = tempfile::tempdir_in(target_dir())?;
+    let delay = args.store_delay_ms.map(Duration::from_millis);
+    let far = delay.map(|delay| FarStore::start(scratch.path(), delay));
     let ways = Ways {
         lifeboat,
         dir: scratch.path().into(),
+        far: far.transpose()?,
     };
     // Its own data repeats itself, unlike most of a real database.
     let server = filled_server(&binaries, 16, 1000, None);
@@ -98,22 +127,50 @@ impl Ways {
         self.dir.join(name)
     }
 
-    fn url(&self) -> String {
-        format!("file://{}", self.path("copies").display())
+    /// The directory that has the objects of a place.
+    fn objects(&self, name: &str) -> PathBuf {
+        match &self.far {
+            Some(far) => far.store.files().join(PLAIN_BUCKET).join(name),
+            None => self.path(name),
+        }
+    }
+
+    /// A program that has the settings of the store.
+    fn client(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        if let Some(far) = &self.far {
+            command.envs(far.store.settings());
+            command.env("AWS_ENDPOINT_URL", format!("http://{}", far.way.address));
+        }
+        command
+    }
+
+    fn offsite(&self, what: &str) -> Command {
+        let url = match &self.far {
+            Some(_) => format!("s3://{PLAIN_BUCKET}/copies"),
+            None => format!("file://{}", self.path("copies").display()),
+        };
+        let mut command = self.client(&self.lifeboat);
+        command.args(["offsite", what, &url]);
+        command
     }
 
     fn restic(&self) -> Command {
-        let mut restic = Command::new("restic");
+        let repository = match &self.far {
+            Some(far) => format!("s3:http://{}/{PLAIN_BUCKET}/restic", far.way.address).into(),
+            None => self.path("restic"),
+        };
+        let mut restic = self.client(Path::new("restic"));
         restic
             .args(["--no-cache", "--quiet", "--password-file"])
             .arg(self.path("key.pub"))
             .arg("--repo")
-            .arg(self.path("restic"));
+            .arg(repository);
         restic
     }
 
     fn prepare(&self) -> Result<()> {
-        std::fs::create_dir(self.path("copies"))?;
+        std::fs::create_dir(self.objects("copies"))?;
         let mut keygen = Command::new(&self.lifeboat);
         let key = output(keygen.args(["offsite", "keygen"]).arg(self.path("key")))?;
         std::fs::write(self.path("key.pub"), key)?;
@@ -126,12 +183,12 @@ impl Ways {
         let backups = self.path("backups");
         let mut backup = cluster_backup(&self.lifeboat, server, &backups, "auto");
         output(backup.args(["--type", "RetentionNumber", "--max-number-of-backups", "1"]))?;
-        let mut copy = Command::new(&self.lifeboat);
-        copy.args(["offsite", "copy", &self.url(), "--recipients"])
+        let mut copy = self.offsite("copy");
+        copy.arg("--recipients")
             .arg(self.path("key.pub"))
             .arg("--backup-path")
             .arg(&backups);
-        let ours = self.sent_by(&mut copy, "copies")?;
+        let ours = sent_by(&mut copy, &self.objects("copies"))?;
         let mut list = Command::new(&self.lifeboat);
         list.args(["list", "--output", "json", "--backup-path"]);
         let listed: Value = serde_json::from_str(&output(list.arg(&backups))?)?;
@@ -143,26 +200,14 @@ impl Ways {
             &snapshot,
         )?;
         let mut restic = self.restic();
-        let restic = self.sent_by(restic.arg("backup").arg(&snapshot), "restic")?;
+        let restic = sent_by(restic.arg("backup").arg(&snapshot), &self.objects("restic"))?;
         let packed = self.path("packed/snapshot.zst");
         let _ = std::fs::remove_dir_all(self.path("packed"));
         std::fs::create_dir(self.path("packed"))?;
         let mut zstd = Command::new("zstd");
         zstd.args(["-3", "-q", "-o"]).arg(&packed).arg(&snapshot);
-        let whole = self.sent_by(&mut zstd, "packed")?;
+        let whole = sent_by(&mut zstd, &self.path("packed"))?;
         Ok([ours, restic, whole])
-    }
-
-    /// What a command adds to a directory. Each file there is an object in a store.
-    fn sent_by(&self, command: &mut Command, dir: &str) -> Result<Sent> {
-        let before = used(&self.path(dir))?;
-        let cost = measure(command)?;
-        let after = used(&self.path(dir))?;
-        Ok(Sent {
-            cost,
-            bytes: after.0.saturating_sub(before.0) as f64,
-            objects: after.1.saturating_sub(before.1) as f64,
-        })
     }
 
     fn bring_back(&self, runs: usize) -> Result<()> {
@@ -170,10 +215,9 @@ impl Ways {
         let mut all = [const { Vec::new() }; 4];
         for _ in 0..runs {
             let back = self.path("back");
-            std::fs::create_dir(&back)?;
-            let mut fetch = Command::new(&self.lifeboat);
+            let mut fetch = self.offsite("fetch");
             fetch
-                .args(["offsite", "fetch", &self.url(), "latest", "--key"])
+                .args(["latest", "--key"])
                 .arg(self.path("key"))
                 .arg("--to")
                 .arg(&back);
@@ -189,9 +233,12 @@ impl Ways {
                 .arg(self.path("packed/snapshot.zst"));
             let commands = [&mut fetch, &mut verified, &mut restic, &mut zstd];
             for (all, command) in all.iter_mut().zip(commands) {
+                std::fs::create_dir(&back)?;
+                // Only `offsite fetch` waits for the disk, and it must not wait for what the others have left.
+                output(&mut Command::new("sync"))?;
                 all.push(measure(command)?);
+                std::fs::remove_dir_all(&back)?;
             }
-            std::fs::remove_dir_all(&back)?;
         }
         let names = [
             "`offsite fetch`, proven",
@@ -208,6 +255,18 @@ impl Ways {
         }
         Ok(())
     }
+}
+
+/// What a command adds to a directory. Each file there is an object in a store.
+fn sent_by(command: &mut Command, dir: &Path) -> Result<Sent> {
+    let before = used(dir)?;
+    let cost = measure(command)?;
+    let after = used(dir)?;
+    Ok(Sent {
+        cost,
+        bytes: after.0.saturating_sub(before.0) as f64,
+        objects: after.1.saturating_sub(before.1) as f64,
+    })
 }
 
 fn print_row(keys: &str, pages: &str, name: &str, all: &[Sent]) {

@@ -22,6 +22,11 @@ pub(super) fn measure(command: &mut Command) -> Result<Cost> {
         .arg(report.path())
         .arg(command.get_program())
         .args(command.get_args())
+        .envs(
+            command
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        )
         .stdout(Stdio::null())
         .stderr(said.reopen()?)
         .status()

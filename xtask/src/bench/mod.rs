@@ -61,6 +61,9 @@ enum What {
         /// Runs of each, of which the median counts
         #[arg(long, default_value = "5")]
         runs: usize,
+        /// The program, instead of a new build
+        #[arg(long, value_name = "FILE")]
+        program: Option<PathBuf>,
     },
     /// Verify a snapshot, beside `etcdutl snapshot status`
     Verify {
@@ -101,7 +104,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             size_mib,
             keys,
             runs,
-        } => restore::run(*size_mib, *keys, *runs),
+            program,
+        } => restore::run(*size_mib, *keys, *runs, program.as_deref()),
         What::Verify {
             size_mib,
             keys,

@@ -11,12 +11,12 @@ use std::time::Instant;
 use test_support::etcd_server::Prepared;
 use xtask::command::{run as run_command, target_dir};
 
-pub(super) fn run(size_mib: u64, keys: u64, runs: usize) -> Result<()> {
+pub(super) fn run(size_mib: u64, keys: u64, runs: usize, program: Option<&Path>) -> Result<()> {
     let Programs {
         binaries,
         etcdutl,
         lifeboat,
-    } = programs::provide(None)?;
+    } = programs::provide(program)?;
     let scratch = tempfile::tempdir_in(target_dir())?;
     let server = filled_server(&binaries, size_mib, keys, None);
     let backups = scratch.path().join("backups");

@@ -8,6 +8,7 @@ use crate::check::hash_comparison::{self, Comparison};
 use crate::check::packed::open_snapshot;
 pub use crate::check::report::{Check, Details, Report};
 use crate::check::snapshot_facts::snapshot_record;
+use crate::disk::device_file::DeviceFile;
 use crate::disk::local_file::{LocalFile, OpenError, read_small};
 use crate::disk::scratch_file;
 use crate::member::{Connection, MemberClient};
@@ -17,12 +18,12 @@ use crate::repository::names::RECORD_FILE;
 use crate::repository::{Backup, MAX_RECORD_BYTES};
 use backup_plan::hex::hex;
 use backup_plan::record::{Level as RecordedLevel, SnapshotRecord};
-use etcd_file::Part;
 use etcd_file::bolt::Bolt;
 use etcd_file::check::{Checked, Origin};
 use etcd_file::finding::{Finding, Findings, Severity};
 use etcd_file::mvcc::Summary;
 use etcd_file::snapshot_file::{self, Trailer};
+use etcd_file::{Part, ReadAt};
 use rustix::fs::Advice;
 use std::io;
 use std::ops::ControlFlow;
@@ -76,7 +77,23 @@ pub fn verify(
     options: &Options,
     monitor: &dyn Monitor,
 ) -> Result<Report, VerifyError> {
-    Ok(Verification::of(path, options, monitor)?.report())
+    Ok(Verification::of(path, options, Age::Any, monitor)?.report())
+}
+
+/// Verifies a backup directory that was just written and synced. As in a run, its bytes are read from the disk, and its pages and records from the page cache.
+pub(crate) fn verify_new(
+    dir: &Path,
+    options: &Options,
+    monitor: &dyn Monitor,
+) -> Result<Report, VerifyError> {
+    Ok(Verification::of(dir, options, Age::New, monitor)?.report())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Age {
+    Any,
+    /// The page cache has the file. To drop that and read it again takes longer than all checks.
+    New,
 }
 
 /// Verifies a backup directory or a file, and compares it with a live member.
@@ -86,7 +103,7 @@ pub async fn verify_against_member(
     connection: &Connection,
     monitor: &dyn Monitor,
 ) -> Result<Report, VerifyError> {
-    let mut verification = Verification::of(path, options, monitor)?;
+    let mut verification = Verification::of(path, options, Age::Any, monitor)?;
     verification.compare_with(connection, monitor).await;
     Ok(verification.report())
 }
@@ -102,7 +119,12 @@ struct Verification {
 }
 
 impl Verification {
-    fn of(path: &Path, options: &Options, monitor: &dyn Monitor) -> Result<Self, VerifyError> {
+    fn of(
+        path: &Path,
+        options: &Options,
+        age: Age,
+        monitor: &dyn Monitor,
+    ) -> Result<Self, VerifyError> {
         let given_dir = path.is_dir();
         let path = snapshot_in(path)?;
         let file = match open_snapshot(&path) {
@@ -120,9 +142,12 @@ impl Verification {
             }
             opened => opened?,
         };
-        if given_dir {
-            // The memory may still have what the disk has lost.
-            let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+        // The memory may still have what the disk has lost.
+        let forget = || rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap_or(());
+        let on_disk = (age == Age::New).then(|| DeviceFile::open(&path));
+        let on_disk = on_disk.transpose()?;
+        if given_dir && on_disk.is_none() {
+            forget();
         }
         let trailer = Trailer::of(file.size_bytes());
         let (data_bytes, origin) = match trailer {
@@ -131,8 +156,14 @@ impl Verification {
         };
         let dir = path.parent().filter(|_| given_dir);
         let check_bytes = |progress: &mut dyn FnMut(u64) -> ControlFlow<()>| {
-            let unchanged = dir.and_then(|dir| check_blocks(&file, dir, &path, progress));
-            unchanged.unwrap_or_else(|| check_trailer(&file, trailer, options, progress))
+            let on_disk = on_disk;
+            let are_whole = |hashes: &blocks::Hashes<'_>| match &on_disk {
+                Some(on_disk) => blocks::are_whole(on_disk, hashes, progress),
+                None => matches!(blocks::first_difference(&file, hashes, progress), Ok(None)),
+            };
+            let unchanged = dir.and_then(|dir| check_blocks(&file, dir, &path, are_whole));
+            let bytes = on_disk.as_ref().map_or(&file as &dyn ReadAt, |file| file);
+            unchanged.unwrap_or_else(|| check_trailer(bytes, trailer, options, progress))
         };
         let mut of_database = Vec::new();
         let (check, checked) = if options.level >= Level::Structure {
@@ -149,6 +180,7 @@ impl Verification {
         let mut backup = None;
         if let Some(dir) = dir {
             if let Some(check) = checks.first_mut().filter(|check| check.ok == Some(false)) {
+                forget();
                 check.errors.extend(damaged_blocks(&file, dir));
             }
             let (check, found) = check_files(dir, &path);
@@ -288,7 +320,7 @@ fn check_blocks(
     file: &LocalFile,
     dir: &Path,
     snapshot: &Path,
-    progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    are_whole: impl FnOnce(&blocks::Hashes<'_>) -> bool,
 ) -> Option<Check> {
     let start = Instant::now();
     let backup = Backup::read(dir, &name_in(snapshot)).ok()?;
@@ -296,16 +328,11 @@ fn check_blocks(
     let hashes = blocks::Hashes::parse(&hashes).ok()?;
     let is_proven = backup.record.verified.contains(&RecordedLevel::Trailer);
     let sha256 = backup.record.sha256.get(&file_name(snapshot))?;
-    if !is_proven || hashes.total_bytes() != file.size_bytes() {
+    if !is_proven || hashes.total_bytes() != file.size_bytes() || !are_whole(&hashes) {
         return None;
     }
-    match blocks::first_difference(file, &hashes, progress) {
-        Ok(None) => {
-            let detail = format!("all blocks are as they were written, with SHA-256 {sha256}");
-            Some(Check::new(TRAILER, Some(true), detail, start))
-        }
-        _ => None,
-    }
+    let detail = format!("all blocks are as they were written, with SHA-256 {sha256}");
+    Some(Check::new(TRAILER, Some(true), detail, start))
 }
 
 fn file_name(path: &Path) -> String {
@@ -314,7 +341,7 @@ fn file_name(path: &Path) -> String {
 }
 
 fn check_trailer(
-    file: &LocalFile,
+    file: &dyn ReadAt,
     trailer: Trailer,
     options: &Options,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,

@@ -204,6 +204,21 @@ pub(crate) fn damaged_among(
     found
 }
 
+/// Whether all blocks were compared, and are as they were written. One thread reads large pieces, as a file needs it that is not read through the page cache.
+pub(crate) fn are_whole(
+    file: &dyn ReadAt,
+    hashes: &Hashes<'_>,
+    progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
+) -> bool {
+    let mut is_stopped = false;
+    let damaged = damaged_among(0..hashes.len(), file, hashes, 1, &mut |bytes| {
+        let next = progress(bytes);
+        is_stopped = next.is_break();
+        next
+    });
+    damaged.is_empty() && !is_stopped
+}
+
 /// Whether the first `total_bytes` of a file are as they were written. All processors work on it, up to eight. Returns the first
 /// place that a thread found to be different.
 pub fn first_difference(

@@ -1,7 +1,7 @@
 //! A backup that has arrived, until it is proven and published.
 
 use super::error::TransferError;
-use crate::check::verify::{Level, Options, Report, verify};
+use crate::check::verify::{Level, Options, Report, verify_new};
 use crate::disk::durable_file;
 use crate::progress::Monitor;
 use crate::repository::names::{RECORD_FILE, snapshot_file, time_of_name};
@@ -85,7 +85,7 @@ impl Arrived {
             level: Level::Content,
             trailer_optional: false,
         };
-        let report = verify(self.staging.dir(), &options, monitor)?;
+        let report = verify_new(self.staging.dir(), &options, monitor)?;
         let place = self.staging.place().to_path_buf();
         if report.ok {
             if let Some(dir) = place.parent().filter(|_| !self.staging.is_in_repository()) {
