@@ -4,7 +4,7 @@
 use crate::fetch::Copy;
 use backup_store::repository::time_of_name;
 use jiff::SignedDuration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The copies of all nodes are about as old, if each node makes one an hour.
 const BEHIND: SignedDuration = SignedDuration::from_hours(2);
@@ -44,6 +44,23 @@ pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> 
     have_gone_on.then(|| copies.iter().copied().filter(is_news).collect())
 }
 
+/// If another member has copied a higher revision than the newest copy has, since a time: that copy, and all except those that the node of the newest one has
+/// made since.
+pub(crate) fn without_behind<'c>(
+    copies: &[&'c Copy],
+    since: &str,
+) -> Option<(&'c Copy, Vec<&'c Copy>)> {
+    let newest = copies.first()?;
+    let mut others = copies.iter().take_while(|copy| *copy.made > *since);
+    let ahead = others.find(|other| {
+        other.key.holder.cluster == newest.key.holder.cluster
+            && node(other) != node(newest)
+            && other.revision > newest.revision
+    })?;
+    let counts = |copy: &&Copy| node(copy) != node(newest) || copy.made < ahead.made;
+    Some((ahead, copies.iter().copied().filter(counts).collect()))
+}
+
 /// A copy of another node that has much newer data.
 pub struct Newer<'c> {
     pub copy: &'c Copy,
@@ -63,15 +80,13 @@ pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
     let copy = *copies.iter().find(|copy| node(copy) != node(chosen))?;
     let of_its_node = copies.iter().filter(|other| node(other) == node(copy));
     let clusters = of_its_node.map(|other| other.key.holder.cluster);
-    let mut earlier = clusters
+    let earlier: BTreeSet<_> = clusters
         .skip_while(|id| *id == copy.key.holder.cluster)
-        .peekable();
+        .collect();
     let has_more = match copy.key.holder.cluster == cluster {
         true => copy.revision > chosen.revision,
         // Two clusters that have a node of this name take turns.
-        false => {
-            earlier.peek() == Some(&cluster) && earlier.all(|id| id != copy.key.holder.cluster)
-        }
+        false => earlier.contains(&cluster) && !earlier.contains(&copy.key.holder.cluster),
     };
     let is_later = time_of_name(&copy.made)?.duration_since(since) > BEHIND;
     (has_more && is_later).then_some(Newer {
@@ -150,6 +165,13 @@ mod tests {
             ("a", 1, 1, 50),
         ];
         assert_eq!(newer(0, &left_behind), a);
+        let twice = [
+            ("a", 3, 9, 7),
+            ("a", 2, 8, 7),
+            ("c", 1, 2, 50),
+            ("a", 1, 1, 50),
+        ];
+        assert_eq!(newer(2, &twice), a);
         // The copy from before the cluster was built again was chosen on purpose.
         let built_again = [
             ("a", 2, 9, 7),

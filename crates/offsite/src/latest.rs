@@ -2,7 +2,7 @@
 //! apart.
 
 use crate::backups::{TOGETHER, has_one_history};
-use crate::behind::without_cut_off;
+use crate::behind::{without_behind, without_cut_off};
 use crate::fetch::{Copy, manifest};
 use crate::fetch_error::FetchError;
 use crate::format::LineageId;
@@ -107,7 +107,14 @@ pub fn latest(
             return Ok(Some(found));
         }
     }
-    if let Some(others) = without_cut_off(copies) {
+    // A backup that was made without a quorum shows it at once.
+    let without_behind = || {
+        let (ahead, others) =
+            without_behind(copies, began.as_ref().filter(|_| !record.linearized)?)?;
+        let ahead = read(ahead).ok()?;
+        (!is_other_cluster(&record, &ahead)).then_some(others)
+    };
+    if let Some(others) = without_cut_off(copies).or_else(without_behind) {
         return latest(store, &others, identities, signer);
     }
     let mut known = vec![(*newest, record)];
@@ -262,8 +269,8 @@ fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
     let mut oldest_first: Vec<_> = known.iter().collect();
     oldest_first.sort_by_key(|(copy, _)| (&copy.made, &copy.backup, &copy.key));
     let newest = oldest_first.last().map(|(copy, _)| &copy.key.holder);
-    // Of the last copy of each node: what its record names the life, and what that is named here.
-    let mut seen: BTreeMap<&str, (&Copy, RecordedLife, RecordedLife)> = BTreeMap::new();
+    // Of the last copy of each node: its revision, what its record names the life, and what that is named here.
+    let mut seen: BTreeMap<&str, (&Copy, i64, RecordedLife, RecordedLife)> = BTreeMap::new();
     let candidates = (1..).zip(oldest_first).map(|(sequence, (copy, record))| {
         let name = copy.key.short();
         let known = candidate_of(&name, record);
@@ -280,17 +287,20 @@ fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
                 ..recorded.clone()
             };
             let node = copy.key.holder.node.as_str();
-            let life = match seen.get(node).filter(|(_, before, _)| *before == recorded) {
+            let life = match seen
+                .get(node)
+                .filter(|(_, _, before, _)| *before == recorded)
+            {
                 // A server that was set back as a whole has old records, too, and goes on with the life that these name.
-                Some((before, _, _)) if copy.revision < before.revision => RecordedLife {
+                Some((_, revision, _, _)) if known.revision < *revision => RecordedLife {
                     first: name.clone(),
                     since: known.started_at,
                     ..named
                 },
-                Some((before, _, life)) if before.key.holder == copy.key.holder => life.clone(),
+                Some((before, _, _, life)) if before.key.holder == copy.key.holder => life.clone(),
                 _ => named,
             };
-            seen.insert(node, (copy, recorded, life.clone()));
+            seen.insert(node, (copy, known.revision, recorded, life.clone()));
             life
         });
         Candidate {

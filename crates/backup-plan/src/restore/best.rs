@@ -56,7 +56,7 @@ pub fn latest(
     let mut newest: BTreeMap<Option<usize>, &Candidate> = BTreeMap::new();
     for one in with_data().filter(is_possible) {
         let known = newest.entry(one.life).or_insert(one);
-        if one.order() > known.order() {
+        if by_revision(one) > by_revision(known) {
             *known = one;
         }
     }
@@ -373,6 +373,16 @@ mod tests {
         };
         assert_eq!([others(2000, None), others(500, Some("a"))], [0, 0]);
         assert_eq!(others(500, None), 1);
+    }
+
+    #[test]
+    fn of_a_lost_cluster_the_member_that_had_most_is_offered() {
+        let lost = [("a1", "c", 1000), ("a2", "c", 700)];
+        let mut all = candidates(&[lost[0], lost[1], ("b3", "d", 5), ("b4", "d", 6)]);
+        // It was cut off, and made the last backup.
+        (all[1].life, all[0].keys, all[1].keys) = (all[0].life, 100, 100);
+        all[3].started_at = Timestamp::from_second(100_000).unwrap();
+        assert_eq!(latest(&all, |_| None).unwrap().others[0].name, "a1");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Servers of their own that have one place for their copies. etcd gives them one ID if nobody sets their addresses.
+//! Which copy is the latest one, if several servers have one place. etcd gives servers of their own one ID if nobody sets their addresses.
 
 use super::{BACKUPS, Node, open_with};
 use backup_plan::record::Record;
@@ -6,16 +6,16 @@ use offsite::backups::of_clusters;
 use offsite::condition::conditions;
 use offsite::fetch::copies;
 use offsite::fetch_error::FetchError;
-use offsite::latest::latest;
+use offsite::latest::{Latest, latest};
 use offsite::sealed::Identities;
 use offsite::store::StoreSettings;
 use offsite::whose::Whose;
 
 #[test]
 fn nobody_gets_the_data_of_another_server_as_the_latest_copy() {
-    let (one, mut other) = (Node::new(), Node::new());
+    let (one, other) = (Node::new(), Node::new());
     std::fs::copy(one.path("public"), other.path("public")).unwrap();
-    other.rename("app-2");
+    other.change(|record| record.node = "app-2".into());
     std::fs::create_dir(one.path("store")).unwrap();
     let url = format!("file://{}", one.path("store").display());
     let store = open_with(&url, &[], StoreSettings::default());
@@ -33,12 +33,55 @@ fn nobody_gets_the_data_of_another_server_as_the_latest_copy() {
     assert!(matches!(error, FetchError::Servers { .. }), "{error}");
 }
 
+#[test]
+fn the_first_copy_of_a_member_without_a_quorum_is_not_the_latest_one() {
+    let (well, cut_off) = (Node::new(), Node::new());
+    std::fs::copy(well.path("public"), cut_off.path("public")).unwrap();
+    well.change(|record| record.snapshot.revision = 900);
+    cut_off.change(|record| {
+        (record.node, record.member.id) = ("cut-off".into(), "c".into());
+        (record.snapshot.revision, record.linearized) = (500, false);
+        record.life = Some("2026-01-01_000000".into());
+    });
+    let found = well.latest_after(&[(&well, BACKUPS[0]), (&cut_off, BACKUPS[1])]);
+    assert_eq!((found.best.revision, found.possible.len()), (900, 0));
+}
+
+#[test]
+fn a_compaction_that_removes_the_last_deletion_is_not_taken_for_a_loss() {
+    let node = Node::new();
+    node.change(|record| {
+        record.life = Some("2026-01-01_000000".into());
+        record.snapshot.revision = 101;
+    });
+    node.latest_after(&[(&node, BACKUPS[0])]);
+    node.change(|record| (record.snapshot.revision, record.snapshot.compact_revision) = (99, 101));
+    let found = node.latest_after(&[(&node, BACKUPS[1])]);
+    assert_eq!((found.best.revision, found.possible.len()), (99, 0));
+}
+
 impl Node {
-    fn rename(&mut self, node: &str) {
+    /// Copies these backups to one place.
+    fn latest_after(&self, backups: &[(&Node, &str)]) -> Latest {
+        std::fs::create_dir_all(self.path("store")).unwrap();
+        let url = format!("file://{}", self.path("store").display());
+        let store = open_with(&url, &[], StoreSettings::default());
+        for (node, name) in backups {
+            node.copy(name, &*store).unwrap();
+        }
+        let all = copies(&*store, &Whose::default()).unwrap();
+        let all: Vec<_> = all.iter().collect();
+        let identities = Identities::read(&self.path("private")).unwrap();
+        latest(&*store, &all, Some(&identities), None)
+            .unwrap()
+            .unwrap()
+    }
+
+    fn change(&self, change: impl Fn(&mut Record)) {
         for name in BACKUPS {
             let path = self.path("backups").join(name).join("backup.json");
             let mut record = Record::from_json(&std::fs::read(&path).unwrap()).unwrap();
-            record.node = node.into();
+            change(&mut record);
             std::fs::write(path, record.to_json().unwrap()).unwrap();
         }
     }
