@@ -531,3 +531,71 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
         assert!(said.contains("one after the other"), "{said}");
     }
 }
+
+#[test]
+fn a_lost_cluster_is_not_forgotten_because_the_next_one_has_passed_its_revision() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.write(30);
+    stage.back_up();
+    stage.copy();
+    stage.write(1);
+    let lost = stage.back_up();
+    stage.copy();
+    stage.build_again();
+    // As `rm -r DIRECTORY/*` does it: the state of the copies stays.
+    for name in names(&stage.path("backups"), "backup") {
+        std::fs::remove_dir_all(stage.path("backups").join(name)).unwrap();
+    }
+    for pause in [HOUR, 2 * DAY, 2 * DAY, 2 * DAY] {
+        stage.clock.move_by(pause);
+        (0..40).for_each(|_| stage.write(1));
+        stage.back_up();
+        stage.copy();
+        let (_, said) = stage.fetch("latest");
+        assert!(
+            pause > HOUR || said.contains(&format!("This takes {lost}")),
+            "{said}"
+        );
+    }
+    stage.run(&["offsite", "prune", &stage.url()]);
+    assert_eq!(stage.fetch(&lost).0, lost);
+}
+
+#[test]
+fn of_a_lost_cluster_the_last_copy_that_comes_back_stays() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let (mut made, mut before) = (Vec::new(), Vec::new());
+    let packs = |stage: &Stage| {
+        let mut find = Command::new("find");
+        find.arg(stage.path("store"))
+            .args(["-path", "*/data/*.age"]);
+        told(&find.output().unwrap())
+            .lines()
+            .map(String::from)
+            .collect::<Vec<_>>()
+    };
+    for _ in 0..3 {
+        before = packs(&stage);
+        stage.clock.move_by(HOUR);
+        stage.write(10);
+        made.push(stage.back_up());
+        stage.copy();
+    }
+    for pack in packs(&stage).iter().filter(|pack| !before.contains(pack)) {
+        std::fs::remove_file(pack).unwrap();
+    }
+    stage.build_again();
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    for _ in 0..9 {
+        stage.clock.move_by(2 * DAY);
+        stage.write(1);
+        stage.back_up();
+        stage.copy();
+    }
+    stage.run(&["offsite", "prune", &stage.url()]);
+    assert_eq!(stage.fetch(&made[1]).0, made[1]);
+}

@@ -9,7 +9,8 @@
 
 mod node;
 
-use node::{Agent, backup_once, command, lifeboat, signal, text, told, wait_until};
+use node::clock::Clock;
+use node::{Agent, backup_command, backup_once, command, lifeboat, signal, text, told, wait_until};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -17,7 +18,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;
-use test_support::etcd_server::Server;
+use test_support::etcd_server::{Options, Server};
 use test_support::http_server::HttpServer;
 use test_support::object_stores::S3;
 
@@ -260,6 +261,77 @@ fn who_wants_the_copy_of_a_node_that_died_early_learns_of_a_newer_one() {
     let said = fetch();
     let expected = format!("other has a newer copy, {later}");
     assert!(said.contains(&expected), "{said}");
+}
+
+#[test]
+fn nobody_gets_the_copy_of_a_member_without_a_quorum_unwarned() {
+    let Some(place) = Place::set() else { return };
+    let binaries = require_usual().unwrap();
+    let mut members = Server::start_cluster(&binaries, &Options::default(), 3);
+    let Some(mut clock) = Clock::new(place.dir.path()) else {
+        return;
+    };
+    let mut back_up = |member: &Server, node: &str, later_s| {
+        let backups = place.at(node);
+        let mut backup = backup_command(member, Path::new(&backups), &["--node-name", node]);
+        clock.move_by(later_s);
+        clock.show_to(&mut backup);
+        let made = backup.output().unwrap();
+        assert!(made.status.success(), "{}", told(&made));
+        let key = place.at("private.pub");
+        place.run(&["copy", "--recipients", &key, "--backup-path", &backups]);
+        node::names(Path::new(&backups), "backup").remove(0)
+    };
+    for _ in 0..10 {
+        members[2].client().put(b"key", b"1");
+    }
+    back_up(&members[2], "cut-off", 0);
+    members[0].crash();
+    members[1].crash();
+    // By its name, this one is the last backup.
+    let behind = back_up(&members[2], "cut-off", 3600);
+    members[0].start_again(&binaries);
+    members[0].etcdctl_ok(&["put", "key", "2", "--command-timeout=30s"]);
+    let well = back_up(&members[0], "well", -300);
+    let listed = place.run(&["list"]);
+    assert!(
+        listed.contains(&well) && !listed.contains(&behind),
+        "{listed}"
+    );
+    let said = place.fetch_latest();
+    assert!(said.contains(&well) && !said.contains("quorum"), "{said}");
+    let (key, to) = (place.at("private"), place.at("to"));
+    let said = place.run(&[
+        "fetch",
+        "latest",
+        "--node=cut-off",
+        "--key",
+        &key,
+        "--to",
+        &to,
+    ]);
+    assert!(said.contains("cut-off had no quorum"), "{said}");
+    assert!(said.contains(&format!("{well} of well has more")), "{said}");
+}
+
+#[test]
+fn a_manifest_that_a_person_has_found_damaged_is_not_offered_any_more() {
+    let Some(place) = Place::set() else { return };
+    place.copy("first", "private");
+    let manifests = files(&PathBuf::from(place.at("store/lifeboat1/m/manifest")));
+    let manifest = manifests.iter().find(|path| text(path).ends_with(".age"));
+    let mut bytes = std::fs::read(manifest.unwrap()).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(manifest.unwrap(), bytes).unwrap();
+    let verified = lifeboat(&[
+        "offsite",
+        "verify",
+        &place.url,
+        "--key",
+        &place.at("private"),
+    ]);
+    assert!(!verified.status.success());
+    assert!(place.run(&["list"]).contains("CANNOT COME BACK"));
 }
 
 #[test]

@@ -44,21 +44,40 @@ pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> 
     have_gone_on.then(|| copies.iter().copied().filter(is_news).collect())
 }
 
-/// If another member has copied a higher revision than the newest copy has, since a time: that copy, and all except those that the node of the newest one has
-/// made since.
+/// For a newest copy that was made without a quorum: a copy of another member since a time that shows that it is behind, and all copies except those that its node
+/// has made since. That member has a higher revision, or a lower one than this node had before, as after a restore.
 pub(crate) fn without_behind<'c>(
     copies: &[&'c Copy],
     since: &str,
 ) -> Option<(&'c Copy, Vec<&'c Copy>)> {
     let newest = copies.first()?;
-    let mut others = copies.iter().take_while(|copy| *copy.made > *since);
-    let ahead = others.find(|other| {
-        other.key.holder.cluster == newest.key.holder.cluster
-            && node(other) != node(newest)
-            && other.revision > newest.revision
-    })?;
-    let counts = |copy: &&Copy| node(copy) != node(newest) || copy.made < ahead.made;
+    let is_own = |copy: &Copy| node(copy) == node(newest);
+    let recent = copies.iter().take_while(|copy| *copy.made > *since);
+    let mut others = recent
+        .filter(|other| !is_own(other) && other.key.holder.cluster == newest.key.holder.cluster);
+    let was_left = others.clone().next().filter(|other| {
+        let before = copies
+            .iter()
+            .find(|own| is_own(own) && own.made < other.made);
+        before.is_some_and(|before| before.revision > other.revision)
+    });
+    let ahead = was_left.or_else(|| others.find(|other| other.revision > newest.revision))?;
+    let counts = |copy: &&Copy| !is_own(copy) || copy.made < ahead.made;
     Some((ahead, copies.iter().copied().filter(counts).collect()))
+}
+
+/// The copy of another node that has more than one that was made without a quorum, and is nearest to it in time.
+#[must_use]
+pub fn with_more<'c>(than: &Copy, copies: &'c [Copy]) -> Option<&'c Copy> {
+    let made = time_of_name(&than.made)?;
+    let more = copies.iter().filter(|copy| {
+        copy.key.holder.cluster == than.key.holder.cluster
+            && node(copy) != node(than)
+            && copy.revision > than.revision
+    });
+    let apart = |copy: &Copy| Some(time_of_name(&copy.made)?.duration_since(made).abs());
+    let timed = more.filter_map(|copy| Some((apart(copy)?, copy)));
+    Some(timed.min_by_key(|(apart, _)| *apart)?.1)
 }
 
 /// A copy of another node that has much newer data.
@@ -71,12 +90,14 @@ pub struct Newer<'c> {
 /// What another node has that is newer than the newest copy of one. After a restore, its cluster has another ID.
 #[must_use]
 pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
-    let own = copies.iter().find(|copy| node(copy) == node(chosen));
-    // Who takes an older one has a reason.
-    let own = own.filter(|own| own.backup == chosen.backup)?;
-    let (unchanged_since, _) = unchanged_since(own, copies);
-    let since = time_of_name(&unchanged_since.made)?;
     let cluster = chosen.key.holder.cluster;
+    let is_own = |copy: &Copy, id| node(copy) == node(chosen) && copy.key.holder.cluster == id;
+    let from = copies.iter().position(|copy| is_own(copy, cluster))?;
+    let older = copies.get(from..)?;
+    // Who takes an older one has a reason.
+    let own = older.first().filter(|own| own.backup == chosen.backup)?;
+    let (unchanged_since, _) = unchanged_since(own, older);
+    let since = time_of_name(&unchanged_since.made)?;
     let copy = *copies.iter().find(|copy| node(copy) != node(chosen))?;
     let of_its_node = copies.iter().filter(|other| node(other) == node(copy));
     let clusters = of_its_node.map(|other| other.key.holder.cluster);
@@ -85,6 +106,14 @@ pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
         .collect();
     let has_more = match copy.key.holder.cluster == cluster {
         true => copy.revision > chosen.revision,
+        // Then this node has gone on with it, too.
+        false
+            if copies
+                .iter()
+                .any(|own| is_own(own, copy.key.holder.cluster)) =>
+        {
+            false
+        }
         // Two clusters that have a node of this name take turns.
         false => earlier.contains(&cluster) && !earlier.contains(&copy.key.holder.cluster),
     };
@@ -134,6 +163,20 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_a_restore_has_left_behind_does_not_hide_the_running_cluster() {
+        let instead = |all: &[(&str, u64, u32, i64)]| {
+            let all = copies(all);
+            let all: Vec<_> = all.iter().collect();
+            without_behind(&all, "").map(|(_, others)| others[0].revision)
+        };
+        let left = [("c", 1, 9, 203), ("a", 1, 8, 108), ("c", 1, 2, 203)];
+        assert_eq!(instead(&left), Some(108));
+        // It has only just lost its quorum.
+        let last = [("c", 1, 9, 203), ("a", 1, 8, 200), ("c", 1, 2, 100)];
+        assert_eq!(instead(&last), None);
+    }
+
+    #[test]
     fn a_cluster_that_nobody_writes_to_is_not_cut_off() {
         assert_eq!(
             newest(&[("c", 1, 9, 50), ("a", 1, 8, 50), ("c", 1, 2, 50)]),
@@ -172,6 +215,9 @@ mod tests {
             ("a", 1, 1, 50),
         ];
         assert_eq!(newer(2, &twice), a);
+        // It has lost its disk, and runs alone.
+        let alone = [("c", 2, 9, 2), ("a", 1, 8, 90), ("c", 1, 2, 50)];
+        assert_eq!(newer(2, &alone), a);
         // The copy from before the cluster was built again was chosen on purpose.
         let built_again = [
             ("a", 2, 9, 7),

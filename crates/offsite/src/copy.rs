@@ -581,14 +581,16 @@ impl<'s> Shipment<'s> {
     }
 }
 
-/// Whether the cluster has begun again with less since the last copy, and with the same ID. The copies of the lost one must not go as if they were older ones
+/// Whether the cluster has begun again since the last copy, and with the same ID. The copies of the lost one must not go as if they were older ones
 /// of this.
 fn is_built_again(state: &State, backup: &Backup) -> bool {
     let last = state.last.as_ref();
     last.is_some_and(|last| {
         let record = &backup.record;
         let is_later = *backup.name() > *last.backup && record.life != state.life;
-        is_later && record.snapshot.revision < last.revision
+        // It can have passed the old revision already, or a restore has raised it.
+        let are_known = record.life.is_some() && state.life.is_some();
+        is_later && (are_known || record.snapshot.revision < last.revision)
     })
 }
 

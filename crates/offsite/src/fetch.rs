@@ -8,7 +8,7 @@ use crate::packs::{get, read_packs};
 use crate::sealed::{Identities, OpenError, open};
 use crate::state::HashKey;
 use crate::store::{Store, StoreError};
-use crate::stored::{Loss, Stored};
+use crate::stored::{Loss, Stored, mark_damaged};
 use crate::whose::Whose;
 use backup_plan::hex::hex;
 use backup_plan::record::Record;
@@ -108,7 +108,15 @@ pub fn manifest(
             | FetchError::Manifest { .. },
         ) => read_manifest(store, key, identities),
         read => read,
-    }?;
+    };
+    if let Err(FetchError::Open {
+        name,
+        source: OpenError::Damaged(_),
+    }) = &manifest
+    {
+        mark_damaged(store, name);
+    }
+    let manifest = manifest?;
     match signer.filter(|signer| !signer.eq_ignore_ascii_case(&manifest.head.signer)) {
         Some(expected) => Err(FetchError::Signer {
             name: key.to_string(),

@@ -61,7 +61,9 @@ pub enum FetchError {
     File { name: String, file: String },
     #[error("cannot write {path}: {source}")]
     Write { path: PathBuf, source: io::Error },
-    #[error("{place} already exists, with this backup")]
+    #[error(
+        "{place} already exists, with this backup: if `verify` finds damage there, move it away, and fetch it again"
+    )]
     Brought { place: PathBuf },
     #[error(transparent)]
     Transfer(#[from] TransferError),

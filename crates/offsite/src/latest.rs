@@ -112,7 +112,8 @@ pub fn latest(
         let (ahead, others) =
             without_behind(copies, began.as_ref().filter(|_| !record.linearized)?)?;
         let ahead = read(ahead).ok()?;
-        (!is_other_cluster(&record, &ahead)).then_some(others)
+        let has_more = ahead.snapshot.revision > record.snapshot.revision;
+        (!is_other_cluster(&record, &ahead) && (ahead.linearized || has_more)).then_some(others)
     };
     if let Some(others) = without_cut_off(copies).or_else(without_behind) {
         return latest(store, &others, identities, signer);

@@ -1,7 +1,7 @@
 //! Removes what nobody needs any more. Nodes never do it, so that one in wrong hands cannot erase history.
 
 use crate::condition::needs_beside;
-use crate::format::{Beside, Class, Holder, Key, ROOT, removable};
+use crate::format::{Beside, Class, Holder, Key, Needed, ROOT, removable};
 use crate::made::{latest_believed, when_made};
 use crate::store::{Store, StoreError};
 use crate::whose::{Whose, clusters};
@@ -105,6 +105,9 @@ fn prune_cluster(
             }
         }
     }
+    let marked = beside.values().flatten();
+    let marked = marked.filter_map(|name| Beside::Damaged.object(name));
+    let marked: BTreeSet<_> = marked.map(|key| key.short()).collect();
     let needed = |manifest: &Key| {
         // It was written just before its manifest. Somebody else can have written a later one, to let data go.
         let at = |name: &str| written.get(name).copied();
@@ -114,8 +117,17 @@ fn prune_cluster(
             return None;
         }
         let needs = needs_beside(store, manifest).ok()??;
-        let packs = needs.of(&manifest.short())?.into_iter();
-        Some(packs.map(|pack| pack.key.clone()).collect())
+        let packs = needs.of(&manifest.short())?;
+        let has_lost = packs.iter().any(|pack| {
+            let found = sizes.get(&format!("{ROOT}/{}", pack.key));
+            found != Some(&pack.bytes) || marked.contains(&pack.key)
+        });
+        let is_damaged = marked.contains(&manifest.short())
+            || needs.is_damaged(&manifest.short(), *sizes.get(&name)?);
+        Some(Needed {
+            packs: packs.into_iter().map(|pack| pack.key.clone()).collect(),
+            is_broken: has_lost || is_damaged,
+        })
     };
     let manifests = keys.iter().filter(|key| key.is_manifest());
     let manifests = manifests.map(|key| (key, written.get(&key.to_string()).copied()));

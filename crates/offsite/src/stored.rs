@@ -67,9 +67,9 @@ pub(crate) fn check_archives(store: &dyn Store, objects: &mut [StoredObject]) {
     }
 }
 
-/// Lets the node and everybody who lists copies know that a pack is damaged. Returns whether that was possible.
-pub(crate) fn mark_damaged(store: &dyn Store, pack: &str) -> bool {
+/// Lets the node and everybody who lists copies know that an object is damaged. Returns whether that was possible.
+pub(crate) fn mark_damaged(store: &dyn Store, object: &str) -> bool {
     let text = "this object was read, and it is not what its node has sent\n";
-    let mark = Beside::Damaged.name(pack);
+    let mark = Beside::Damaged.name(object);
     store.put(&mark, text.into()).is_ok()
 }

@@ -42,12 +42,14 @@ pub fn latest(
         }
         None => with_most_data(best(candidates, &meant, cluster_uid)?, candidates, &meant),
     };
+    let of_best = candidates.iter().filter(|one| one.life == best.life);
+    let began_at = of_best.map(|one| one.revision).min()?;
     let is_possible = |one: &&Candidate| {
         let is_running = running.is_some_and(|running| running.life == one.life);
         let age = running.map(|running| running.started_at.duration_since(one.started_at));
         // A cluster that was cleaned up, or restored from before a flood of objects, has fewer keys, too.
         let uids = one.cluster_uid.as_ref().zip(best.cluster_uid.as_ref());
-        let is_lost = uids.map_or(one.revision > best.revision, |(one, best)| one != best);
+        let is_lost = uids.map_or(one.revision > began_at, |(one, best)| one != best);
         let is_missed = is_lost && age.is_some_and(|age| age < MISSED) && one.keys / 2 > best.keys;
         let is_meant = settled.is_none() && meant.contains(&one.life);
         one.life != best.life
@@ -373,6 +375,11 @@ mod tests {
         };
         assert_eq!([others(2000, None), others(500, Some("a"))], [0, 0]);
         assert_eq!(others(500, None), 1);
+        // It began below the lost one, and has passed it.
+        let mut all = candidates(&[("a1", "c", 1000), ("a2", "c", 5), ("a3", "c", 2000)]);
+        (all[0].keys, all[2].keys) = (100, 10);
+        all[2].started_at = Timestamp::from_second(100_000).unwrap();
+        assert_eq!(latest(&all, |_| None).unwrap().others.len(), 1);
     }
 
     #[test]

@@ -122,9 +122,9 @@ fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, Strin
         // A time in the future is from a wrong clock.
         newest = newest.max(found.at.filter(|at| *at <= now));
     }
-    // Since the newest evidence, the cluster may have gone on.
+    // Since the newest evidence, the cluster may have gone on: also from where an earlier restore of the same backup began.
     let age_s = newest.map_or(0, |at| now.duration_since(at).as_secs());
-    let by = age_s.saturating_mul(PER_SECOND).max(MARGIN);
+    let by = age_s.saturating_mul(PER_SECOND).saturating_add(MARGIN);
     let reason = format!("{by} above revision {} of {}", highest.0, highest.1);
     (highest.0, by, reason, warnings)
 }
@@ -165,6 +165,15 @@ mod tests {
     }
 
     #[test]
+    fn a_second_restore_of_one_backup_begins_above_what_the_first_one_has_reached() {
+        let backup = [evidence(100, Some("2026-11-22T00:00:00Z"))];
+        let restored = |time| target(Bump::Auto, 100, 100, &backup, at(time)).unwrap();
+        let first = restored("2026-11-22T01:00:00Z").unwrap().revision;
+        let second = restored("2026-11-22T02:00:00Z").unwrap().revision;
+        assert!(second >= first + 3600 * PER_SECOND);
+    }
+
+    #[test]
     fn auto_begins_above_everything_that_is_known() {
         let now = at("2026-11-22T00:00:00Z");
         let decide =
@@ -173,11 +182,14 @@ mod tests {
         // A newer backup of the same repository, from after an earlier restore.
         let restored = evidence(7_000_000_000, Some("2026-11-21T23:59:00Z"));
         let found = decide(&[evidence(6, None), restored.clone()]);
-        assert_eq!(found.revision, 7_000_000_000 + MARGIN);
+        assert_eq!(found.revision, 7_000_000_000 + MARGIN + 60 * PER_SECOND);
         assert!(found.reason.contains("of backup x"), "{}", found.reason);
         // The newest is ten days old: the cluster may have made 10,000 revisions a second since.
         let old = evidence(100, Some("2026-11-12T00:00:00Z"));
-        assert_eq!(decide(&[old]).revision, 100 + 10 * 24 * 3600 * 10_000);
+        assert_eq!(
+            decide(&[old]).revision,
+            100 + MARGIN + 10 * 24 * 3600 * 10_000
+        );
         // What can't be is named, and a time in the future says nothing.
         let found = decide(&[
             evidence(i64::MAX, None),

@@ -5,6 +5,7 @@
 //! - `packed`: a snapshot that is compressed.
 //! - [`scrub`]: kept backups are read again, and repaired.
 
+mod bytes;
 pub(crate) mod digest;
 pub(crate) mod hash_comparison;
 pub(crate) mod packed;

@@ -3,26 +3,27 @@
 //! Levels are cumulative: `trailer` compares the file's SHA-256 with the one at its end, `structure`
 //! walks all pages, `content` reads all records, `member` compares HashKV with that of a live member.
 
+pub(crate) use crate::check::bytes::name_in;
+use crate::check::bytes::{TRAILER, check_blocks, check_trailer, damaged_blocks};
 use crate::check::digest::Hashed;
 use crate::check::hash_comparison::{self, Comparison};
 use crate::check::packed::open_snapshot;
 pub use crate::check::report::{Check, Details, Report};
 use crate::check::snapshot_facts::snapshot_record;
 use crate::disk::device_file::DeviceFile;
-use crate::disk::local_file::{LocalFile, OpenError, read_small};
+use crate::disk::local_file::{LocalFile, OpenError};
 use crate::disk::scratch_file;
 use crate::member::{Connection, MemberClient};
 use crate::progress::{Monitor, side_by_side};
+use crate::repository::Backup;
 use crate::repository::blocks;
 use crate::repository::names::RECORD_FILE;
-use crate::repository::{Backup, MAX_RECORD_BYTES};
-use backup_plan::hex::hex;
-use backup_plan::record::{Level as RecordedLevel, SnapshotRecord};
+use backup_plan::record::SnapshotRecord;
 use etcd_file::bolt::Bolt;
 use etcd_file::check::{Checked, Origin};
 use etcd_file::finding::{Finding, Findings, Severity};
 use etcd_file::mvcc::Summary;
-use etcd_file::snapshot_file::{self, Trailer};
+use etcd_file::snapshot_file::Trailer;
 use etcd_file::{Part, ReadAt};
 use rustix::fs::Advice;
 use std::io;
@@ -163,7 +164,9 @@ impl Verification {
             };
             let unchanged = dir.and_then(|dir| check_blocks(&file, dir, &path, are_whole));
             let bytes = on_disk.as_ref().map_or(&file as &dyn ReadAt, |file| file);
-            unchanged.unwrap_or_else(|| check_trailer(bytes, trailer, options, progress))
+            unchanged.unwrap_or_else(|| {
+                check_trailer(bytes, trailer, options.trailer_optional, progress)
+            })
         };
         let mut of_database = Vec::new();
         let (check, checked) = if options.level >= Level::Structure {
@@ -262,7 +265,6 @@ impl Verification {
     }
 }
 
-const TRAILER: &str = "trailer";
 const FILES: &str = "files";
 const STRUCTURE: &str = "structure";
 const CONTENT: &str = "content";
@@ -311,96 +313,6 @@ pub(crate) fn snapshot_in(path: &Path) -> Result<PathBuf, VerifyError> {
             path: path.into(),
             names,
         }),
-    }
-}
-
-/// Compares the snapshot of an own backup with its block hashes, which is much faster than one SHA-256: these bytes had the right one when the
-/// backup was made. `None` if that cannot be said, or if a block differs.
-fn check_blocks(
-    file: &LocalFile,
-    dir: &Path,
-    snapshot: &Path,
-    are_whole: impl FnOnce(&blocks::Hashes<'_>) -> bool,
-) -> Option<Check> {
-    let start = Instant::now();
-    let backup = Backup::read(dir, &name_in(snapshot)).ok()?;
-    let hashes = backup.block_hashes().ok()?;
-    let hashes = blocks::Hashes::parse(&hashes).ok()?;
-    let is_proven = backup.record.verified.contains(&RecordedLevel::Trailer);
-    let sha256 = backup.record.sha256.get(&file_name(snapshot))?;
-    if !is_proven || hashes.total_bytes() != file.size_bytes() || !are_whole(&hashes) {
-        return None;
-    }
-    let detail = format!("all blocks are as they were written, with SHA-256 {sha256}");
-    Some(Check::new(TRAILER, Some(true), detail, start))
-}
-
-fn file_name(path: &Path) -> String {
-    let name = path.file_name().unwrap_or_default();
-    name.to_string_lossy().into_owned()
-}
-
-fn check_trailer(
-    file: &dyn ReadAt,
-    trailer: Trailer,
-    options: &Options,
-    progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
-) -> Check {
-    let start = Instant::now();
-    let data_bytes = match trailer {
-        Trailer::Present { data_bytes } => data_bytes,
-        Trailer::Absent if options.trailer_optional => {
-            let detail = "no SHA-256 at the end, so it is not proven to be complete: the file must be from a stopped member";
-            return Check::new(TRAILER, None, detail, start);
-        }
-        Trailer::Absent => {
-            let detail = "no SHA-256 at the end: the file is not a snapshot, or it is truncated; for the database of a stopped member use --level content";
-            return Check::new(TRAILER, Some(false), detail, start);
-        }
-        Trailer::Misplaced { odd_bytes } => {
-            let detail = format!(
-                "{odd_bytes} bytes after the last full sector, expected the 32 bytes of a SHA-256: the file is truncated, or data was added"
-            );
-            return Check::new(TRAILER, Some(false), detail, start);
-        }
-    };
-    match snapshot_file::digests(file, data_bytes, progress) {
-        Ok(digests) if digests.stored == digests.computed => {
-            let detail = format!("SHA-256 {}", hex(&digests.computed));
-            Check::new(TRAILER, Some(true), detail, start)
-        }
-        Ok(digests) => {
-            let detail = format!(
-                "SHA-256 is {}, expected {}",
-                hex(&digests.computed),
-                hex(&digests.stored)
-            );
-            Check::new(TRAILER, Some(false), detail, start)
-        }
-        Err(failure) => Check::failed(TRAILER, &failure, start),
-    }
-}
-
-/// The parts of a snapshot that differ from the block hashes.
-fn damaged_blocks(file: &LocalFile, dir: &Path) -> Vec<String> {
-    const REPORTED: usize = 20;
-    // A truncated snapshot has more hashes than blocks. Some more are accepted, but the memory is limited.
-    let max_bytes = blocks::max_bytes(file.size_bytes()).saturating_add(MAX_RECORD_BYTES);
-    let Ok(hashes) = read_small(&dir.join(blocks::FILE), max_bytes) else {
-        return Vec::new();
-    };
-    let mut go_on = |_| std::ops::ControlFlow::Continue(());
-    match blocks::damaged(file, &hashes, REPORTED, &mut go_on) {
-        Ok(places) => places
-            .into_iter()
-            .map(|place| {
-                format!(
-                    "the snapshot differs from what was written at offsets {} to {}",
-                    place.start, place.end
-                )
-            })
-            .collect(),
-        Err(problem) => vec![problem],
     }
 }
 
@@ -458,13 +370,6 @@ pub(crate) fn unchanged_files(backup: &Backup) -> Result<usize, String> {
         }
     }
     Ok(unchanged)
-}
-
-/// The name of the backup that a snapshot belongs to, by the name of its file.
-pub(crate) fn name_in(snapshot: &Path) -> String {
-    let file = file_name(snapshot);
-    let name = file.strip_prefix("snapshot_").unwrap_or(&file);
-    name.strip_suffix(".db").unwrap_or(name).to_string()
 }
 
 /// Compares the record with the content of the snapshot.

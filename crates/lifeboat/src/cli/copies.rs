@@ -3,13 +3,12 @@
 use crate::cli::progress_bar::Bar;
 use crate::cli::stop::UntilStopped;
 use crate::cli::work::Work;
-use crate::cli::{ask, output};
+use crate::cli::{ask, newer_copies, output};
 use backup_store::check::verify::Report;
 use backup_store::repository::{name_of, time_of_name};
 use backup_store::restore::{QUESTION, described};
 use jiff::{SignedDuration, Timestamp};
 use offsite::backups::{TOGETHER, is_other_cluster, of_clusters};
-use offsite::behind::newer_than;
 use offsite::condition::conditions;
 use offsite::fetch::{Copy, copies, fetch};
 use offsite::fetch_error::FetchError;
@@ -18,13 +17,11 @@ use offsite::latest::latest;
 use offsite::sealed::Identities;
 use offsite::store::Store;
 use offsite::turns::is_one_line;
-use offsite::whose::{Whose, clusters_of_nodes};
+use offsite::whose::Whose;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// Of how many other clusters of the same nodes the copies are listed, for a warning alone.
-const MOST_CLUSTERS: usize = 8;
 /// How many copies are tried at most if the newest ones are lost.
 const MOST_TRIES: usize = 100;
 /// How many nodes of a cluster a message names.
@@ -294,13 +291,24 @@ impl WantedCopy<'_> {
                 copy.key.holder.node, copy.backup, copy.revision
             ));
         }
-        if let Some(newer) = self.newer_elsewhere(store, copy) {
-            output::note(&newer);
+        if self.node.is_some() && self.name.is_none() {
+            let is_in_time = |copy: &Copy| self.is_in_time(copy);
+            let warning =
+                newer_copies::of_other_node(store, copy, self.cluster.is_none(), &is_in_time);
+            warning.inspect(|warning| output::note(warning));
         }
         let bar = Bar::new();
         let work = Work::begin()?;
         let monitor = UntilStopped(work.stop.clone(), bar.clone());
-        let bring = |copy: &Copy| fetch(store, copy, how.identities, how.signer, how.to, &monitor);
+        let bring = |copy: &Copy| {
+            let fetched = fetch(store, copy, how.identities, how.signer, how.to, &monitor);
+            if matches!(fetched, Ok(_) | Err(FetchError::Brought { .. })) {
+                bar.finish();
+                let warning = newer_copies::without_quorum(store, copy, how.to);
+                warning.inspect(|warning| output::note(warning));
+            }
+            fetched
+        };
         // The same backup can have several copies, for example for different keys.
         let is_same = |other: &&Copy| {
             (&other.backup, other.revision) == (&copy.backup, copy.revision)
@@ -331,34 +339,6 @@ impl WantedCopy<'_> {
             ),
             false => error.into(),
         })
-    }
-
-    /// Whoever asks for the newest copy of a node may not know that this one was lost before the others, or left behind.
-    fn newer_elsewhere(&self, store: &dyn Store, chosen: &Copy) -> Option<String> {
-        self.node.filter(|_| self.name.is_none())?;
-        let cluster = chosen.key.holder.cluster;
-        let of_cluster = |cluster| {
-            let (node, cluster) = (None, Some(cluster));
-            copies(store, &Whose { node, cluster }).ok()
-        };
-        let mut all = of_cluster(cluster)?;
-        if self.cluster.is_none() {
-            let nodes = all.iter().map(|copy| copy.key.holder.node.clone());
-            let nodes: BTreeSet<_> = nodes.collect();
-            let others = clusters_of_nodes(store, &nodes).ok()?.into_iter();
-            for other in others.filter(|id| *id != cluster).take(MOST_CLUSTERS) {
-                let copies = of_cluster(other)?.into_iter();
-                all.extend(copies.filter(|copy| nodes.contains(&copy.key.holder.node)));
-            }
-        }
-        let mut all: Vec<_> = all.iter().filter(|copy| self.is_in_time(copy)).collect();
-        all.sort_by(|one, other| other.made.cmp(&one.made));
-        let newer = newer_than(chosen, &all)?;
-        let (node, other) = (&chosen.key.holder.node, &newer.copy.key.holder.node);
-        Some(format!(
-            "warning: {other} has a newer copy, {}. {node} has nothing newer than {}: `--node {other}` takes the newer one",
-            newer.copy.backup, newer.unchanged_since.backup,
-        ))
     }
 
     /// The older copies of the same life of the cluster, newest first.

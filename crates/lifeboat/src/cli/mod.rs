@@ -9,6 +9,8 @@ pub(crate) mod flags;
 #[cfg(feature = "offsite")]
 pub(crate) mod logged_copy;
 pub(crate) mod logging;
+#[cfg(feature = "offsite")]
+mod newer_copies;
 pub(crate) mod output;
 pub(crate) mod progress_bar;
 pub(crate) mod report;

@@ -16,5 +16,5 @@ pub use key::{Holder, Key, Kind, LineageId, ROOT, time_of, time_text};
 pub use loss::Loss;
 pub use manifest::{File, Head, Manifest, ManifestError, Pack, from_hex};
 pub use needs::{Beside, NeededPack, Needs, NeedsOfCopy, Sum, rows, short_sum, sum_of};
-pub use prune::{last_of_lost, removable};
+pub use prune::{Needed, last_of_lost, removable};
 pub use unit::UNIT_BYTES;

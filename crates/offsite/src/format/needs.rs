@@ -15,7 +15,7 @@ const VERSION: u32 = 1;
 pub enum Beside {
     /// Beside a manifest: the [`Needs`] of its lineage.
     Needs,
-    /// Beside a pack: somebody has read it, and it is not what was sent.
+    /// Beside a pack or a manifest: somebody has read it, and it is not what was sent.
     Damaged,
 }
 

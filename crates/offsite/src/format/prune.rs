@@ -16,6 +16,13 @@ const MOST_ENDS: usize = 16;
 /// When the copy with this manifest was made, as the name of a backup of that time.
 type Made<'m> = dyn Fn(&Key) -> String + 'm;
 
+/// What a copy needs.
+pub struct Needed {
+    pub packs: BTreeSet<String>,
+    /// Whether the store has lost or damaged one of them, or the manifest.
+    pub is_broken: bool,
+}
+
 /// The nodes that make copies now. A cluster with another ID shows nothing of this one: it can be a restored one, or just have nodes with the same names.
 fn nodes_at_work<'k>(keys: &'k [Key], made: &Made<'_>, now: Timestamp) -> BTreeSet<(u64, &'k str)> {
     // One that was named by a wrong clock is no sign of life.
@@ -42,7 +49,7 @@ fn day(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d_%H%M%S").to_string()
 }
 
-/// The objects of a cluster that nobody needs any more at this time. `needed` are the packs that a copy needs, if that is known.
+/// The objects of a cluster that nobody needs any more at this time. `needed` says what a copy needs, if that is known.
 ///
 /// A node that makes no copies any more keeps its newest ones, whatever their names say: they may be all that is left of a cluster. With
 /// `forget`, they go too.
@@ -50,7 +57,7 @@ fn day(time: Timestamp) -> String {
 pub fn removable<'k>(
     keys: &'k [Key],
     made: &Made<'_>,
-    needed: &dyn Fn(&Key) -> Option<BTreeSet<String>>,
+    needed: &dyn Fn(&Key) -> Option<Needed>,
     now: Timestamp,
     forget: bool,
 ) -> Vec<&'k Key> {
@@ -60,18 +67,22 @@ pub fn removable<'k>(
     let since = day(now.checked_sub(YEAR).unwrap_or(Timestamp::MIN));
     let mut lost = ends_of_lineages(keys, made, &since);
     lost.extend(last_of_lost(keys.iter()));
+    let mut manifests: HashMap<&Holder, Vec<&Key>> = HashMap::new();
+    for key in keys.iter().filter(|key| key.is_manifest()) {
+        manifests.entry(&key.holder).or_default().push(key);
+    }
     // What does not expire needs nothing that does.
-    lost.retain(|_, last| is_expired(last));
-    let lost: HashMap<_, _> = lost
-        .into_iter()
-        .map(|(holder, last)| (holder, (last, needed(last))))
-        .collect();
+    manifests.retain(|_, all| !forget && all.iter().any(|key| is_active(key) && is_expired(key)));
+    let staying = manifests.into_iter().filter_map(|(holder, all)| {
+        Some((holder, last_and_last_whole(lost.get(holder)?, all, needed)))
+    });
+    let staying: HashMap<_, _> = staying.collect();
     // Of a cluster that was built again, the last copy stays with all that it can need.
     let is_last = |key: &Key| {
-        let last = lost.get(&key.holder);
-        last.is_some_and(|(last, needed)| match needed {
+        let mut copies = staying.get(&key.holder).into_iter().flatten();
+        copies.any(|(last, needed)| match needed {
             _ if key.is_manifest() => *last == key,
-            Some(needed) => needed.contains(&key.short()),
+            Some(needed) => needed.packs.contains(&key.short()),
             None => key.expires >= last.expires,
         })
     };
@@ -79,6 +90,28 @@ pub fn removable<'k>(
         .iter()
         .filter(|key| is_expired(key) && (forget || is_active(key) && !is_last(key)));
     removable.collect()
+}
+
+/// The last copy of a lineage, and if that is broken, the last one that is not. Both stay: anyone who can write can call an object damaged.
+fn last_and_last_whole<'k>(
+    last: &'k Key,
+    mut manifests: Vec<&'k Key>,
+    needed: &dyn Fn(&Key) -> Option<Needed>,
+) -> Vec<(&'k Key, Option<Needed>)> {
+    /// Each takes a request. A lineage that is cleaned up has fewer copies.
+    const TRIES: usize = 200;
+    let is_broken = |needed: &Option<Needed>| needed.as_ref().is_some_and(|one| one.is_broken);
+    let of_last = needed(last);
+    if !is_broken(&of_last) {
+        return vec![(last, of_last)];
+    }
+    manifests.sort_unstable_by(|one, other| other.kind.cmp(&one.kind));
+    let mut older = manifests
+        .into_iter()
+        .take(TRIES)
+        .map(|key| (key, needed(key)));
+    let whole = older.find(|(_, needed)| !is_broken(needed));
+    [(last, of_last)].into_iter().chain(whole).collect()
 }
 
 /// The last manifest of each lineage that ended after this time. Its node can have lost its state alone, or the cluster with it: a restore can raise the
@@ -171,7 +204,7 @@ mod tests {
 
     fn removed<'k>(
         keys: &'k [Key],
-        needed: &dyn Fn(&Key) -> Option<BTreeSet<String>>,
+        needed: &dyn Fn(&Key) -> Option<Needed>,
         now: Timestamp,
         forget: bool,
     ) -> Vec<&'k Key> {
@@ -276,7 +309,10 @@ mod tests {
         ];
         let needed = |last: &Key| {
             assert_eq!(last, &keys[0]);
-            Some(BTreeSet::from([keys[2].short()]))
+            Some(Needed {
+                packs: BTreeSet::from([keys[2].short()]),
+                is_broken: false,
+            })
         };
         assert_eq!(removed(&keys, &needed, now, false), [&keys[1]]);
         // What nobody can say stays.

@@ -43,7 +43,7 @@ pub(super) struct Args {
 /// A backup of a cluster. Scripts depend on its JSON.
 #[derive(Serialize)]
 struct Listed {
-    /// The name of the newest of its copies.
+    /// The name of the copy with the highest revision: that is the newest one, unless a member was behind.
     name: String,
     cluster: String,
     revision: i64,
@@ -128,11 +128,11 @@ impl Listed {
             let (_, former) = former.iter().find(|(copy, _)| *copy == end)?;
             Some(former.clone())
         };
-        let newest = backup.first()?;
+        let newest = backup.iter().rev().max_by_key(|copy| copy.revision)?;
         Some(Listed {
             name: newest.backup.clone(),
             cluster: format!("{:x}", newest.key.holder.cluster),
-            revision: backup.iter().map(|copy| copy.revision).max()?,
+            revision: newest.revision,
             copies: backup
                 .into_iter()
                 .map(|copy| {
