@@ -540,6 +540,10 @@ fn a_lost_cluster_is_not_forgotten_because_the_next_one_has_passed_its_revision(
     stage.write(30);
     stage.back_up();
     stage.copy();
+    stage.clock.move_by(2 * DAY);
+    stage.back_up();
+    stage.copy();
+    stage.clock.move_by(60);
     stage.write(1);
     let lost = stage.back_up();
     stage.copy();

@@ -389,3 +389,40 @@ fn a_restore_can_be_practised_beside_the_cluster_as_the_page_says() {
     );
     assert!(!drill.exists());
 }
+
+#[test]
+fn members_that_are_restored_with_one_token_begin_at_one_revision() {
+    let dir = TempDir::new().unwrap();
+    let Some(mut clock) = node::clock::Clock::new(dir.path()) else {
+        return;
+    };
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let backups = dir.path().join("backups");
+    let server = Server::start(&binaries);
+    server.client().put(b"key", b"value");
+    let made = backup_once(&server, &backups, &[]);
+    assert!(made.status.success(), "{}", told(&made));
+    let revisions = [1, 2].map(|member| {
+        clock.move_by(60);
+        let mut restore = node::command(&[
+            "restore",
+            "latest",
+            &format!("--backup-path={}", text(&backups)),
+            &format!("--data-dir={}/{member}", text(dir.path())),
+            &format!("--name=m{member}"),
+            "--initial-cluster=m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380",
+            &format!("--initial-advertise-peer-urls=https://10.0.0.{member}:2380"),
+            "--initial-cluster-token=a token",
+            "--bump-revision=auto",
+            "--output=json",
+        ]);
+        clock.show_to(&mut restore);
+        let restored = restore.output().unwrap();
+        assert!(restored.status.success(), "{}", told(&restored));
+        let result: serde_json::Value = serde_json::from_slice(&restored.stdout).unwrap();
+        result["revision"].as_i64().unwrap()
+    });
+    assert_eq!(revisions[0], revisions[1]);
+}

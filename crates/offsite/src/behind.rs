@@ -45,7 +45,7 @@ pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> 
 }
 
 /// For a newest copy that was made without a quorum: a copy of another member since a time that shows that it is behind, and all copies except those that its node
-/// has made since. That member has a higher revision, or a lower one than this node had before, as after a restore.
+/// has made since. That member has a higher revision, or a lower one while this one stood still, as after a restore.
 pub(crate) fn without_behind<'c>(
     copies: &[&'c Copy],
     since: &str,
@@ -59,21 +59,24 @@ pub(crate) fn without_behind<'c>(
         let before = copies
             .iter()
             .find(|own| is_own(own) && own.made < other.made);
-        before.is_some_and(|before| before.revision > other.revision)
+        before.is_some_and(|before| {
+            before.revision == newest.revision && before.revision > other.revision
+        })
     });
     let ahead = was_left.or_else(|| others.find(|other| other.revision > newest.revision))?;
     let counts = |copy: &&Copy| !is_own(copy) || copy.made < ahead.made;
     Some((ahead, copies.iter().copied().filter(counts).collect()))
 }
 
-/// The copy of another node that has more than one that was made without a quorum, and is nearest to it in time.
+/// The copy of another node that has more than one that was made without a quorum, and is nearest to it in time. Those from before `since` are of a former cluster.
 #[must_use]
-pub fn with_more<'c>(than: &Copy, copies: &'c [Copy]) -> Option<&'c Copy> {
+pub fn with_more<'c>(than: &Copy, copies: &'c [Copy], since: &str) -> Option<&'c Copy> {
     let made = time_of_name(&than.made)?;
     let more = copies.iter().filter(|copy| {
         copy.key.holder.cluster == than.key.holder.cluster
             && node(copy) != node(than)
             && copy.revision > than.revision
+            && *copy.made > *since
     });
     let apart = |copy: &Copy| Some(time_of_name(&copy.made)?.duration_since(made).abs());
     let timed = more.filter_map(|copy| Some((apart(copy)?, copy)));
@@ -174,6 +177,16 @@ mod tests {
         // It has only just lost its quorum.
         let last = [("c", 1, 9, 203), ("a", 1, 8, 200), ("c", 1, 2, 100)];
         assert_eq!(instead(&last), None);
+        // Two runs have overtaken each other, long before.
+        let overtaken = [("c", 1, 9, 9000), ("a", 1, 3, 1000), ("c", 1, 2, 1005)];
+        assert_eq!(instead(&overtaken), None);
+    }
+
+    #[test]
+    fn nobody_is_sent_to_a_former_cluster_for_more_data() {
+        let all = copies(&[("c", 1, 9, 50), ("a", 1, 8, 50), ("a", 1, 2, 9000)]);
+        assert!(with_more(&all[0], &all, "2027-01-01_050000").is_none());
+        assert!(with_more(&all[0], &all, "2027-01-01_010000").is_some());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Whether copies can come back: by what a store lists, and by what their nodes say that they need.
 
-use crate::fetch::Copy;
+use crate::fetch::{Copy, MAX_MANIFEST_BYTES};
 use crate::format::{Beside, Holder, Key, Needs, ROOT, sum_of};
 use crate::store::{Store, StoreError};
 use crate::stored::{Loss, Stored};
@@ -53,7 +53,8 @@ pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Conditio
         let readable = readable_again(store, &needs, &stored);
         for copy in copies {
             let manifest = copy.key.short();
-            if copy.is_marked || needs.is_damaged(&manifest, copy.bytes) {
+            let is_marked = copy.is_marked && !is_whole_again(store, &needs, &manifest);
+            if is_marked || needs.is_damaged(&manifest, copy.bytes) {
                 known.insert(&copy.key, Condition::Lost(Loss::Damaged));
                 continue;
             }
@@ -92,6 +93,19 @@ pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Conditio
         }
     }
     Ok(found)
+}
+
+/// Whether a manifest that somebody has called damaged is what its node has sent.
+fn is_whole_again(store: &dyn Store, needs: &Needs, manifest: &str) -> bool {
+    let mut sums = needs.sums(manifest).into_iter();
+    sums.find(|(key, _)| key == manifest)
+        .is_some_and(|(_, sum)| {
+            let object = store.get(
+                &format!("{ROOT}/{manifest}"),
+                sum.bytes.min(MAX_MANIFEST_BYTES),
+            );
+            object.is_ok_and(|object| sum_of(&object) == sum.sha256)
+        })
 }
 
 /// The packs that somebody could not read, and that can be read now: the store or the way to it may have had a fault, or somebody has restored them from an

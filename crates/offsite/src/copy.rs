@@ -19,12 +19,12 @@ use crate::store::{Put, Store};
 use backup_plan::hex::hex;
 use backup_store::disk::device_file::DeviceFile;
 use backup_store::progress::Monitor;
-use backup_store::repository::{Backup, Repository};
+use backup_store::repository::{Backup, Repository, time_of_name};
 use bytes::Bytes;
 use etcd_file::Part;
 use etcd_file::bolt::{Bolt, unused_blocks};
 use etcd_file::snapshot_file::Trailer;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use ring::digest::{SHA256, digest};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read};
@@ -584,13 +584,17 @@ impl<'s> Shipment<'s> {
 /// Whether the cluster has begun again since the last copy, and with the same ID. The copies of the lost one must not go as if they were older ones
 /// of this.
 fn is_built_again(state: &State, backup: &Backup) -> bool {
+    const DAY: SignedDuration = SignedDuration::from_hours(24);
     let last = state.last.as_ref();
     last.is_some_and(|last| {
         let record = &backup.record;
         let is_later = *backup.name() > *last.backup && record.life != state.life;
-        // It can have passed the old revision already, or a restore has raised it.
-        let are_known = record.life.is_some() && state.life.is_some();
-        is_later && (are_known || record.snapshot.revision < last.revision)
+        // It can have passed the old revision already, or a restore has raised it. But a node that keeps no backup names a new life each time.
+        let began = state.life.as_deref().and_then(time_of_name);
+        let lasted = began.zip(time_of_name(&last.backup));
+        let has_lasted = lasted.is_some_and(|(began, last)| last.duration_since(began) >= DAY);
+        is_later
+            && (has_lasted && record.life.is_some() || record.snapshot.revision < last.revision)
     })
 }
 

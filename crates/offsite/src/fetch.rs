@@ -26,7 +26,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// A manifest of the largest database that etcd can have is far smaller.
-const MAX_MANIFEST_BYTES: u64 = 32 << 20;
+pub(crate) const MAX_MANIFEST_BYTES: u64 = 32 << 20;
 
 /// A copy, as its name describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]

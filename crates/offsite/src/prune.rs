@@ -6,6 +6,7 @@ use crate::made::{latest_believed, when_made};
 use crate::store::{Store, StoreError};
 use crate::whose::{Whose, clusters};
 use jiff::{SignedDuration, Timestamp};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// What is beside an object that does not exist any more stays no longer than that could.
@@ -32,6 +33,15 @@ pub struct Pruned {
     pub refused: u64,
     /// Why, of the first ones.
     pub refusals: Vec<StoreError>,
+}
+
+impl Pruned {
+    fn refuse(&mut self, objects: u64, why: StoreError) {
+        self.refused += objects;
+        if self.refusals.len() < SHOWN {
+            self.refusals.push(why);
+        }
+    }
 }
 
 /// Removes the expired objects of some nodes. With `forget`, also the last ones of a node that makes no copies any more.
@@ -108,6 +118,7 @@ fn prune_cluster(
     let marked = beside.values().flatten();
     let marked = marked.filter_map(|name| Beside::Damaged.object(name));
     let marked: BTreeSet<_> = marked.map(|key| key.short()).collect();
+    let unread = RefCell::new(HashMap::new());
     let needed = |manifest: &Key| {
         // It was written just before its manifest. Somebody else can have written a later one, to let data go.
         let at = |name: &str| written.get(name).copied();
@@ -116,7 +127,13 @@ fn prune_cluster(
         if beside.duration_since(own) > MOST_BETWEEN {
             return None;
         }
-        let needs = needs_beside(store, manifest).ok()??;
+        let needs = match needs_beside(store, manifest) {
+            Err(error @ StoreError::Failed { .. }) => {
+                unread.borrow_mut().insert(manifest.holder.clone(), error);
+                None
+            }
+            read => read.ok()?,
+        }?;
         let packs = needs.of(&manifest.short())?;
         let has_lost = packs.iter().any(|pack| {
             let found = sizes.get(&format!("{ROOT}/{}", pack.key));
@@ -136,6 +153,14 @@ fn prune_cluster(
     let made = when_made(manifests, now);
     let made = |key: &Key| made.get(key).cloned().unwrap_or_default();
     let mut expired = removable(&keys, &made, &needed, now, forget);
+    // Their last copy may be broken, and then an expired one must stay.
+    for (holder, error) in unread.take() {
+        let before = expired.len();
+        expired.retain(|key| key.holder != holder);
+        if expired.len() < before {
+            pruned.refuse((before - expired.len()) as u64, error);
+        }
+    }
     // Manifests first: one without its packs would be a copy that cannot come back. What a policy protects for a while is at the end.
     expired.sort_by_key(|key| (!key.is_manifest(), key.expires));
     let mut protected: HashMap<&Holder, Timestamp> = HashMap::new();
@@ -160,10 +185,7 @@ fn prune_cluster(
                         return Err(error);
                     }
                 }
-                pruned.refused += 1;
-                if pruned.refusals.len() < SHOWN {
-                    pruned.refusals.push(error);
-                }
+                pruned.refuse(1, error);
                 let refused = pruned.refused - refused_before;
                 if pruned.removed == removed_before && refused >= GIVE_UP {
                     return Ok(());

@@ -1,7 +1,7 @@
 //! What a node knows before it makes a copy: its state, compared with what the store has. What is lost is sent again with the next copy.
 
 use crate::copy_error::CopyError;
-use crate::format::{Key, Kind, ROOT, time_text};
+use crate::format::{Beside, Key, Kind, ROOT, time_text};
 use crate::left_behind;
 use crate::read_back::{READ_EACH_DAY, read_manifests, read_some};
 use crate::state::{Made, State, StoredPack};
@@ -139,7 +139,12 @@ fn note_losses(
     now: Timestamp,
 ) {
     for copy in &mut state.copies {
-        let is_damaged = copy.is_damaged();
+        // A person has found it damaged, and this node has not read it since.
+        let note = Beside::Damaged.name(&format!("{ROOT}/{}", copy.manifest));
+        let note = manifests.iter().find(|found| found.name == note);
+        let is_noted =
+            note.is_some_and(|note| copy.read.is_none_or(|(at, _)| Some(at) < note.written_at));
+        let is_damaged = copy.is_damaged() || is_noted;
         let Made {
             manifest,
             packs,

@@ -25,6 +25,8 @@ pub enum Bump {
     To(i64),
     /// Above every revision that is known of, with a margin.
     Auto,
+    /// The same for one of several members that each decide alone. It does not depend on the time, as long as the newest evidence is of the last day.
+    AutoOnEach,
 }
 
 /// A revision that someone may have seen.
@@ -84,7 +86,9 @@ pub fn target(
             Vec::new(),
         ),
         Bump::To(revision) => (0, revision, "as ordered".into(), Vec::new()),
-        Bump::Auto => auto(current, evidence, now),
+        // An earlier restore of the same backup began at the margin, and may have gone on from there.
+        Bump::Auto => auto(current, evidence, now, |since| since.saturating_add(MARGIN)),
+        Bump::AutoOnEach => auto(current, evidence, now, |since| since.max(MARGIN)),
     };
     let revision = from
         .checked_add(by)
@@ -104,7 +108,12 @@ pub fn target(
     }))
 }
 
-fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, String, Vec<String>) {
+fn auto(
+    current: i64,
+    evidence: &[Evidence],
+    now: Timestamp,
+    with_margin: fn(i64) -> i64,
+) -> (i64, i64, String, Vec<String>) {
     let mut highest = (current, "the snapshot");
     let mut newest: Option<Timestamp> = None;
     let mut warnings = Vec::new();
@@ -122,9 +131,9 @@ fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, Strin
         // A time in the future is from a wrong clock.
         newest = newest.max(found.at.filter(|at| *at <= now));
     }
-    // Since the newest evidence, the cluster may have gone on: also from where an earlier restore of the same backup began.
+    // Since the newest evidence, the cluster may have gone on.
     let age_s = newest.map_or(0, |at| now.duration_since(at).as_secs());
-    let by = age_s.saturating_mul(PER_SECOND).saturating_add(MARGIN);
+    let by = with_margin(age_s.saturating_mul(PER_SECOND));
     let reason = format!("{by} above revision {} of {}", highest.0, highest.1);
     (highest.0, by, reason, warnings)
 }

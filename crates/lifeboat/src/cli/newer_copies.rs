@@ -52,10 +52,11 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
         return None;
     }
     let all = of_cluster(store, copy.key.holder.cluster).unwrap_or_default();
-    let advice = match with_more(copy, &all) {
+    let life = brought.record.life.as_ref();
+    let advice = match life.and_then(|since| with_more(copy, &all, since)) {
         Some(more) => format!(
-            "{} of {} has more, up to revision {}: to take it, give its name",
-            more.backup, more.key.holder.node, more.revision
+            "{} of {} has more, up to revision {}: to take it, give its name, and not the node {}",
+            more.backup, more.key.holder.node, more.revision, copy.key.holder.node
         ),
         None => format!(
             "If other members went on without it, `etcd-lifeboat offsite list {}` shows their copies",

@@ -4,12 +4,14 @@ use super::broken::Broken;
 use super::{BACKUPS, Node, open_with};
 use backup_plan::hex::hex;
 use backup_store::progress::{Monitor, Silent};
+use backup_store::repository::name_of;
 use jiff::{SignedDuration, Timestamp};
 use offsite::condition::{Condition, conditions};
 use offsite::copy::Copied;
 use offsite::fetch::{copies, fetch, manifest};
 use offsite::fetch_error::FetchError;
-use offsite::format::{Beside, Key};
+use offsite::format::{Beside, Key, Kind, LineageId};
+use offsite::prune::prune;
 use offsite::sealed::Identities;
 use offsite::store::{Store, StoreSettings, StoreUrl};
 use offsite::stored::Loss;
@@ -162,6 +164,76 @@ fn a_cluster_that_was_built_again_with_the_same_id_has_copies_of_its_own() {
     later.record.life = Some(BACKUPS[1].into());
     let again = lineage(other.copy_of(now, &later, &*store).unwrap());
     assert!(again.0 == first.0 && again.1 != first.1);
+}
+
+#[test]
+fn a_node_that_removes_each_backup_after_its_copy_still_sends_only_changes() {
+    let node = Node::new();
+    let store = directory(&node);
+    let lineages = BACKUPS.map(|name| {
+        let mut backup = node.backup(name);
+        // Nothing is there to compare it with.
+        backup.record.life = Some(name.into());
+        let copied = node.copy_of(Timestamp::now(), &backup, &*store).unwrap();
+        Key::parse_short(&copied.copy.manifest).unwrap().holder
+    });
+    assert_eq!(lineages[0], lineages[1]);
+}
+
+#[test]
+fn a_note_on_a_manifest_lets_the_node_copy_again_and_hides_no_whole_copy() {
+    let node = Node::new();
+    let store = directory(&node);
+    let first = node.copy(BACKUPS[0], &*store).unwrap();
+    let note = Beside::Damaged.name(&format!("lifeboat1/{}", first.copy.manifest));
+    store.put(&note, "a bad cable".into()).unwrap();
+    let unable_to_read = Broken::new(directory(&node), |what, _| what == "read");
+    let later = Timestamp::now() + SignedDuration::from_mins(1);
+    assert!(
+        !node
+            .copy_at(later, BACKUPS[0], &unable_to_read)
+            .unwrap()
+            .existed
+    );
+    let is_whole = |condition: &Condition| matches!(condition, Condition::Whole { .. });
+    assert_eq!(shown(&*store).iter().filter(|one| is_whole(one)).count(), 2);
+}
+
+#[test]
+fn a_cleanup_that_cannot_see_what_the_last_copy_needs_removes_none_of_its_node() {
+    let node = Node::new();
+    let store = directory(&node);
+    let now = Timestamp::now();
+    for name in BACKUPS {
+        node.copy(name, &*store).unwrap();
+    }
+    let mut newest = copies(&*store, &Whose::default()).unwrap().remove(0).key;
+    let needs = Beside::Needs.name(&newest.to_string());
+    let mut put = |expires, kind| {
+        (newest.expires, newest.kind) = (expires, kind);
+        store.put(&newest.to_string(), "x".into()).unwrap();
+        newest.holder.lineage = LineageId(1);
+    };
+    let (backup, revision) = ("2026-12-01_000000".into(), 1);
+    put(
+        now - SignedDuration::from_hours(99),
+        Kind::Manifest { backup, revision },
+    );
+    // The cluster was built again.
+    let (backup, revision) = (name_of(now), 1);
+    put(
+        now + SignedDuration::from_hours(99),
+        Kind::Manifest { backup, revision },
+    );
+    let failing = Broken::new(directory(&node), move |_, name| name == needs);
+    let pruned = prune(&failing, &Whose::default(), false, false).unwrap();
+    assert_eq!((pruned.removed, pruned.refused), (0, 1));
+    assert_eq!(
+        prune(&*store, &Whose::default(), false, false)
+            .unwrap()
+            .removed,
+        1
+    );
 }
 
 #[test]
