@@ -45,7 +45,7 @@ pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> 
 }
 
 /// For a newest copy that was made without a quorum: a copy of another member since a time that shows that it is behind, and all copies except those that its node
-/// has made since. That member has a higher revision, or a lower one while this one stood still, as after a restore.
+/// has made since. That member has a higher revision, or a lower one than this node had before, as after a restore.
 pub(crate) fn without_behind<'c>(
     copies: &[&'c Copy],
     since: &str,
@@ -59,8 +59,11 @@ pub(crate) fn without_behind<'c>(
         let before = copies
             .iter()
             .find(|own| is_own(own) && own.made < other.made);
+        let mut earlier = others.clone().filter(|copy| node(copy) == node(other));
+        let has_fallen = earlier.any(|copy| copy.revision > other.revision);
+        // Without one of both, two runs can just have overtaken each other.
         before.is_some_and(|before| {
-            before.revision == newest.revision && before.revision > other.revision
+            before.revision > other.revision && (has_fallen || before.revision == newest.revision)
         })
     });
     let ahead = was_left.or_else(|| others.find(|other| other.revision > newest.revision))?;
@@ -174,6 +177,13 @@ mod tests {
         };
         let left = [("c", 1, 9, 203), ("a", 1, 8, 108), ("c", 1, 2, 203)];
         assert_eq!(instead(&left), Some(108));
+        let busy = [
+            ("c", 1, 9, 203),
+            ("a", 1, 8, 108),
+            ("c", 1, 2, 200),
+            ("a", 1, 1, 199),
+        ];
+        assert_eq!(instead(&busy), Some(108));
         // It has only just lost its quorum.
         let last = [("c", 1, 9, 203), ("a", 1, 8, 200), ("c", 1, 2, 100)];
         assert_eq!(instead(&last), None);

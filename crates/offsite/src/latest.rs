@@ -112,8 +112,11 @@ pub fn latest(
         let (ahead, others) =
             without_behind(copies, began.as_ref().filter(|_| !record.linearized)?)?;
         let ahead = read(ahead).ok()?;
+        // A compaction can lower the revision in the name, too.
+        let is_restored =
+            ahead.linearized && ahead.snapshot.revision >= ahead.snapshot.compact_revision;
         let has_more = ahead.snapshot.revision > record.snapshot.revision;
-        (!is_other_cluster(&record, &ahead) && (ahead.linearized || has_more)).then_some(others)
+        (!is_other_cluster(&record, &ahead) && (is_restored || has_more)).then_some(others)
     };
     if let Some(others) = without_cut_off(copies).or_else(without_behind) {
         return latest(store, &others, identities, signer);

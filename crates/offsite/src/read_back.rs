@@ -1,8 +1,8 @@
 //! Reads packs back by turns, because a list does not show what a store has damaged. Nobody needs a key to see whether a pack is what was sent.
 
-use crate::format::ROOT;
+use crate::format::{Beside, ROOT};
 use crate::state::{Checked, Made, StoredPack};
-use crate::store::{Store, StoreError};
+use crate::store::{Store, StoreError, StoredObject};
 use crate::stored::{Loss, Stored, mark_damaged};
 use backup_plan::hex::hex;
 use backup_store::progress::Monitor;
@@ -112,20 +112,27 @@ fn in_order(packs: &BTreeMap<u32, StoredPack>, stored: &Stored, is_turn: bool) -
 /// How many manifests are read back each day. They are small, and there are some 80.
 const MANIFESTS_EACH_DAY: usize = 10;
 
-/// Once a day, reads the manifests that have waited longest.
+/// Whether a person has found a manifest damaged, and this node has not read it since.
+pub(crate) fn is_noted(made: &Made, listed: &[StoredObject]) -> bool {
+    let note = Beside::Damaged.name(&format!("{ROOT}/{}", made.manifest));
+    let note = listed.iter().find(|found| found.name == note);
+    note.is_some_and(|note| made.read.is_none_or(|(at, _)| Some(at) < note.written_at))
+}
+
+/// Reads the manifests that a person has found damaged, and once a day those that have waited longest.
 pub(crate) fn read_manifests(
     copies: &mut [Made],
     checked: &Checked,
+    listed: &[StoredObject],
     store: &dyn Store,
     now: Timestamp,
 ) {
-    if !checked.is_turn(now) {
-        return;
-    }
     let mut waiting: Vec<_> = copies.iter_mut().collect();
-    waiting.retain(|made| made.object.is_some());
+    waiting
+        .retain(|made| made.object.is_some() && (checked.is_turn(now) || is_noted(made, listed)));
     // New ones wait, too: there can be more of them each day than are read.
     waiting.sort_by_key(|made| match made.read {
+        _ if is_noted(made, listed) => None,
         Some((at, _)) => Some(at),
         None => made.backed_up_at(),
     });

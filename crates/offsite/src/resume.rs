@@ -1,9 +1,9 @@
 //! What a node knows before it makes a copy: its state, compared with what the store has. What is lost is sent again with the next copy.
 
 use crate::copy_error::CopyError;
-use crate::format::{Beside, Key, Kind, ROOT, time_text};
+use crate::format::{Key, Kind, ROOT, time_text};
 use crate::left_behind;
-use crate::read_back::{READ_EACH_DAY, read_manifests, read_some};
+use crate::read_back::{READ_EACH_DAY, is_noted, read_manifests, read_some};
 use crate::state::{Made, State, StoredPack};
 use crate::store::{Store, StoredObject};
 use crate::stored::{Loss, Stored, check_archives};
@@ -70,7 +70,7 @@ pub(crate) fn resume(
     let mut packs = std::mem::take(&mut state.packs);
     packs.append(&mut state.lost);
     packs.retain(|_, pack| stays(&pack.key));
-    read_manifests(&mut state.copies, &state.checked, store, now);
+    read_manifests(&mut state.copies, &state.checked, &manifests, store, now);
     let mut read_bytes = 0;
     if state.checked.is_turn(now) && !packs.is_empty() {
         let own = state.holder();
@@ -139,12 +139,7 @@ fn note_losses(
     now: Timestamp,
 ) {
     for copy in &mut state.copies {
-        // A person has found it damaged, and this node has not read it since.
-        let note = Beside::Damaged.name(&format!("{ROOT}/{}", copy.manifest));
-        let note = manifests.iter().find(|found| found.name == note);
-        let is_noted =
-            note.is_some_and(|note| copy.read.is_none_or(|(at, _)| Some(at) < note.written_at));
-        let is_damaged = copy.is_damaged() || is_noted;
+        let is_damaged = copy.is_damaged() || is_noted(copy, manifests);
         let Made {
             manifest,
             packs,

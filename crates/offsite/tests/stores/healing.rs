@@ -200,6 +200,19 @@ fn a_note_on_a_manifest_lets_the_node_copy_again_and_hides_no_whole_copy() {
 }
 
 #[test]
+fn a_node_that_can_read_believes_no_wrong_note_on_a_manifest() {
+    let node = Node::new();
+    let store = directory(&node);
+    let first = node.copy(BACKUPS[0], &*store).unwrap();
+    // That was all that it reads on this day.
+    node.copy(BACKUPS[0], &*store).unwrap();
+    let note = Beside::Damaged.name(&format!("lifeboat1/{}", first.copy.manifest));
+    store.put(&note, "a bad cable".into()).unwrap();
+    let later = Timestamp::now() + SignedDuration::from_mins(1);
+    assert!(node.copy_at(later, BACKUPS[0], &*store).unwrap().existed);
+}
+
+#[test]
 fn a_cleanup_that_cannot_see_what_the_last_copy_needs_removes_none_of_its_node() {
     let node = Node::new();
     let store = directory(&node);
