@@ -304,7 +304,9 @@ fn on_a_controller_of_k0s_the_unit_makes_proven_backups_from_its_first_start() {
         std::thread::sleep(Duration::from_millis(100));
     };
     assert!(listed.contains("content"), "{listed}");
-    let (_, archived) = run("tar -tzf /var/lib/etcd-auto-backup/*/static_kuberesources_*.tar.gz");
+    // The schedule can have made a second one by now.
+    let archives = "/var/lib/etcd-auto-backup/*/static_kuberesources_*.tar.gz";
+    let (_, archived) = run(&format!("tar -tzf $(ls {archives} | head -n 1)"));
     assert!(archived.contains("var/lib/k0s/pki/ca.key"), "{archived}");
     let (ready, answer) = run("curl --fail http://127.0.0.1:29379/readyz");
     assert!(ready, "{answer}");
