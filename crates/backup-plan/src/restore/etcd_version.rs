@@ -79,6 +79,8 @@ impl EtcdVersion {
         storage_version: Option<&str>,
         cluster_version: Option<&str>,
     ) -> Result<Self, VersionProblem> {
+        // A new cluster has this version until all its members have started (etcd: `api/version/version.go`, `MinClusterVersion`).
+        let cluster_version = cluster_version.filter(|version| *version != "3.0.0");
         let mut oldest = OLDEST;
         for text in [storage_version, cluster_version].into_iter().flatten() {
             let version: EtcdVersion = text.parse().map_err(|_| VersionProblem::UnknownData {
@@ -113,6 +115,8 @@ mod tests {
     fn a_data_directory_is_for_the_version_of_its_data_or_a_later_one() {
         let version = |text: &str| text.parse::<EtcdVersion>().unwrap();
         assert_eq!(EtcdVersion::of_data(None, None), Ok(version("3.4")));
+        // One member of a new cluster has not started yet.
+        assert_eq!(EtcdVersion::of_data(None, Some("3.0.0")), Ok(OLDEST));
         let future = EtcdVersion::of_data(Some("3.6.0"), Some("3.9.0")).unwrap_err();
         assert!(
             future.to_string().contains("newer etcd-lifeboat"),
