@@ -7,192 +7,17 @@
     clippy::indexing_slicing
 )]
 
+mod copied;
 mod node;
 
-use node::clock::Clock;
-use node::{backup_command, command, fill_with_noise, names, text, told};
+use copied::{HOUR, Stage};
+use node::{fill_with_noise, names, text, told};
 use serde_json::Value;
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::time::SystemTime;
-use tempfile::TempDir;
-use test_support::etcd_binaries::{Binaries, require_usual};
-use test_support::etcd_server::{Prepared, Server};
+use std::process::Command;
+use test_support::etcd_server::Prepared;
 
-const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 const SENT: &str = "also copied";
-
-struct Stage {
-    binaries: Binaries,
-    server: Server,
-    clock: Clock,
-    dir: TempDir,
-}
-
-impl Stage {
-    fn set() -> Option<Stage> {
-        let binaries = require_usual()?;
-        let dir = TempDir::new().unwrap();
-        let stage = Stage {
-            server: Server::start(&binaries),
-            clock: Clock::new(dir.path())?,
-            binaries,
-            dir,
-        };
-        std::fs::create_dir(stage.path("store")).unwrap();
-        let key = stage.run(&["offsite", "keygen", &stage.at("private")]);
-        std::fs::write(stage.path("public"), key.stdout).unwrap();
-        Some(stage)
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    fn at(&self, name: &str) -> String {
-        text(&self.path(name)).into()
-    }
-
-    fn url(&self) -> String {
-        format!("file://{}", self.at("store"))
-    }
-
-    fn output_of(&self, mut command: Command) -> Output {
-        self.clock.show_to(&mut command);
-        command.output().unwrap()
-    }
-
-    fn run(&self, args: &[&str]) -> Output {
-        let output = self.output_of(command(args));
-        assert!(output.status.success(), "{args:?}: {}", told(&output));
-        output
-    }
-
-    fn write(&self, keys: usize) {
-        for key in 0..keys {
-            self.server.client().put(&key.to_be_bytes(), b"value");
-        }
-    }
-
-    /// Gives the cluster the namespace by which it is known.
-    fn create_cluster(&self, uid: &str, created: &str) {
-        let created: jiff::Timestamp = created.parse().unwrap();
-        let metadata = [
-            field(1, b"kube-system"),
-            field(5, uid.as_bytes()),
-            field(
-                8,
-                &[&[1 << 3], &varint(created.as_second() as u64)[..]].concat(),
-            ),
-        ];
-        let namespace = field(2, &field(1, &metadata.concat()));
-        let key = b"/registry/namespaces/kube-system";
-        let value = [b"k8s\0", &namespace[..]].concat();
-        self.server.client().put(key, &value);
-    }
-
-    /// Returns the name of the backup.
-    fn back_up(&self) -> String {
-        let made = self.output_of(backup_command(&self.server, &self.path("backups"), &[]));
-        assert!(made.status.success(), "{}", told(&made));
-        names(&self.path("backups"), "backup").remove(0)
-    }
-
-    fn copy_command(&self) -> Command {
-        let (public, backups) = (self.at("public"), self.at("backups"));
-        let flags = ["--recipients", &public, "--backup-path", &backups];
-        command(&[&["offsite", "copy", &self.url()], &flags[..]].concat())
-    }
-
-    fn copy(&self) -> String {
-        let before = SystemTime::now();
-        let copied = self.output_of(self.copy_command());
-        assert!(copied.status.success(), "{}", told(&copied));
-        // The filesystem does not know the clock of the test.
-        date(&self.path("store"), before, self.clock.now().into());
-        told(&copied)
-    }
-
-    /// The names of what came back, and what was said.
-    fn fetch(&self, name: &str) -> (String, String) {
-        self.fetch_with(&[name])
-    }
-
-    fn fetch_with(&self, wanted: &[&str]) -> (String, String) {
-        let dir = TempDir::new().unwrap();
-        // A new machine has no such directory.
-        let to = dir.path().join("backups");
-        let (url, key) = (self.url(), self.at("private"));
-        let flags = ["--key", &key, "--to", text(&to)];
-        let fetched = self.run(&[&["offsite", "fetch", &url], wanted, &flags].concat());
-        (names(&to, "backup").concat(), told(&fetched))
-    }
-
-    /// The same flags make the same ids again.
-    fn build_again(&mut self) {
-        self.server.stop();
-        std::fs::remove_dir_all(self.server.data_dir()).unwrap();
-        self.server.start_again(&self.binaries);
-    }
-
-    /// Each site has its own data and backups.
-    fn go_to_the_other_site(&mut self) {
-        self.server.stop();
-        for dir in [self.server.data_dir(), self.path("backups")] {
-            let other = dir.with_extension("other");
-            let kept = dir.with_extension("kept");
-            let _ = std::fs::rename(&other, &kept);
-            std::fs::rename(&dir, &other).unwrap();
-            let _ = std::fs::rename(&kept, &dir);
-        }
-        self.server.start_again(&self.binaries);
-    }
-
-    /// A cluster whose last backup has only a copy for a short time, and a new one with little data in its place. Returns that backup.
-    fn lose_a_cluster(&mut self) -> String {
-        self.create_cluster("first", "2026-05-03T10:00:00Z");
-        self.write(30);
-        self.back_up();
-        self.copy();
-        self.write(1);
-        let last = self.back_up();
-        self.copy();
-        self.clock.move_by(HOUR);
-        self.build_again();
-        self.create_cluster("second", "2026-06-12T10:00:00Z");
-        self.back_up();
-        last
-    }
-}
-
-/// Gives the files that are new since a time another one.
-fn date(dir: &Path, since: SystemTime, time: SystemTime) {
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            date(&path, since, time);
-        } else if path.metadata().unwrap().modified().unwrap() >= since {
-            File::open(&path).unwrap().set_modified(time).unwrap();
-        }
-    }
-}
-
-/// Bytes or a message, as protobuf has them.
-fn field(number: u8, value: &[u8]) -> Vec<u8> {
-    [&[number << 3 | 2], &varint(value.len() as u64)[..], value].concat()
-}
-
-fn varint(mut number: u64) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    while number > 0x7f {
-        bytes.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    bytes.push(number as u8);
-    bytes
-}
 
 #[test]
 fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year() {
@@ -514,10 +339,10 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
     let before = stage.back_up();
     stage.copy();
     let member = Prepared::new(&stage.binaries);
-    let (backup, data_dir) = (stage.path("backups").join(before), member.data_dir());
+    let (backup, data_dir) = (stage.path("backups").join(&before), member.data_dir());
     let flags = member.flags();
     let mut restore = vec!["restore", text(&backup), "--data-dir", text(&data_dir)];
-    restore.extend(["--bump-revision", "1000000", "--mark-compacted"]);
+    restore.extend(["--bump-revision", "auto"]);
     restore.extend(flags.iter().map(String::as_str));
     stage.run(&restore);
     stage.server = Prepared::start(vec![member]).remove(0);
@@ -530,6 +355,9 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
         assert_eq!(fetched, newest, "{said}");
         assert!(said.contains("one after the other"), "{said}");
     }
+    // A second restore of the old copy would begin where the first one began.
+    let (_, said) = stage.fetch(&before);
+    assert!(said.contains("--bump-to-revision 200000"), "{said}");
 }
 
 #[test]
@@ -602,4 +430,56 @@ fn of_a_lost_cluster_the_last_copy_that_comes_back_stays() {
     }
     stage.run(&["offsite", "prune", &stage.url()]);
     assert_eq!(stage.fetch(&made[1]).0, made[1]);
+}
+
+#[test]
+fn a_damaged_last_manifest_does_not_let_the_empty_cluster_after_it_win() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let made = [30, 1].map(|keys| {
+        stage.write(keys);
+        stage.clock.move_by(HOUR);
+        let name = stage.back_up();
+        stage.copy();
+        name
+    });
+    let mut find = Command::new("find");
+    find.arg(stage.path("store"));
+    let found = find
+        .args(["-name", &format!("{}-r*.age", made[1])])
+        .output();
+    std::fs::write(told(&found.unwrap()).trim(), "damaged").unwrap();
+    stage.build_again();
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    stage.clock.move_by(HOUR);
+    stage.write(1);
+    stage.back_up();
+    stage.copy();
+    assert_eq!(stage.fetch("latest").0, made[0]);
+}
+
+#[test]
+fn a_cleanup_soon_after_a_new_key_or_disk_is_not_taken_for_a_loss() {
+    for lost in ["backups/.offsite", "backups"] {
+        let Some(mut stage) = Stage::set() else {
+            return;
+        };
+        // Without it, nothing shows that the cluster has outlived its backups.
+        if lost == "backups" {
+            stage.create_cluster("first", "2026-05-03T10:00:00Z");
+        }
+        stage.write(30);
+        stage.back_up();
+        stage.copy();
+        std::fs::remove_dir_all(stage.path(lost)).unwrap();
+        stage.clock.move_by(HOUR);
+        for key in 0..28_usize {
+            stage.server.client().delete(&key.to_be_bytes(), b"");
+        }
+        let newest = stage.back_up();
+        stage.copy();
+        let (fetched, said) = stage.fetch("latest");
+        assert!(fetched == newest && !said.contains("Which data"), "{said}");
+    }
 }

@@ -86,6 +86,18 @@ pub fn with_more<'c>(than: &Copy, copies: &'c [Copy], since: &str) -> Option<&'c
     Some(timed.min_by_key(|(apart, _)| *apart)?.1)
 }
 
+/// Puts the copies with the most data first, back to where the revision of a node has fallen. Before that was another life of the cluster.
+pub fn most_data_first(copies: &mut [Copy]) {
+    let mut later = BTreeMap::new();
+    let of_life = copies.iter().take_while(|copy| {
+        let later = later.insert(node(copy), copy.revision);
+        later.is_none_or(|later| later >= copy.revision)
+    });
+    let of_life = of_life.count();
+    let of_life = copies.get_mut(..of_life).unwrap_or_default();
+    of_life.sort_by_key(|copy| std::cmp::Reverse(copy.revision));
+}
+
 /// A copy of another node that has much newer data.
 pub struct Newer<'c> {
     pub copy: &'c Copy,
@@ -197,6 +209,19 @@ mod tests {
         let all = copies(&[("c", 1, 9, 50), ("a", 1, 8, 50), ("a", 1, 2, 9000)]);
         assert!(with_more(&all[0], &all, "2027-01-01_050000").is_none());
         assert!(with_more(&all[0], &all, "2027-01-01_010000").is_some());
+    }
+
+    #[test]
+    fn in_place_of_a_broken_copy_comes_none_of_a_member_that_is_cut_off_or_of_a_former_cluster() {
+        let mut all = copies(&[
+            ("c", 1, 9, 102),
+            ("a", 1, 8, 123),
+            ("a", 1, 7, 5),
+            ("a", 1, 2, 130),
+        ]);
+        most_data_first(&mut all);
+        let revisions: Vec<_> = all.iter().map(|copy| copy.revision).collect();
+        assert_eq!(revisions, [123, 102, 5, 130]);
     }
 
     #[test]

@@ -1,23 +1,25 @@
 //! Which copy people mean with `latest`: the same as on a node, by the records in the manifests. Only those are read that can tell lives of the cluster
 //! apart.
 
-use crate::backups::{TOGETHER, has_one_history};
+use crate::backups::TOGETHER;
 use crate::behind::{without_behind, without_cut_off};
+use crate::candidates::{candidates, is_covered, is_other_cluster};
 use crate::fetch::{Copy, manifest};
 use crate::fetch_error::FetchError;
-use crate::format::LineageId;
 use crate::sealed::Identities;
 use crate::store::{Store, StoreError};
-use backup_plan::lives::{Past, set_lives};
 use backup_plan::record::Record;
 use backup_plan::restore::best::{self, is_settled};
-use backup_plan::retention::{Candidate, RecordedLife};
-use backup_store::repository::{candidate_of, time_of_name};
+use backup_plan::retention::Candidate;
+use backup_store::repository::time_of_name;
 use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// So many manifests are read at most. A state that is lost again and again looks like many lives.
 const MOST: usize = 16;
+
+/// How many earlier manifests are tried in place of one that cannot be read.
+const MOST_DAMAGED: usize = 5;
 
 /// A node that has copied within so long a time still works.
 const AT_WORK: SignedDuration = SignedDuration::from_hours(25);
@@ -133,22 +135,33 @@ pub fn latest(
         let is_old = apart.is_some_and(|(newest, end)| newest.duration_since(end) > KNOWN);
         end != newest && !(seems_settled && is_old)
     };
-    for copy in ends.into_iter().filter(can_be_meant).take(MOST) {
-        match read(copy) {
-            Ok(record) => known.push((copy, record)),
+    let began_at = first_of_life(copies).map_or(0, |first| first.revision);
+    let mut of_ends = Vec::new();
+    for end in ends.into_iter().filter(can_be_meant).take(MOST) {
+        let is_earlier = |copy: &&&Copy| copy.key.holder == end.key.holder && copy.made < end.made;
+        let mut earlier = copies.iter().filter(is_earlier).take(MOST_DAMAGED);
+        match read(end) {
+            Ok(record) => of_ends.push((end, record)),
             Err(FetchError::Store(error))
                 if !seems_settled && !matches!(error, StoreError::Missing { .. }) =>
             {
                 return Err(error.into());
             }
-            Err(error) => found.left_out.push(error),
+            Err(error) => {
+                of_ends.extend(earlier.find_map(|copy| Some((*copy, read(copy).ok()?))));
+                // What is just for an old key is nothing that a person misses.
+                if !seems_settled || end.revision > began_at {
+                    found.left_out.push(error);
+                }
+            }
         }
     }
+    let is_of_its_own =
+        |end: &&(&Copy, Record)| !known.iter().chain(&of_ends).any(|by| is_covered(end, by));
+    let of_their_own: Vec<_> = of_ends.iter().filter(is_of_its_own).cloned().collect();
+    known.extend(of_their_own);
     let candidates = candidates(&known);
     let is_settled = is_settled(&candidates);
-    if is_settled {
-        found.left_out.clear();
-    }
     let named = |wanted: &Candidate| {
         let mut known = known.iter();
         let (copy, record) = known.find(|(copy, _)| copy.key.short() == wanted.name)?;
@@ -174,11 +187,6 @@ pub fn latest(
         }
     }
     Ok(Some(found))
-}
-
-fn is_other_cluster(one: &Record, other: &Record) -> bool {
-    let known = one.cluster.as_ref().zip(other.cluster.as_ref());
-    known.is_some_and(|(one, other)| one.uid != other.uid)
 }
 
 /// The newest copy of another server that copies side by side with that of the newest one, under the same names. Also returns whether the revisions show that both
@@ -268,70 +276,6 @@ fn first_of_life<'c>(copies: &[&'c Copy]) -> Option<&'c Copy> {
     Some(first)
 }
 
-/// As a repository would have them, with their lives.
-fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
-    let mut oldest_first: Vec<_> = known.iter().collect();
-    oldest_first.sort_by_key(|(copy, _)| (&copy.made, &copy.backup, &copy.key));
-    let newest = oldest_first.last().map(|(copy, _)| &copy.key.holder);
-    // Of the last copy of each node: its revision, what its record names the life, and what that is named here.
-    let mut seen: BTreeMap<&str, (&Copy, i64, RecordedLife, RecordedLife)> = BTreeMap::new();
-    let candidates = (1..).zip(oldest_first).map(|(sequence, (copy, record))| {
-        let name = copy.key.short();
-        let known = candidate_of(&name, record);
-        // A node whose disk for backups was lost knows nothing of its earlier ones, and names the life of the cluster again. So such a name only says how long that
-        // life has lasted.
-        let has_records = copy.key.is_last_of_former() || newest == Some(&copy.key.holder);
-        let LineageId(lineage) = copy.key.holder.lineage;
-        let recorded_life = known.recorded_life.map(|recorded| {
-            let named = RecordedLife {
-                node: match has_records {
-                    true => recorded.node.clone(),
-                    false => format!("{}/{lineage:x}", recorded.node),
-                },
-                ..recorded.clone()
-            };
-            let node = copy.key.holder.node.as_str();
-            let life = match seen
-                .get(node)
-                .filter(|(_, _, before, _)| *before == recorded)
-            {
-                // A server that was set back as a whole has old records, too, and goes on with the life that these name.
-                Some((_, revision, _, _)) if known.revision < *revision => RecordedLife {
-                    first: name.clone(),
-                    since: known.started_at,
-                    ..named
-                },
-                Some((before, _, _, life)) if before.key.holder == copy.key.holder => life.clone(),
-                _ => named,
-            };
-            seen.insert(node, (copy, known.revision, recorded, life.clone()));
-            life
-        });
-        Candidate {
-            sequence,
-            recorded_life,
-            ..known
-        }
-    });
-    let mut candidates: Vec<_> = candidates.collect();
-    set_lives(&mut candidates, &compared);
-    candidates
-}
-
-/// Without the data, the uid of the cluster says whether it is another one. The rest follows from the revisions.
-fn compared(newer: &Candidate, older: &Candidate) -> Past {
-    let uids = newer.cluster_uid.as_ref().zip(older.cluster_uid.as_ref());
-    if uids.is_some_and(|(newer, older)| newer != older) {
-        return Past::Different;
-    }
-    let apart = newer.started_at.duration_since(older.started_at).abs();
-    let are_together = newer.member_id != older.member_id && apart <= TOGETHER;
-    match are_together && has_one_history(newer.revision, older.revision) {
-        true => Past::Same,
-        false => Past::Gone,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -377,31 +321,6 @@ mod tests {
         assert_eq!(ends(&lost_state), ["9", "8", "7"]);
         let renamed = [("new", 2, "9", 3), ("old", 1, "7", 10)];
         assert_eq!(ends(&renamed), ["9", "7"]);
-    }
-
-    #[test]
-    fn the_members_of_a_lost_cluster_are_not_those_of_the_next_one_a_minute_later() {
-        let backup = |member: &str, revision| Candidate {
-            name: String::new(),
-            sequence: 1,
-            origin: String::new(),
-            history_of: None,
-            started_at: jiff::Timestamp::UNIX_EPOCH,
-            cluster_id: "1".into(),
-            member_id: member.into(),
-            revision,
-            cluster_uid: None,
-            recorded_life: None,
-            keys: 1,
-            consistent_index: None,
-            life: None,
-            verified: true,
-            held: false,
-            disk_bytes: 0,
-        };
-        let compared = |newer, older| compared(&backup("a", newer), &backup("b", older));
-        assert_eq!(compared(300, 301), Past::Same);
-        assert_eq!(compared(6, 301), Past::Gone);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 pub mod backups;
 pub mod behind;
+mod candidates;
 pub mod condition;
 pub mod copy;
 pub mod copy_error;

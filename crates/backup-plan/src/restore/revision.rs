@@ -25,8 +25,6 @@ pub enum Bump {
     To(i64),
     /// Above every revision that is known of, with a margin.
     Auto,
-    /// The same for one of several members that each decide alone. It does not depend on the time, as long as the newest evidence is of the last day.
-    AutoOnEach,
 }
 
 /// A revision that someone may have seen.
@@ -86,9 +84,7 @@ pub fn target(
             Vec::new(),
         ),
         Bump::To(revision) => (0, revision, "as ordered".into(), Vec::new()),
-        // An earlier restore of the same backup began at the margin, and may have gone on from there.
-        Bump::Auto => auto(current, evidence, now, |since| since.saturating_add(MARGIN)),
-        Bump::AutoOnEach => auto(current, evidence, now, |since| since.max(MARGIN)),
+        Bump::Auto => auto(current, evidence, now),
     };
     let revision = from
         .checked_add(by)
@@ -108,12 +104,7 @@ pub fn target(
     }))
 }
 
-fn auto(
-    current: i64,
-    evidence: &[Evidence],
-    now: Timestamp,
-    with_margin: fn(i64) -> i64,
-) -> (i64, i64, String, Vec<String>) {
+fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, String, Vec<String>) {
     let mut highest = (current, "the snapshot");
     let mut newest: Option<Timestamp> = None;
     let mut warnings = Vec::new();
@@ -133,7 +124,7 @@ fn auto(
     }
     // Since the newest evidence, the cluster may have gone on.
     let age_s = newest.map_or(0, |at| now.duration_since(at).as_secs());
-    let by = with_margin(age_s.saturating_mul(PER_SECOND));
+    let by = age_s.saturating_mul(PER_SECOND).max(MARGIN);
     let reason = format!("{by} above revision {} of {}", highest.0, highest.1);
     (highest.0, by, reason, warnings)
 }
@@ -174,15 +165,6 @@ mod tests {
     }
 
     #[test]
-    fn a_second_restore_of_one_backup_begins_above_what_the_first_one_has_reached() {
-        let backup = [evidence(100, Some("2026-11-22T00:00:00Z"))];
-        let restored = |time| target(Bump::Auto, 100, 100, &backup, at(time)).unwrap();
-        let first = restored("2026-11-22T01:00:00Z").unwrap().revision;
-        let second = restored("2026-11-22T02:00:00Z").unwrap().revision;
-        assert!(second >= first + 3600 * PER_SECOND);
-    }
-
-    #[test]
     fn auto_begins_above_everything_that_is_known() {
         let now = at("2026-11-22T00:00:00Z");
         let decide =
@@ -191,14 +173,11 @@ mod tests {
         // A newer backup of the same repository, from after an earlier restore.
         let restored = evidence(7_000_000_000, Some("2026-11-21T23:59:00Z"));
         let found = decide(&[evidence(6, None), restored.clone()]);
-        assert_eq!(found.revision, 7_000_000_000 + MARGIN + 60 * PER_SECOND);
+        assert_eq!(found.revision, 7_000_000_000 + MARGIN);
         assert!(found.reason.contains("of backup x"), "{}", found.reason);
         // The newest is ten days old: the cluster may have made 10,000 revisions a second since.
         let old = evidence(100, Some("2026-11-12T00:00:00Z"));
-        assert_eq!(
-            decide(&[old]).revision,
-            100 + MARGIN + 10 * 24 * 3600 * 10_000
-        );
+        assert_eq!(decide(&[old]).revision, 100 + 10 * 24 * 3600 * 10_000);
         // What can't be is named, and a time in the future says nothing.
         let found = decide(&[
             evidence(i64::MAX, None),

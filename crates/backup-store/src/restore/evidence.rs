@@ -19,7 +19,7 @@ pub(super) fn target(
     now: Timestamp,
 ) -> Result<Option<Target>, RestoreError> {
     let evidence = match bump {
-        Bump::Auto | Bump::AutoOnEach => of(witnesses)?,
+        Bump::Auto => of(witnesses)?,
         _ => Vec::new(),
     };
     let (last, current) = (facts.last_record, facts.current_revision);

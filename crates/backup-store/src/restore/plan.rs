@@ -99,20 +99,7 @@ pub fn plan(
             members: facts.corrupt.iter().map(|id| format!("{id:x}")).collect(),
         });
     }
-    // A token that people give does not contain the revision, so members with different ones would form a cluster.
-    let is_on_each =
-        matches!(settings.identity, Identity::Token(_)) && settings.cluster.members().len() > 1;
-    let bump = match settings.bump {
-        Bump::Auto if is_on_each => Bump::AutoOnEach,
-        bump => bump,
-    };
-    let mut target = target(bump, &facts, &settings.witnesses, now)?;
-    if let Some(target) = target.as_mut().filter(|_| bump == Bump::AutoOnEach) {
-        target.warnings.push(format!(
-            "`auto` can choose another revision on another node, and all members need the same one: give `--bump-to-revision {}` there",
-            target.revision
-        ));
-    }
+    let target = target(settings.bump, &facts, &settings.witnesses, now)?;
     let token = token(
         &settings,
         &source,

@@ -68,11 +68,6 @@ pub fn raise_snapshot(
         });
     }
     let facts = source.facts()?;
-    // People may make this file on each member, and the other tools do not notice different revisions.
-    let bump = match bump {
-        Bump::Auto => Bump::AutoOnEach,
-        bump => bump,
-    };
     let target = target(bump, &facts, witnesses, now)?;
     let revision = target
         .as_ref()

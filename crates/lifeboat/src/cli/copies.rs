@@ -9,6 +9,7 @@ use backup_store::repository::{name_of, time_of_name};
 use backup_store::restore::{QUESTION, described};
 use jiff::{SignedDuration, Timestamp};
 use offsite::backups::{TOGETHER, is_other_cluster, of_clusters};
+use offsite::behind::most_data_first;
 use offsite::condition::conditions;
 use offsite::fetch::{Copy, copies, fetch};
 use offsite::fetch_error::FetchError;
@@ -297,6 +298,7 @@ impl WantedCopy<'_> {
                 newer_copies::of_other_node(store, copy, self.cluster.is_none(), &is_in_time);
             warning.inspect(|warning| output::note(warning));
         }
+        newer_copies::of_restored_cluster(copy, &all).inspect(|warning| output::note(warning));
         let bar = Bar::new();
         let work = Work::begin()?;
         let monitor = UntilStopped(work.stop.clone(), bar.clone());
@@ -341,7 +343,7 @@ impl WantedCopy<'_> {
         })
     }
 
-    /// The older copies of the same life of the cluster, newest first.
+    /// The older copies of the same life of the cluster, the best one first.
     fn older(&self, all: &[Copy], than: &Copy, store: &dyn Store) -> Vec<Copy> {
         let own = &than.key.holder;
         let first = all.iter().rfind(|copy| copy.key.holder == *own);
@@ -365,6 +367,7 @@ impl WantedCopy<'_> {
         let _ = conditions(store, &mut known);
         let than = known.remove(0);
         known.retain(|copy| !is_other_cluster(copy, &than));
+        most_data_first(&mut known);
         known
     }
 }

@@ -1,5 +1,6 @@
 //! Warnings that a copy off the node has less than others in its place. What the store does not answer is left out: the copy is wanted all the same.
 
+use backup_plan::restore::revision::MARGIN;
 use backup_store::repository::Repository;
 use backup_store::transfer::chosen;
 use offsite::behind::{newer_than, with_more};
@@ -45,6 +46,22 @@ pub(crate) fn of_other_node(
     ))
 }
 
+/// A restore knows only the revisions that the disk of its node shows. If that was lost after an earlier restore, the copies are all that is left of these.
+pub(crate) fn of_restored_cluster(chosen: &Copy, all: &[Copy]) -> Option<String> {
+    let of_node = all
+        .iter()
+        .filter(|copy| copy.key.holder.node == chosen.key.holder.node);
+    let highest = of_node.max_by_key(|copy| copy.revision)?;
+    (highest.revision.saturating_sub(chosen.revision) > MARGIN / 2).then(|| {
+        format!(
+            "warning: clients have seen revision {}, as the copy {} shows, and a restore must begin above it: fetch that copy to the backups of this node, too, or give `restore` the flag `--bump-to-revision {}`",
+            highest.revision,
+            highest.backup,
+            highest.revision.saturating_add(MARGIN)
+        )
+    })
+}
+
 /// A member that is cut off goes on to back up what it had. `dir` is where the copy was brought to.
 pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Option<String> {
     let brought = chosen(&Repository::open(dir).ok()?, Some(&copy.backup)).ok()?;
@@ -55,8 +72,8 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
     let life = brought.record.life.as_ref();
     let advice = match life.and_then(|since| with_more(copy, &all, since)) {
         Some(more) => format!(
-            "{} of {} has more, up to revision {}: to take it, give its name, and not the node {}",
-            more.backup, more.key.holder.node, more.revision, copy.key.holder.node
+            "{} of {} has more, up to revision {}: to take it, give only its name",
+            more.backup, more.key.holder.node, more.revision
         ),
         None => format!(
             "If other members went on without it, `etcd-lifeboat offsite list {}` shows their copies",
