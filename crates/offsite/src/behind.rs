@@ -49,6 +49,7 @@ pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> 
 pub(crate) fn without_behind<'c>(
     copies: &[&'c Copy],
     since: &str,
+    has_uid: bool,
 ) -> Option<(&'c Copy, Vec<&'c Copy>)> {
     let newest = copies.first()?;
     let is_own = |copy: &Copy| node(copy) == node(newest);
@@ -60,7 +61,8 @@ pub(crate) fn without_behind<'c>(
             .iter()
             .find(|own| is_own(own) && own.made < other.made);
         let mut earlier = others.clone().filter(|copy| node(copy) == node(other));
-        let has_fallen = earlier.any(|copy| copy.revision > other.revision);
+        // Only the uid of Kubernetes tells that from a cluster that was built again.
+        let has_fallen = has_uid && earlier.any(|copy| copy.revision > other.revision);
         // Without one of both, two runs can just have overtaken each other.
         before.is_some_and(|before| {
             before.revision > other.revision && (has_fallen || before.revision == newest.revision)
@@ -185,7 +187,7 @@ mod tests {
         let instead = |all: &[(&str, u64, u32, i64)]| {
             let all = copies(all);
             let all: Vec<_> = all.iter().collect();
-            without_behind(&all, "").map(|(_, others)| others[0].revision)
+            without_behind(&all, "", true).map(|(_, others)| others[0].revision)
         };
         let left = [("c", 1, 9, 203), ("a", 1, 8, 108), ("c", 1, 2, 203)];
         assert_eq!(instead(&left), Some(108));

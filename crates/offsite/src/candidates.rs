@@ -14,8 +14,22 @@ pub(crate) fn is_other_cluster(one: &Record, other: &Record) -> bool {
     known.is_some_and(|(one, other)| one.uid != other.uid)
 }
 
+/// Whether the last copy of a lineage says nothing of its own: its node has gone on to a higher revision, and a later backup has all its history. Others show how
+/// long a life has lasted, or that a node was set back.
+pub(crate) fn is_superseded<'c>(
+    end: &(&Copy, Record),
+    mut all: impl Iterator<Item = &'c (&'c Copy, Record)> + Clone,
+) -> bool {
+    let has_gone_on = |(later, record): &(&Copy, Record)| {
+        later.key.holder.node == end.0.key.holder.node
+            && later.made > end.0.made
+            && record.snapshot.reached_revision() >= end.1.snapshot.reached_revision()
+    };
+    all.clone().any(has_gone_on) && all.any(|by| is_covered(end, by))
+}
+
 /// Whether a later backup has all the history of an earlier one: its node has seen one life since before that, and has come further.
-pub(crate) fn is_covered((copy, record): &(&Copy, Record), by: &(&Copy, Record)) -> bool {
+fn is_covered((copy, record): &(&Copy, Record), by: &(&Copy, Record)) -> bool {
     let (later, of_later) = by;
     of_later
         .life
@@ -98,6 +112,34 @@ fn compared(newer: &Candidate, older: &Candidate) -> Past {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::turns::tests::copies;
+
+    /// Which of these copies of one life are left out.
+    fn superseded(all: &[(&str, u64, u32, i64)]) -> Vec<i64> {
+        let released =
+            include_bytes!("../../lifeboat/tests/released/version-2/2026-12-20_153320/backup.json");
+        let copies = copies(all);
+        let known = copies.iter().map(|copy| {
+            let mut record = Record::from_json(released).unwrap();
+            record.snapshot.revision = copy.revision;
+            record.life = Some("2026-01-01_000000".into());
+            (copy, record)
+        });
+        let known: Vec<_> = known.collect();
+        let ends = known.iter().filter(|end| is_superseded(end, known.iter()));
+        ends.map(|(copy, _)| copy.revision).collect()
+    }
+
+    #[test]
+    fn only_a_copy_whose_own_node_has_come_further_is_left_out() {
+        assert_eq!(
+            superseded(&[("c", 1, 9, 300), ("a", 1, 8, 299), ("c", 1, 2, 100)]),
+            [100]
+        );
+        // All were set back, and one has made a copy since.
+        let set_back = [("a", 1, 9, 510), ("c", 1, 3, 1002), ("a", 1, 2, 1000)];
+        assert_eq!(superseded(&set_back), [0; 0]);
+    }
 
     #[test]
     fn the_members_of_a_lost_cluster_are_not_those_of_the_next_one_a_minute_later() {

@@ -3,7 +3,7 @@
 
 use crate::backups::TOGETHER;
 use crate::behind::{without_behind, without_cut_off};
-use crate::candidates::{candidates, is_covered, is_other_cluster};
+use crate::candidates::{candidates, is_other_cluster, is_superseded};
 use crate::fetch::{Copy, manifest};
 use crate::fetch_error::FetchError;
 use crate::sealed::Identities;
@@ -111,8 +111,8 @@ pub fn latest(
     }
     // A backup that was made without a quorum shows it at once.
     let without_behind = || {
-        let (ahead, others) =
-            without_behind(copies, began.as_ref().filter(|_| !record.linearized)?)?;
+        let since = began.as_ref().filter(|_| !record.linearized)?;
+        let (ahead, others) = without_behind(copies, since, record.cluster.is_some())?;
         let ahead = read(ahead).ok()?;
         // A compaction can lower the revision in the name, too.
         let is_restored =
@@ -138,7 +138,14 @@ pub fn latest(
     let began_at = first_of_life(copies).map_or(0, |first| first.revision);
     let mut of_ends = Vec::new();
     for end in ends.into_iter().filter(can_be_meant).take(MOST) {
-        let is_earlier = |copy: &&&Copy| copy.key.holder == end.key.holder && copy.made < end.made;
+        let is_earlier = |copy: &&&Copy| {
+            let (one, other) = (&copy.key.holder, &end.key.holder);
+            // The last backup of a former cluster is in a lineage of its own, too.
+            let is_of_life = one == other
+                || end.key.is_last_of_former()
+                    && (one.cluster, &one.node) == (other.cluster, &other.node);
+            is_of_life && copy.made <= end.made && copy.key != end.key
+        };
         let mut earlier = copies.iter().filter(is_earlier).take(MOST_DAMAGED);
         match read(end) {
             Ok(record) => of_ends.push((end, record)),
@@ -156,8 +163,7 @@ pub fn latest(
             }
         }
     }
-    let is_of_its_own =
-        |end: &&(&Copy, Record)| !known.iter().chain(&of_ends).any(|by| is_covered(end, by));
+    let is_of_its_own = |end: &&(&Copy, Record)| !is_superseded(end, known.iter().chain(&of_ends));
     let of_their_own: Vec<_> = of_ends.iter().filter(is_of_its_own).cloned().collect();
     known.extend(of_their_own);
     let candidates = candidates(&known);
