@@ -125,7 +125,9 @@ pub fn latest(
     }
     let mut known = vec![(*newest, record)];
     // Its record can name a life that began before the state of its node was set back.
-    let first = first_of_life(copies).filter(|first| *first != *newest);
+    let first = first_of_life(copies);
+    let began_at = first.map_or(0, |first| first.revision);
+    let first = first.filter(|first| *first != *newest);
     let first = first.and_then(|first| Some((first, read(first).ok()?)));
     // A restore that raises the revision does not show in the names.
     known.extend(first.filter(|(_, first)| began.is_none() || first.life == began));
@@ -135,7 +137,6 @@ pub fn latest(
         let is_old = apart.is_some_and(|(newest, end)| newest.duration_since(end) > KNOWN);
         end != newest && !(seems_settled && is_old)
     };
-    let began_at = first_of_life(copies).map_or(0, |first| first.revision);
     let mut of_ends = Vec::new();
     for end in ends.into_iter().filter(can_be_meant).take(MOST) {
         let is_earlier = |copy: &&&Copy| {

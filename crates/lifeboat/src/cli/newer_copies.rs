@@ -54,10 +54,11 @@ pub(crate) fn of_restored_cluster(chosen: &Copy, all: &[Copy]) -> Option<String>
     let highest = of_node.max_by_key(|copy| copy.revision)?;
     (highest.revision.saturating_sub(chosen.revision) > MARGIN / 2).then(|| {
         format!(
-            "warning: clients have seen revision {}, as the copy {} shows, and a restore must begin above it: fetch that copy to the backups of this node, too, or give `restore` the flag `--bump-to-revision {}`",
+            "warning: clients have seen revision {}, as the copy {} shows, and a restore must begin above it. Give `restore` the flag `--bump-to-revision {}`. For `cluster-restore`, fetch that copy to the backups of this node, too, and then name {}: `latest` can be the other one",
             highest.revision,
             highest.backup,
-            highest.revision.saturating_add(MARGIN)
+            highest.revision.saturating_add(MARGIN),
+            chosen.backup
         )
     })
 }

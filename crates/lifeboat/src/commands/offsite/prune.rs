@@ -78,7 +78,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         output::error(&refusal.to_string());
     }
     output::error(&format!(
-        "{} expired objects stay, because they could not be removed: a policy or a lock may protect them for a while. The next run tries again",
+        "{} expired objects stay, for the reasons above: a policy or a lock may protect them for a while, or the store has failed. The next run tries again",
         pruned.refused
     ));
     Ok(exit_code::FAILED)
