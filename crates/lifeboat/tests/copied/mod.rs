@@ -23,9 +23,15 @@ impl Stage {
     pub(crate) fn set() -> Option<Stage> {
         let binaries = require_usual()?;
         let dir = TempDir::new().unwrap();
+        let mut clock = Clock::new(dir.path())?;
+        // The first copy of a day stays longer, so no day may begin within the first hours of a test.
+        let hour = clock.now().as_second() / HOUR % 24;
+        if hour >= 18 {
+            clock.move_by((24 - hour) * HOUR);
+        }
         let stage = Stage {
             server: Server::start(&binaries),
-            clock: Clock::new(dir.path())?,
+            clock,
             binaries,
             dir,
         };
