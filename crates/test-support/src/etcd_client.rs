@@ -266,6 +266,14 @@ impl Client {
         });
     }
 
+    /// Lets the server write all changes to its database file now. By itself, it waits up to 100 ms, and reports the old size until then.
+    pub fn write_batch(&self) {
+        // It does that before it hashes (etcd: `mvcc/kvstore.go`, `hash`).
+        self.run(api::HashRequest {}, async |channel, request| {
+            MaintenanceClient::new(channel).hash(request).await
+        });
+    }
+
     /// Adds users and roles and turns authentication on; only root may do anything from then on.
     pub fn enable_auth(&self, root_password: &str) {
         let add_role = |name: &str| {

@@ -293,6 +293,7 @@ pub(crate) fn fill(server: &Server, mib: usize) {
     for number in 0..mib {
         client.put(format!("/big/{number}").as_bytes(), &vec![7; 1 << 20]);
     }
+    client.write_batch();
 }
 
 /// Values that no other block of a disk looks like.
@@ -322,6 +323,7 @@ fn put_noise(server: &Server, mib: usize, seed: u64) {
         }
         client.put(format!("/noise/{number}").as_bytes(), &value);
     }
+    client.write_batch();
 }
 
 /// A PersistentVolumeClaim for the volume of the same name.
