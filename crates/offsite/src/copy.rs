@@ -22,7 +22,7 @@ use backup_store::progress::Monitor;
 use backup_store::repository::{Backup, Repository, time_of_name};
 use bytes::Bytes;
 use etcd_file::Part;
-use etcd_file::bolt::{Bolt, unused_blocks};
+use etcd_file::bolt::{Bolt, unused_blocks_with_few_reads};
 use etcd_file::snapshot_file::Trailer;
 use jiff::{SignedDuration, Timestamp};
 use ring::digest::{SHA256, digest};
@@ -282,7 +282,7 @@ impl<'s> Shipment<'s> {
         };
         let data = Part::first(file, data_bytes);
         let bolt = Bolt::open(&data).map_err(|error| problem(error.to_string()))?;
-        let unused = unused_blocks(&bolt, UNIT_BYTES as u64);
+        let unused = unused_blocks_with_few_reads(&bolt, UNIT_BYTES as u64);
         Ok((
             unused.map_err(|error| problem(error.to_string()))?,
             data_bytes,

@@ -2,6 +2,7 @@
 
 use super::bitmap::Bitmap;
 use super::bucket::BucketRoot;
+use super::leaves::Leaves;
 use super::page::{Kind, Page, PageError, PageHeader};
 use super::{Bolt, CursorError, MAX_DEPTH};
 use crate::Failure;
@@ -15,6 +16,22 @@ const HEADER_BYTES: usize = 16;
 /// # Errors
 /// The file can't be read, or is damaged.
 pub fn unused_blocks(bolt: &Bolt<'_>, block_bytes: u64) -> Result<Vec<Range<u64>>, CursorError> {
+    find(bolt, block_bytes, Leaves::default())
+}
+
+/// The same for a file that is read around the page cache. It reads the file from its beginning to its end, and only few pages once more. Page by page, a GiB takes
+/// more than 100,000 requests, and a disk in a cloud allows some thousands a second, which etcd needs, too.
+///
+/// # Errors
+/// The file can't be read, or is damaged.
+pub fn unused_blocks_with_few_reads(
+    bolt: &Bolt<'_>,
+    block_bytes: u64,
+) -> Result<Vec<Range<u64>>, CursorError> {
+    find(bolt, block_bytes, Leaves::of(bolt)?)
+}
+
+fn find(bolt: &Bolt<'_>, block_bytes: u64, leaves: Leaves) -> Result<Vec<Range<u64>>, CursorError> {
     let page_size = u64::from(bolt.meta.page_size);
     let end = bolt.logical_bytes();
     let block_bytes = block_bytes.max(page_size);
@@ -23,6 +40,7 @@ pub fn unused_blocks(bolt: &Bolt<'_>, block_bytes: u64) -> Result<Vec<Range<u64>
         blocks: Bitmap::new(end.div_ceil(block_bytes)),
         block_bytes,
         entered: Bitmap::new(bolt.meta.high_water_mark),
+        leaves,
     };
     used.mark(0, 2 * page_size);
     if let Some(id) = bolt.meta.freelist {
@@ -53,6 +71,7 @@ struct Used<'b, 'f> {
     blocks: Bitmap,
     block_bytes: u64,
     entered: Bitmap,
+    leaves: Leaves,
 }
 
 impl Used<'_, '_> {
@@ -89,6 +108,12 @@ impl Used<'_, '_> {
                 && (!(2..bolt.meta.high_water_mark).contains(&id) || !self.entered.insert(id))
             {
                 return Err(damaged("a tree refers to this page, which is not possible"));
+            }
+            if let BucketRoot::Page(id) = child
+                && let Some(pages) = self.leaves.pages(id)
+            {
+                self.mark(bolt.offset_of(id), bolt.offset_of(id + pages));
+                continue;
             }
             child.load(bolt, &mut page, host).map_err(on_page)?;
             self.mark(page.start, page.end);

@@ -1,0 +1,51 @@
+//! The lengths of the leaves that lead to no other page, from one pass through the file. Nearly all pages are such leaves.
+
+use super::meta::PAGE_HEADER_BYTES;
+use super::page::{ELEMENT_BYTES, FLAG_LEAF, PageHeader};
+use super::{Bolt, ByteOrder};
+use crate::Failure;
+
+const READ_BYTES: u64 = 1 << 20;
+
+/// For each page, the length in pages of the leaf without buckets that begins there. 0 if there is none, or if only all of it would show that.
+///
+/// A free page, or a part of a value, can look like such a leaf. So it counts only for a page that a tree refers to.
+#[derive(Default)]
+pub(super) struct Leaves(Vec<u8>);
+
+impl Leaves {
+    pub(super) fn of(bolt: &Bolt<'_>) -> Result<Self, Failure> {
+        let (page_bytes, all) = (u64::from(bolt.meta.page_size), bolt.meta.high_water_mark);
+        let at_once = (READ_BYTES / page_bytes).max(1);
+        let (mut lengths, mut buffer) = (Vec::new(), Vec::new());
+        for first in (0..all).step_by(at_once as usize) {
+            let start = bolt.offset_of(first);
+            buffer.resize((at_once.min(all - first) * page_bytes) as usize, 0);
+            let read = bolt.file.read_exact_at(&mut buffer, start);
+            read.map_err(Failure::read(start))?;
+            for (id, page) in (first..).zip(buffer.chunks(page_bytes as usize)) {
+                let pages = length(bolt.meta.byte_order, id, page);
+                let pages = pages.filter(|pages| id + u64::from(*pages) <= all);
+                lengths.push(pages.unwrap_or(0));
+            }
+        }
+        Ok(Leaves(lengths))
+    }
+
+    pub(super) fn pages(&self, id: u64) -> Option<u64> {
+        let pages = *self.0.get(usize::try_from(id).ok()?)?;
+        (pages > 0).then_some(pages.into())
+    }
+}
+
+fn length(order: ByteOrder, id: u64, page: &[u8]) -> Option<u8> {
+    let header = PageHeader::parse(order, page)?;
+    if header.id != id || header.flags != FLAG_LEAF {
+        return None;
+    }
+    // Each element begins with its flags, and only a bucket has one.
+    let flags = |index| order.u32_at(page, PAGE_HEADER_BYTES + index * ELEMENT_BYTES as usize);
+    let has_only_values = (0..usize::from(header.count)).all(|index| flags(index) == Some(0));
+    let pages = u8::try_from(header.overflow).ok()?.checked_add(1)?;
+    has_only_values.then_some(pages)
+}
