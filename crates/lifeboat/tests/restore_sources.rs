@@ -422,6 +422,12 @@ fn members_that_are_restored_with_one_token_begin_at_one_revision() {
         let restored = restore.output().unwrap();
         assert!(restored.status.success(), "{}", told(&restored));
         let result: serde_json::Value = serde_json::from_slice(&restored.stdout).unwrap();
+        // With other backups on its node, a member would get another revision.
+        let advice = format!(
+            "give `--bump-to-revision {}` for all others",
+            result["revision"]
+        );
+        assert!(told(&restored).contains(&advice), "{}", told(&restored));
         result["revision"].as_i64().unwrap()
     });
     assert_eq!(revisions[0], revisions[1]);

@@ -43,7 +43,7 @@ pub struct Target {
     pub revision: i64,
     /// The highest revision that was found, and how far above it `revision` is.
     pub reason: String,
-    /// Evidence that was not believed.
+    /// For example evidence that was not believed.
     pub warnings: Vec<String>,
 }
 

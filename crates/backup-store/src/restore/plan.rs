@@ -99,7 +99,17 @@ pub fn plan(
             members: facts.corrupt.iter().map(|id| format!("{id:x}")).collect(),
         });
     }
-    let target = target(settings.bump, &facts, &settings.witnesses, now)?;
+    let mut target = target(settings.bump, &facts, &settings.witnesses, now)?;
+    // A token that people give does not contain the revision, so members with different ones would form a cluster.
+    if let (Identity::Token(_), Bump::Auto, Some(target)) =
+        (&settings.identity, settings.bump, &mut target)
+        && settings.cluster.members().len() > 1
+    {
+        target.warnings.push(format!(
+            "`auto` can choose another revision on another node, and members with different ones serve different data. Use it for one member only, and give `--bump-to-revision {}` for all others",
+            target.revision
+        ));
+    }
     let token = token(
         &settings,
         &source,
