@@ -103,6 +103,9 @@ pub struct Record {
     /// Whether it is a copy that came back. Then it is elsewhere, too, and can be of another cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_brought: bool,
+    /// Of a copy that came back: the highest revision of the copies of its cluster, if a restore had raised that far above its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen_revision: Option<i64>,
     /// Which levels were verified, in order.
     pub verified: Vec<Level>,
     /// Which records are missing from the snapshot. Its content is not verified then, and the backup does not count.

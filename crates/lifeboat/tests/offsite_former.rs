@@ -14,7 +14,7 @@ use copied::{HOUR, Stage};
 use node::{fill_with_noise, names, text, told};
 use serde_json::Value;
 use std::process::Command;
-use test_support::etcd_server::Prepared;
+use test_support::etcd_server::{Options, Prepared, Server};
 
 const DAY: i64 = 24 * HOUR;
 const SENT: &str = "also copied";
@@ -355,9 +355,33 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
         assert_eq!(fetched, newest, "{said}");
         assert!(said.contains("one after the other"), "{said}");
     }
-    // A second restore of the old copy would begin where the first one began.
-    let (_, said) = stage.fetch(&before);
-    assert!(said.contains("--bump-to-revision 200000"), "{said}");
+    // On a new machine, only the copies show where the first restore has begun.
+    let seen = stage.server.client().member_id_and_revision().1;
+    let (url, key, new) = (stage.url(), stage.at("private"), stage.at("new"));
+    let fetch = ["offsite", "fetch", &url, &before, "--key", &key, "--to"];
+    stage.run(&[&fetch[..], &[&new]].concat());
+    let (nothing, data_dir) = (stage.at("nothing"), stage.at("data"));
+    for source in [format!("{url}#{before}"), format!("{new}/{before}")] {
+        let planned = stage.run(&[
+            "restore",
+            &source,
+            &format!("--offsite-key={key}"),
+            &format!("--backup-path={nothing}"),
+            &format!("--data-dir={data_dir}"),
+            "--bump-revision=auto",
+            "--plan",
+            "--output=json",
+        ]);
+        let planned: Value = serde_json::from_slice(&planned.stdout).unwrap();
+        let age_margin = (2 * DAY + HOUR) * 10_000;
+        let revision = planned["revision"].as_i64().unwrap();
+        assert!(revision >= seen + age_margin, "{planned}");
+    }
+    // What was there before knows nothing of it.
+    let there = stage.at("backups");
+    let again = stage.output_of(node::command(&[&fetch[..], &[&there]].concat()));
+    let wanted = format!("clients have seen revision {seen}");
+    assert!(told(&again).contains(&wanted), "{}", told(&again));
 }
 
 #[test]
@@ -482,4 +506,32 @@ fn a_cleanup_soon_after_a_new_key_or_disk_is_not_taken_for_a_loss() {
         let (fetched, said) = stage.fetch("latest");
         assert!(fetched == newest && !said.contains("Which data"), "{said}");
     }
+}
+
+#[test]
+fn the_copy_of_a_later_cluster_does_not_have_what_a_member_without_a_quorum_has_missed() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let mut members = Server::start_cluster(&stage.binaries, &Options::default(), 3);
+    stage.server = members.remove(0);
+    let back_up = |stage: &Stage, node: &str| {
+        let backups = stage.path("backups");
+        let backup = node::backup_command(&stage.server, &backups, &["--node-name", node]);
+        assert!(stage.output_of(backup).status.success());
+        stage.copy();
+        names(&backups, "backup").remove(0)
+    };
+    stage.create_cluster("first", "2026-05-03T10:00:00Z");
+    members.iter_mut().for_each(Server::crash);
+    let alone = back_up(&stage, "a");
+    stage.clock.move_by(HOUR);
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    Server::build_again(members.iter_mut().chain([&mut stage.server]).collect());
+    stage.create_cluster("second", "2026-06-12T10:00:00Z");
+    stage.write(30);
+    back_up(&stage, "b");
+    let (_, said) = stage.fetch(&alone);
+    assert!(said.contains("a had no quorum"), "{said}");
+    assert!(!said.contains("has more"), "{said}");
 }

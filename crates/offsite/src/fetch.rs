@@ -145,7 +145,7 @@ fn read_manifest(
     Manifest::read(&bytes, key).map_err(|source| FetchError::Manifest { name, source })
 }
 
-/// Brings a copy back into a new directory below `dir`, and proves it.
+/// Brings a copy back into a new directory below `dir`, and proves it. Its record gets `seen_revision`.
 ///
 /// # Errors
 /// The copy cannot be read, or is damaged. Nothing is left behind then.
@@ -155,6 +155,7 @@ pub fn fetch(
     identities: Option<&Identities>,
     signer: Option<&str>,
     dir: &Path,
+    seen_revision: Option<i64>,
     monitor: &dyn Monitor,
 ) -> Result<(PathBuf, Report), FetchError> {
     let manifest = manifest(store, &copy.key, identities, signer)?;
@@ -218,6 +219,7 @@ pub fn fetch(
     })?;
     arrived.record.sha256 = sha256;
     arrived.record.is_brought = true;
+    arrived.record.seen_revision = seen_revision;
     // It shares nothing with the backups of the node any more.
     arrived.record.shares_pages_with = None;
     arrived.record.changed_bytes = None;

@@ -280,7 +280,7 @@ fn after_a_year_with_all_that_goes_wrong_each_listed_copy_comes_back_and_each_mo
             continue;
         }
         let to = TempDir::new_in(year.dir.path()).unwrap();
-        let fetched = fetch(&year.store, copy, None, None, to.path(), &Silent);
+        let fetched = fetch(&year.store, copy, None, None, to.path(), None, &Silent);
         let (_, report) = fetched.unwrap_or_else(|error| panic!("{}: {error}", copy.key));
         assert!(report.ok, "{}", copy.key);
         came += 1;

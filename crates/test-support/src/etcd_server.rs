@@ -428,6 +428,16 @@ impl Server {
         self.wait_until_ready();
     }
 
+    /// Starts all members of a cluster again without their data. The same flags make the same ids again.
+    pub fn build_again(mut members: Vec<&mut Server>) {
+        members.iter_mut().for_each(|member| member.crash());
+        for member in &mut members {
+            std::fs::remove_dir_all(member.data_dir()).unwrap();
+            member.child = member.place.spawn(&member.binaries, member.pki.as_ref());
+        }
+        members.into_iter().for_each(Server::wait_until_ready);
+    }
+
     /// Ends the server as a crash does.
     pub fn crash(&mut self) {
         self.child.kill().unwrap();

@@ -60,12 +60,19 @@ fn of_change_log(root: &Path) -> Option<Evidence> {
 fn of_repository(root: &Path) -> Result<Vec<Evidence>, RestoreError> {
     let entries = Repository::open(root)?.entries()?;
     let records = entries.iter().filter_map(|entry| entry.record());
-    let evidence = records
-        .filter(|record| record.verified.contains(&Level::Content))
-        .map(|record| Evidence {
+    let proven = records.filter(|record| record.verified.contains(&Level::Content));
+    let evidence = proven.flat_map(|record| {
+        let own = Evidence {
             from: format!("a backup of {} from {}", record.node, record.finished_at),
             revision: record.snapshot.reached_revision(),
             at: Some(record.finished_at),
+        };
+        let seen = record.seen_revision.map(|revision| Evidence {
+            from: "another copy off the node".into(),
+            revision,
+            at: None,
         });
+        std::iter::once(own).chain(seen)
+    });
     Ok(evidence.collect())
 }

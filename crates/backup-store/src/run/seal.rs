@@ -129,6 +129,7 @@ pub(crate) fn write_other_files(
     }
     Ok(Record {
         is_brought: false,
+        seen_revision: None,
         version: record::VERSION,
         sequence: proven.sequence,
         origin: settings.origin.clone(),

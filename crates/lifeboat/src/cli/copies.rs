@@ -19,6 +19,7 @@ use offsite::sealed::Identities;
 use offsite::store::Store;
 use offsite::turns::is_one_line;
 use offsite::whose::Whose;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -196,6 +197,11 @@ impl WantedCopy<'_> {
             ));
         }
         let mut fitting = ours().filter(|copy| self.has_name(copy) && self.is_in_time(copy));
+        let fitting = match self.name {
+            // A member that is cut off can back up in the same second as another one.
+            Some(_) => fitting.min_by_key(|copy| Reverse(copy.revision)),
+            None => fitting.next(),
+        };
         let of_node = || {
             self.name.zip(self.node)?;
             let mut backups = of_clusters(all.to_vec()).into_iter();
@@ -204,7 +210,7 @@ impl WantedCopy<'_> {
                 ours().find(|copy| has_name && backup.contains(copy))
             })
         };
-        fitting.next().or_else(of_node).ok_or_else(|| {
+        fitting.or_else(of_node).ok_or_else(|| {
             anyhow::anyhow!(
                 "{store} has no such copy: `etcd-lifeboat offsite list {store}` shows all that there are"
             )
@@ -298,12 +304,26 @@ impl WantedCopy<'_> {
                 newer_copies::of_other_node(store, copy, self.cluster.is_none(), &is_in_time);
             warning.inspect(|warning| output::note(warning));
         }
-        newer_copies::of_restored_cluster(copy, &all).inspect(|warning| output::note(warning));
+        let seen = newer_copies::seen_revision(store, copy, &all, self.cluster.is_some());
         let bar = Bar::new();
         let work = Work::begin()?;
         let monitor = UntilStopped(work.stop.clone(), bar.clone());
         let bring = |copy: &Copy| {
-            let fetched = fetch(store, copy, how.identities, how.signer, how.to, &monitor);
+            let fetched = fetch(
+                store,
+                copy,
+                how.identities,
+                how.signer,
+                how.to,
+                seen,
+                &monitor,
+            );
+            if let (Some(seen), Err(FetchError::Brought { place })) = (seen, &fetched) {
+                output::note(&format!(
+                    "warning: clients have seen revision {seen}, as other copies show. If the plan of a restore begins below it, move {} away, and fetch it again",
+                    place.display()
+                ));
+            }
             if matches!(fetched, Ok(_) | Err(FetchError::Brought { .. })) {
                 bar.finish();
                 let warning = newer_copies::without_quorum(store, copy, how.to);
@@ -423,6 +443,8 @@ mod tests {
         // For other keys, or of another node of the same cluster.
         assert_eq!(choose(name, &[at("a", 411), at("a", 411)]), Ok(411));
         assert_eq!(choose(name, &[at("a", 412), at("b", 411)]), Ok(412));
+        // A member that is cut off can back up in the same second as another one.
+        assert_eq!(choose(name, &[at("b", 411), at("a", 412)]), Ok(412));
     }
 
     #[test]

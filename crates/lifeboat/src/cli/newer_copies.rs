@@ -1,9 +1,11 @@
-//! Warnings that a copy off the node has less than others in its place. What the store does not answer is left out: the copy is wanted all the same.
+//! What other copies in its place have that a copy off the node has not. What the store does not answer is left out: the copy is wanted all the same.
 
 use backup_plan::restore::revision::MARGIN;
 use backup_store::repository::Repository;
 use backup_store::transfer::chosen;
+use offsite::backups::is_other_cluster;
 use offsite::behind::{newer_than, with_more};
+use offsite::condition::conditions;
 use offsite::fetch::{Copy, copies};
 use offsite::store::Store;
 use offsite::whose::{Whose, clusters_of_nodes};
@@ -46,21 +48,29 @@ pub(crate) fn of_other_node(
     ))
 }
 
-/// A restore knows only the revisions that the disk of its node shows. If that was lost after an earlier restore, the copies are all that is left of these.
-pub(crate) fn of_restored_cluster(chosen: &Copy, all: &[Copy]) -> Option<String> {
-    let of_node = all
+/// The highest revision that clients have seen, if a restore has raised it far above that of the chosen copy. A restore knows only the revisions that the disk of its node
+/// shows. If that was lost, the copies are all that is left of these. `listed` has all copies of the node, unless `is_one_cluster`.
+pub(crate) fn seen_revision(
+    store: &dyn Store,
+    chosen: &Copy,
+    listed: &[Copy],
+    is_one_cluster: bool,
+) -> Option<i64> {
+    /// No cluster comes so far. Everybody who can write to the store can name a revision that leaves no room for a restore.
+    const BELIEVED: i64 = 1 << 50;
+    let own = &chosen.key.holder;
+    // A restore makes another cluster ID.
+    let (node, cluster) = (Some(&*own.node), None);
+    let of_node = is_one_cluster.then(|| copies(store, &Whose { node, cluster }).ok());
+    let of_node = of_node.flatten().unwrap_or_default();
+    let related = listed
         .iter()
-        .filter(|copy| copy.key.holder.node == chosen.key.holder.node);
-    let highest = of_node.max_by_key(|copy| copy.revision)?;
-    (highest.revision.saturating_sub(chosen.revision) > MARGIN / 2).then(|| {
-        format!(
-            "warning: clients have seen revision {}, as the copy {} shows, and a restore must begin above it. Give `restore` the flag `--bump-to-revision {}`. For `cluster-restore`, fetch that copy to the backups of this node, too, and then name {}: `latest` can be the other one",
-            highest.revision,
-            highest.backup,
-            highest.revision.saturating_add(MARGIN),
-            chosen.backup
-        )
-    })
+        .chain(&of_node)
+        .filter(|copy| copy.key.holder.node == own.node || copy.key.holder.cluster == own.cluster);
+    let revisions = related.map(|copy| copy.revision);
+    let highest = revisions.filter(|revision| *revision < BELIEVED).max()?;
+    // The margin of a restore covers what a cluster does by itself.
+    (highest.saturating_sub(chosen.revision) > MARGIN / 2).then_some(highest)
 }
 
 /// A member that is cut off goes on to back up what it had. `dir` is where the copy was brought to.
@@ -69,7 +79,12 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
     if brought.record.linearized {
         return None;
     }
-    let all = of_cluster(store, copy.key.holder.cluster).unwrap_or_default();
+    let mut all = of_cluster(store, copy.key.holder.cluster).unwrap_or_default();
+    // A cluster that was built again can have the same ID.
+    let _ = conditions(store, &mut all);
+    if let Some(own) = all.iter().find(|own| own.key == copy.key).cloned() {
+        all.retain(|other| !is_other_cluster(other, &own));
+    }
     let life = brought.record.life.as_ref();
     let advice = match life.and_then(|since| with_more(copy, &all, since)) {
         Some(more) => format!(

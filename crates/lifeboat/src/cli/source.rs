@@ -12,6 +12,7 @@ use {
     backup_store::disk::durable_file,
     backup_store::disk::hidden_dir::HiddenDir,
     backup_store::repository::time_of_name,
+    backup_store::transfer::TransferError,
     jiff::Timestamp,
     offsite::fetch_error::FetchError,
     offsite::foreign,
@@ -132,6 +133,11 @@ impl SourceArgs {
             // An earlier call has brought it, for example with --plan.
             Err(error) => match error.downcast::<FetchError>()? {
                 FetchError::Brought { place } => place,
+                // Another node can have backed up in the same second.
+                FetchError::Transfer(TransferError::There { place }) => anyhow::bail!(
+                    "{} already exists, and is another backup: bring the copy to another directory with `etcd-lifeboat offsite fetch`, and give its path",
+                    place.display()
+                ),
                 other => return Err(other.into()),
             },
             Ok(path) => path,

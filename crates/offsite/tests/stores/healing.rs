@@ -266,7 +266,7 @@ fn an_object_that_cannot_be_read_for_a_day_is_lost_and_hides_no_other_damage() {
     let all = copies(&store, &Whose::default()).unwrap();
     let identities = Identities::read(&node.path("private")).unwrap();
     let to = node.path("states");
-    let error = fetch(&store, &all[1], Some(&identities), None, &to, &Silent).unwrap_err();
+    let error = fetch(&store, &all[1], Some(&identities), None, &to, None, &Silent).unwrap_err();
     assert!(
         error.is_lost(),
         "`latest` goes on with an older copy: {error}"
@@ -315,7 +315,16 @@ fn packs_are_read_side_by_side_and_the_first_damaged_one_is_named() {
         false
     });
     let to = node.path("states");
-    let error = fetch(&store, &newest[0], Some(&identities), None, &to, &Silent).unwrap_err();
+    let error = fetch(
+        &store,
+        &newest[0],
+        Some(&identities),
+        None,
+        &to,
+        None,
+        &Silent,
+    )
+    .unwrap_err();
     assert!(error.to_string().contains(&first), "{error}");
 }
 
@@ -334,7 +343,15 @@ fn a_fetch_that_somebody_stops_ends_and_leaves_nothing_behind() {
     let copy = &copies(&*store, &Whose::default()).unwrap()[0];
     let identities = Identities::read(&node.path("private")).unwrap();
     let to = TempDir::new().unwrap();
-    let stopped = fetch(&*store, copy, Some(&identities), None, to.path(), &Stopped);
+    let stopped = fetch(
+        &*store,
+        copy,
+        Some(&identities),
+        None,
+        to.path(),
+        None,
+        &Stopped,
+    );
     assert!(matches!(stopped, Err(FetchError::Stopped)));
     assert_eq!(std::fs::read_dir(to.path()).unwrap().count(), 0);
 }

@@ -106,7 +106,15 @@ impl Node {
         let listed = copies(store, &Whose::default()).unwrap();
         for copy in &listed {
             let to = TempDir::new().unwrap();
-            let fetched = fetch(store, copy, Some(&identities), None, to.path(), &Silent);
+            let fetched = fetch(
+                store,
+                copy,
+                Some(&identities),
+                None,
+                to.path(),
+                None,
+                &Silent,
+            );
             let (_, report) = fetched.unwrap_or_else(|error| panic!("{when}: {error}"));
             assert!(report.ok, "{when}");
         }
