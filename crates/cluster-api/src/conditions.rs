@@ -61,7 +61,7 @@ reasons! {
     OffsiteCopyFailed,
     /// Backups are copied off the cluster again after failures.
     OffsiteCopyRecovered,
-    /// The store has lost a part of copies, which cannot come back.
+    /// The store has lost a part of copies, which cannot come back, or a rule of the bucket will remove one.
     OffsiteCopyLost,
     /// The operator created `Backup/default`.
     DefaultBackupCreated,

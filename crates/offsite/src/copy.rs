@@ -6,25 +6,26 @@ use crate::format::{
     UNIT_BYTES, rows, sum_of,
 };
 use crate::health::Health;
+use crate::lifecycle::too_early;
 use crate::mount;
 use crate::proof::Proof;
-use crate::resume::{Resumed, resume};
+use crate::resume::{Resumed, is_built_again, resume};
 use crate::sealed::{Recipients, Sealing};
 use crate::signer::Signer;
 use crate::state::{
-    Entry, HashKey, Known, LastCopy, Noting, Sent, State, StoredPack, UNUSED, Writing, random_id,
-    units_of,
+    Entry, HashKey, Known, LastCopy, Noting, Sent, State, UNUSED, Writing, random_id, units_of,
 };
 use crate::store::{Put, Store};
+use crate::stored_pack::StoredPack;
 use backup_plan::hex::hex;
 use backup_store::disk::device_file::DeviceFile;
 use backup_store::progress::Monitor;
-use backup_store::repository::{Backup, Repository, time_of_name};
+use backup_store::repository::{Backup, Repository};
 use bytes::Bytes;
 use etcd_file::Part;
 use etcd_file::bolt::{Bolt, unused_blocks_with_few_reads};
 use etcd_file::snapshot_file::Trailer;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read};
@@ -188,7 +189,7 @@ impl<'s> Shipment<'s> {
             None => fresh()?,
         };
         let Resumed {
-            state,
+            mut state,
             is_last_whole,
         } = resume(state, fresh, store, dir, now, monitor)?;
         let hash_key = state.hash_key().ok_or_else(|| {
@@ -196,6 +197,7 @@ impl<'s> Shipment<'s> {
                 "its key is not valid: remove this directory",
             ))
         })?;
+        state.begin_lock(store.lock());
         let mut marks = state.marks.clone();
         let lifetime = match former {
             Some(_) => Lifetime::of_former(now),
@@ -304,9 +306,8 @@ impl<'s> Shipment<'s> {
         };
         let state_error = self.state_error();
         let role = name.replace(self.backup.name(), "");
-        let lasting = self
-            .state
-            .lasting(self.lifetime.manifest_expires, self.store.lock());
+        let (expires, lock) = (self.lifetime.manifest_expires, self.store.lock());
+        let lasting = self.state.lasting(expires, lock, self.settings.keep);
         let mut known = Known::of(&self.state, self.dir, &role);
         let mut noting = Noting::new(self.dir).map_err(&state_error)?;
         let mut reader = file.into_reader();
@@ -447,6 +448,7 @@ impl<'s> Shipment<'s> {
             sha256,
             units: open.units,
             seen_at: Some(self.now),
+            sent_at: Some(self.now),
             lock: self.store.lock(),
             ..StoredPack::default()
         };
@@ -546,6 +548,8 @@ impl<'s> Shipment<'s> {
         self.state.writing = Some(writing.clone());
         self.state.write(self.dir).map_err(self.state_error())?;
         self.put(&key, object)?;
+        let (removed_at, known) = (self.store.last_expiration(), self.state.removed_after_days);
+        self.state.removed_after_days = too_early(removed_at, self.lifetime, self.now, known);
         self.state.writing = None;
         self.state.life.clone_from(&self.backup.record.life);
         self.state.copied(writing);
@@ -579,23 +583,6 @@ impl<'s> Shipment<'s> {
         }
         Ok(())
     }
-}
-
-/// Whether the cluster has begun again since the last copy, and with the same ID. The copies of the lost one must not go as if they were older ones
-/// of this.
-fn is_built_again(state: &State, backup: &Backup) -> bool {
-    const DAY: SignedDuration = SignedDuration::from_hours(24);
-    let last = state.last.as_ref();
-    last.is_some_and(|last| {
-        let record = &backup.record;
-        let is_later = *backup.name() > *last.backup && record.life != state.life;
-        // It can have passed the old revision already, or a restore has raised it. But a node that keeps no backup names a new life each time.
-        let began = state.life.as_deref().and_then(time_of_name);
-        let lasted = began.zip(time_of_name(&last.backup));
-        let has_lasted = lasted.is_some_and(|(began, last)| last.duration_since(began) >= DAY);
-        is_later
-            && (has_lasted && record.life.is_some() || record.snapshot.revision < last.revision)
-    })
 }
 
 /// The ID of the cluster that a backup is of.

@@ -24,7 +24,7 @@ pub enum FetchError {
     #[error("the record in {name} is not valid: {source}")]
     Record { name: String, source: RecordError },
     #[error(
-        "{name} was signed by {found}, expected {expected}: another node or another person has written it"
+        "{name} was signed by {found}, expected {expected}: another node or another person has written it. `--node` chooses the copies of one node"
     )]
     Signer {
         name: String,

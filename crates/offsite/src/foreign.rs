@@ -41,7 +41,7 @@ pub fn fetch(
     let Ok(parent) = parent.parse::<StoreUrl>() else {
         return Ok(None);
     };
-    let store = parent.open(settings)?;
+    let store = parent.open_foreign(settings)?;
     let size = match store.size(name) {
         // These credentials may see only what is below, which is then a place with copies.
         Err(StoreError::Refused { .. }) => None,

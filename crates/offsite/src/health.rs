@@ -19,6 +19,8 @@ pub struct Health {
     pub lost: Vec<LostCopy>,
     /// The newest copy of another server that copies to the same place, under the same names.
     pub other_server: Option<String>,
+    /// After how many days a rule of the bucket removes objects, if that is too early.
+    pub removed_after_days: Option<i64>,
 }
 
 /// A copy that cannot come back.
@@ -53,12 +55,23 @@ impl Health {
             read_at: state.checked.read_at,
             lost: lost.collect(),
             other_server: state.other_server.clone(),
+            removed_after_days: state.removed_after_days,
         }
     }
 
-    /// What people must know of the losses of the last weeks.
+    /// What people must know of the losses of the last weeks, and of those that will come.
     #[must_use]
     pub fn problem(&self, now: Timestamp) -> Option<String> {
+        let rule = self.removed_after_days.map(|days| {
+            format!(
+                "a rule of the bucket removes objects after {days} days, so copies get lost before their time: replace it by those of `etcd-lifeboat offsite lifecycle`"
+            )
+        });
+        let all: Vec<_> = self.losses(now).into_iter().chain(rule).collect();
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+
+    fn losses(&self, now: Timestamp) -> Option<String> {
         let mut news = self.lost.iter();
         let newest = news.find(|lost| now.duration_since(lost.since) < NEWS)?;
         let count = match self.lost.len() {

@@ -36,6 +36,7 @@ pub mod signer;
 mod state;
 pub mod store;
 pub mod stored;
+mod stored_pack;
 pub mod theft;
 pub mod turns;
 pub mod verify;

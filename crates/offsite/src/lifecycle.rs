@@ -1,12 +1,12 @@
 //! Rules with which an object store removes old copies itself. It counts from the day on which it got an object, and knows nothing of the copies that
 //! need it. No input and no output.
 
-use crate::format::{Class, Keep, ROOT};
+use crate::format::{Class, Keep, Lifetime, ROOT};
 use crate::own_name::own_name;
 use crate::store::{Protocol, StoreUrl};
 use ::object_store::path::Path;
 use backup_plan::restore::instructions::quoted;
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
@@ -31,6 +31,28 @@ pub fn days(keep: Keep, class: Class) -> Option<i64> {
     let needed = keep.needed(class)? + DAY;
     let days = (needed.as_secs() + DAY.as_secs() - 1) / DAY.as_secs();
     Some(days.max(FOR_PEOPLE_DAYS))
+}
+
+/// The days of a rule that removes an object of now at a time. S3 waits for the next midnight.
+pub(crate) fn days_of_rule(removed_at: Timestamp, now: Timestamp) -> i64 {
+    removed_at.duration_since(now).as_secs() / DAY.as_secs()
+}
+
+/// The days of a rule that removes copies before their time. `removed_at` is when it removes the newest manifest. `known` is what the last copy has shown: a rule for
+/// the whole bucket can be long enough for this copy, and too short for that of the month.
+pub(crate) fn too_early(
+    removed_at: Option<Timestamp>,
+    lifetime: Lifetime,
+    now: Timestamp,
+    known: Option<i64>,
+) -> Option<i64> {
+    let removed_at = removed_at?;
+    let days = days_of_rule(removed_at, now);
+    match removed_at < lifetime.packs_expire {
+        true => Some(days),
+        // A copy can last past midnight.
+        false => known.filter(|known| known.abs_diff(days) <= 1),
+    }
 }
 
 /// Rules for copies that are kept so long. `None` for a directory, which has no rules.

@@ -1,11 +1,14 @@
 //! Whether a store does what copies need, and what its credentials can do to them.
 
 use crate::format::ROOT;
+use crate::lifecycle::days_of_rule;
+use crate::mount::is_on_node;
 use crate::state::random_id;
 use crate::store::{Locked, Put, Store, StoreError};
 use crate::theft::{Theft, Tried};
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
+use std::path::Path;
 
 /// Longer than a request takes. Then the object can be removed.
 const LOCKED_FOR: SignedDuration = SignedDuration::from_secs(10);
@@ -40,6 +43,8 @@ pub fn probe(store: &dyn Store) -> Probed {
         versions: Vec::new(),
     };
     let theft = probe.check_write().then(|| {
+        probe.check_rules();
+        probe.check_disk();
         probe.check_list_and_read();
         probe.check_create_only();
         probe.check_damage();
@@ -89,6 +94,24 @@ impl Probe<'_> {
         let written = written.map(|_| "yes".into());
         self.note("write", written.map_err(|error| error.to_string()), true);
         is_written
+    }
+
+    /// By the answer to the write. The rules that are safe do not name the objects of a probe.
+    fn check_rules(&mut self) {
+        if let Some(removed_at) = self.store.last_expiration() {
+            let days = days_of_rule(removed_at, self.now());
+            let found = format!(
+                "a rule of the bucket removes objects after {days} days, also those that copies still need: replace it by those of `etcd-lifeboat offsite lifecycle`"
+            );
+            self.note("lifecycle", Err(found), false);
+        }
+    }
+
+    fn check_disk(&mut self) {
+        if is_on_node(self.store, Path::new("/")) {
+            let found = "that of the system of this machine: if another disk or a share belongs there, mount it";
+            self.note("disk", Err(found.into()), false);
+        }
     }
 
     fn check_list_and_read(&mut self) {

@@ -29,6 +29,8 @@ pub struct Pruned {
     pub removed: u64,
     pub removed_bytes: u64,
     pub kept: u64,
+    /// Whether the store keeps what was removed, as an older version.
+    pub keeps_versions: bool,
     /// How many objects could not be removed.
     pub refused: u64,
     /// Why, of the first ones.
@@ -198,6 +200,7 @@ fn prune_cluster(
             }
             Ok(()) => failures = 0,
         }
+        pruned.keeps_versions |= !dry_run && store.last_version().is_some();
         pruned.kept -= 1;
         pruned.removed += 1;
         pruned.removed_bytes += sizes.remove(&name).unwrap_or_default();

@@ -1,9 +1,10 @@
 //! Reads packs back by turns, because a list does not show what a store has damaged. Nobody needs a key to see whether a pack is what was sent.
 
 use crate::format::{Beside, ROOT};
-use crate::state::{Checked, Made, StoredPack};
+use crate::state::{Checked, Made};
 use crate::store::{Store, StoreError, StoredObject};
 use crate::stored::{Loss, Stored, mark_damaged};
+use crate::stored_pack::StoredPack;
 use backup_plan::hex::hex;
 use backup_store::progress::Monitor;
 use jiff::{SignedDuration, Timestamp};

@@ -4,10 +4,12 @@ use crate::copy_error::CopyError;
 use crate::format::{Key, Kind, ROOT, time_text};
 use crate::left_behind;
 use crate::read_back::{READ_EACH_DAY, is_noted, read_manifests, read_some};
-use crate::state::{Made, State, StoredPack};
+use crate::state::{Made, State};
 use crate::store::{Store, StoredObject};
 use crate::stored::{Loss, Stored, check_archives};
+use crate::stored_pack::StoredPack;
 use backup_store::progress::Monitor;
+use backup_store::repository::{Backup, time_of_name};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -187,4 +189,21 @@ fn check_clock(store: &dyn Store) -> Result<(), CopyError> {
         });
     }
     Ok(())
+}
+
+/// Whether the cluster has begun again since the last copy, and with the same ID. The copies of the lost one must not go as if they were older ones
+/// of this.
+pub(crate) fn is_built_again(state: &State, backup: &Backup) -> bool {
+    const DAY: SignedDuration = SignedDuration::from_hours(24);
+    let last = state.last.as_ref();
+    last.is_some_and(|last| {
+        let record = &backup.record;
+        let is_later = *backup.name() > *last.backup && record.life != state.life;
+        // It can have passed the old revision already, or a restore has raised it. But a node that keeps no backup names a new life each time.
+        let began = state.life.as_deref().and_then(time_of_name);
+        let lasted = began.zip(time_of_name(&last.backup));
+        let has_lasted = lasted.is_some_and(|(began, last)| last.duration_since(began) >= DAY);
+        is_later
+            && (has_lasted && record.life.is_some() || record.snapshot.revision < last.revision)
+    })
 }

@@ -3,10 +3,12 @@
 //! If it is lost or damaged, the node begins a new lineage with a whole copy: that costs transfer, and never a wrong copy.
 
 use crate::format::{
-    Holder, Key, Kind, LineageId, Marks, NeededPack, Needs, NeedsOfCopy, UNIT_BYTES, short_sum,
+    Holder, Keep, Key, Kind, LineageId, Marks, NeededPack, Needs, NeedsOfCopy, UNIT_BYTES,
+    short_sum,
 };
 use crate::store::Lock;
-use crate::stored::{Loss, Stored};
+use crate::stored::Loss;
+use crate::stored_pack::StoredPack;
 use backup_plan::hex::hex;
 use backup_store::disk::durable_file;
 use backup_store::disk::local_file::{LocalFile, read_small};
@@ -43,45 +45,6 @@ impl HashKey {
             *to = *from;
         }
         hash
-    }
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StoredPack {
-    /// Its name, from the class on.
-    pub(crate) key: String,
-    pub(crate) bytes: u64,
-    pub(crate) sha256: String,
-    pub(crate) units: u64,
-    /// When it was last sent or read back.
-    #[serde(default)]
-    pub(crate) seen_at: Option<Timestamp>,
-    /// What was wrong when it was last read, and when that was. Only a good read clears it.
-    #[serde(default)]
-    pub(crate) found: Option<(Loss, Timestamp)>,
-    /// Since when the store does not give it, but gives others.
-    #[serde(default)]
-    pub(crate) fails_since: Option<Timestamp>,
-    /// Whether somebody says that it is damaged, and a read has shown that it is not.
-    #[serde(default)]
-    pub(crate) is_mark_wrong: bool,
-    /// How the store protects it. An older program does not note it.
-    #[serde(default)]
-    pub(crate) lock: Lock,
-}
-
-impl StoredPack {
-    /// Why it cannot be used, by the list of the store and by what was read.
-    pub(crate) fn loss(&self, stored: &Stored) -> Option<Loss> {
-        let listed = stored.listed_loss(&self.key, self.bytes);
-        let found = self.found.map(|(loss, _)| loss);
-        let marked = self.is_doubted(stored).then_some(Loss::Damaged);
-        listed.or(found).or(marked)
-    }
-
-    /// Whether somebody says that it is damaged, and nobody has looked since.
-    pub(crate) fn is_doubted(&self, stored: &Stored) -> bool {
-        self.found.is_none() && !self.is_mark_wrong && stored.is_marked(&self.key)
     }
 }
 
@@ -191,6 +154,9 @@ pub(crate) struct State {
     /// The newest copy of another server that has the same names, if there was one on the last day.
     #[serde(default)]
     pub(crate) other_server: Option<String>,
+    /// After how many days a rule of the bucket removes objects, if that is too early.
+    #[serde(default)]
+    pub(crate) removed_after_days: Option<i64>,
     /// The highest number that a pack ever had. A number that is used again would give old entries another page.
     newest_pack: u32,
     /// By the role of the file in a backup.
@@ -234,6 +200,7 @@ impl State {
             checked: Checked::default(),
             left_behind: BTreeMap::new(),
             other_server: None,
+            removed_after_days: None,
             newest_pack: 0,
             files: BTreeMap::new(),
             begun: BTreeMap::new(),
@@ -339,13 +306,18 @@ impl State {
     }
 
     /// The packs to which a manifest of this time can refer. What it needs must be protected as well as it is.
-    pub(crate) fn lasting(&self, expires: Timestamp, lock: Lock) -> HashSet<u32> {
-        let lasts = |pack: &StoredPack| {
-            let key = Key::parse_short(&pack.key);
-            pack.lock >= lock && key.is_some_and(|key| key.expires >= expires)
-        };
+    pub(crate) fn lasting(&self, expires: Timestamp, lock: Lock, keep: Keep) -> HashSet<u32> {
+        let lasts =
+            |pack: &StoredPack| pack.lock >= lock && pack.stays_until(keep) >= Some(expires);
         let packs = self.packs.iter().filter(|(_, pack)| lasts(pack));
         packs.map(|(number, _)| *number).collect()
+    }
+
+    /// A new lock begins with a copy that stays as long as any. Otherwise none would be locked for more than some days, until the next month.
+    pub(crate) fn begin_lock(&mut self, lock: Lock) {
+        if lock > Lock::None && self.packs.values().all(|pack| pack.lock < lock) {
+            self.marks = Marks::default();
+        }
     }
 
     /// Removes the files of earlier copies.
@@ -596,10 +568,19 @@ mod tests {
         };
         state.add_pack(3, pack);
         assert_eq!(state.next_pack(), 4);
-        assert_eq!(state.lasting(expires, Lock::None), HashSet::from([3]));
-        assert_eq!(state.lasting(expires, Lock::Governance), HashSet::new());
+        assert_eq!(
+            state.lasting(expires, Lock::None, Keep::default()),
+            HashSet::from([3])
+        );
+        assert_eq!(
+            state.lasting(expires, Lock::Governance, Keep::default()),
+            HashSet::new()
+        );
         let later = expires + jiff::SignedDuration::from_secs(1);
-        assert_eq!(state.lasting(later, Lock::None), HashSet::new());
+        assert_eq!(
+            state.lasting(later, Lock::None, Keep::default()),
+            HashSet::new()
+        );
         state.packs.clear();
         assert_eq!(state.next_pack(), 4);
     }

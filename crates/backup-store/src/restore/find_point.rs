@@ -32,6 +32,33 @@ fn named(path: &Path) -> Result<Base, RestoreError> {
     })
 }
 
+/// The moment of a backup itself.
+fn at_backup(base: &Base) -> FoundPoint {
+    FoundPoint {
+        backup: base.path.clone(),
+        point: None,
+        revision: base.revision,
+        at: base.at,
+        leaves_out: false,
+        lost: None,
+        life: None,
+        other: None,
+    }
+}
+
+/// What to do if no log leads on from a copy that came back. Its moment is not the only one: its place has other copies.
+fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
+    let has_log = spans.iter().any(|span| span.to.revision > base.revision);
+    let record = Source::open(&base.path).ok()?.record?;
+    let name = base.path.file_name()?.display();
+    (record.is_brought && !has_log).then(|| {
+        format!(
+            "a copy off the node has no change log. To restore this one as it is, at revision {}, give URL#{name} and no moment. `etcd-lifeboat offsite list URL` shows the other copies",
+            base.revision
+        )
+    })
+}
+
 /// What leads to a moment, and the CRC of the record of its revision, if the log has it.
 struct Found {
     point: FoundPoint,
@@ -96,14 +123,8 @@ impl Finding<'_> {
         };
         Ok(exact.filter(is_of_life).map(|base| Found {
             point: FoundPoint {
-                backup: base.path.clone(),
-                point: None,
-                revision: moment.revision,
-                at: base.at,
-                leaves_out: false,
-                lost: None,
                 life: self.timeline.life_of(moment),
-                other: None,
+                ..at_backup(base)
             },
             record,
         }))
@@ -209,6 +230,11 @@ pub fn find_point(
         });
     }
     let timeline = Timeline::of(&repository, &entries)?;
+    // As on a new machine.
+    let alone = named.as_ref().filter(|_| timeline.lives().is_empty());
+    if let Some(named) = alone.filter(|named| wanted == Wanted::Revision(named.revision)) {
+        return Ok(at_backup(named));
+    }
     let mut finding = Finding {
         root,
         running: timeline.running(),
@@ -234,7 +260,12 @@ pub fn find_point(
             Some(damage) => format!("{why}: {damage}"),
             None => why.into(),
         },
-        nearest: nearest_text(&finding.spans(), wanted),
+        nearest: {
+            let spans = finding.spans();
+            let named = finding.named.as_ref();
+            let advice = named.and_then(|named| of_copy_alone(named, &spans));
+            advice.unwrap_or_else(|| nearest_text(&spans, wanted))
+        },
     })
 }
 

@@ -34,6 +34,8 @@ pub(crate) struct SourceArgs {
 /// A source that was found. A copy that was fetched for it is removed with this.
 pub(crate) struct Source {
     pub(crate) chosen: Chosen,
+    /// What names just this copy off the node, on any machine.
+    pub(crate) url: Option<String>,
     #[cfg(feature = "offsite")]
     _fetched: Option<Fetched>,
 }
@@ -63,6 +65,7 @@ impl SourceArgs {
         let Some(copy) = copy.transpose()?.flatten() else {
             return Ok(Source {
                 chosen: meant(choose(text, root)?, root)?,
+                url: None,
                 _fetched: None,
             });
         };
@@ -72,12 +75,24 @@ impl SourceArgs {
             anyhow::anyhow!("cannot create a directory in {}: {error}", dir.display())
         })?;
         let fetched = Fetched(scratch);
-        let path = match copy.snapshot_of_another_tool(&fetched.0.path)? {
-            Some(snapshot) => snapshot,
-            None => copy.bring(self.offsite_key.as_deref(), &fetched.0.path)?,
+        let (path, url) = match copy.snapshot_of_another_tool(&fetched.0.path)? {
+            Some(snapshot) => (snapshot, None),
+            None => {
+                let path = copy.bring(self.offsite_key.as_deref(), &fetched.0.path);
+                let path = path.map_err(|error| match error.downcast_ref() {
+                    Some(FetchError::Write { .. }) => anyhow::anyhow!(
+                        "{error}. The copy comes to {} first: bring it to another disk with `etcd-lifeboat offsite fetch --to`, and give its path",
+                        dir.display()
+                    ),
+                    _ => error,
+                })?;
+                let url = copy.url_of(&path);
+                (path, url)
+            }
         };
         Ok(Source {
             chosen: choose(&path, root)?,
+            url,
             _fetched: Some(fetched),
         })
     }
@@ -91,7 +106,7 @@ impl SourceArgs {
         _: Option<Wanted>,
     ) -> anyhow::Result<Source> {
         let chosen = meant(choose(text, root)?, root)?;
-        Ok(Source { chosen })
+        Ok(Source { chosen, url: None })
     }
 
     /// The same for a moment, to which the change log in `root` leads from a backup. `latest` is then the newest backup before it.
@@ -225,6 +240,13 @@ impl<'n> NamedCopy<'n> {
                 _ => None,
             },
         }))
+    }
+
+    /// The URL of the copy that was brought to a directory. The newest one is another one on another node, or a minute later.
+    fn url_of(&self, brought: &Path) -> Option<String> {
+        let record = backup_store::restore::Source::open(brought).ok()?.record?;
+        let (name, revision) = (brought.file_name()?.display(), record.snapshot.revision);
+        Some(format!("{}#{name}-r{revision}", self.place))
     }
 
     /// For example of k3s.

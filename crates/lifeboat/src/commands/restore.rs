@@ -11,6 +11,7 @@ use backup_plan::logbook::event::{Restore, short};
 use backup_plan::restore::etcd_version::EtcdVersion;
 use backup_plan::restore::fit::quota_to_set;
 use backup_plan::restore::initial_cluster::{InitialCluster, peer_urls};
+use backup_plan::restore::instructions::quoted;
 use backup_plan::restore::revision::{Bump, Target};
 use backup_plan::restore::token::RestoreId;
 use backup_store::logbook::note_in;
@@ -244,7 +245,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let text = match args.output {
         Format::Json => output::json(&result)?,
-        Format::Table => for_people(&plan, &result),
+        Format::Table => for_people(&plan, &result, source.url.as_deref()),
     };
     output::print(&text);
     Ok(exit_code::DONE)
@@ -276,7 +277,8 @@ fn log(backup_path: &Path, plan: &Plan) {
     }
 }
 
-fn for_people(plan: &Plan, result: &RestoreResult) -> String {
+/// `url` names the copy off the node that was restored.
+fn for_people(plan: &Plan, result: &RestoreResult, url: Option<&str>) -> String {
     let revision = match &plan.target {
         None => format!(
             "{}, as in the snapshot: clients that watch may miss changes; use --bump-revision auto",
@@ -334,9 +336,10 @@ fn for_people(plan: &Plan, result: &RestoreResult) -> String {
             Some(revision) => format!(" --to-revision {revision}"),
             None => String::new(),
         };
+        let same = url.map_or_else(|| "the same snapshot".into(), quoted);
         rows.push([
             "other members".into(),
-            format!("restore the same snapshot there with --restore-id {id}{bump}{moment}"),
+            format!("restore {same} there with --restore-id {id}{bump}{moment}"),
         ]);
     }
     let title = if result.placed.is_some() {

@@ -51,6 +51,8 @@ pub(super) struct Said {
     pub(super) is_locked: bool,
     /// The version of the object, if the store keeps older ones.
     pub(super) version: Option<String>,
+    /// When a rule of the bucket removes the object.
+    pub(super) expiration: Option<Timestamp>,
     /// The program of the store.
     pub(super) software: Option<String>,
     /// Where the bucket is, if it was asked for in another region.
@@ -88,6 +90,11 @@ impl LastAnswer {
         // https://docs.aws.amazon.com/AmazonS3/latest/userguide/AddingObjectstoVersionSuspendedBuckets.html
         let version = header("x-amz-version-id").filter(|version| *version != "null");
         said.version = version.filter(short).map(String::from);
+        // https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html
+        said.expiration = header("x-amz-expiration").and_then(|text| {
+            let (date, _) = text.split_once("expiry-date=\"")?.1.split_once('"')?;
+            rfc2822::DateTimeParser::new().parse_timestamp(date).ok()
+        });
         said.software = header("server").filter(short).map(String::from);
         // Amazon answers a request for another region with a redirect, or refuses its signature.
         let region = response.headers().get("x-amz-bucket-region");

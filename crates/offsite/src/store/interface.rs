@@ -188,6 +188,11 @@ pub trait Store: Sync {
         None
     }
 
+    /// When a rule of the store removes the object that the last answer was about, if it says so.
+    fn last_expiration(&self) -> Option<Timestamp> {
+        None
+    }
+
     /// What the store calls its own program.
     fn software(&self) -> Option<String> {
         None

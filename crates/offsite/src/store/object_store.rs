@@ -40,6 +40,8 @@ const MAX_PROBLEM_CHARS: usize = 300;
 pub(super) struct Objects {
     name: String,
     prefix: String,
+    /// Whether names are as other tools write them. The library encodes some characters of ours, and stored copies have that form.
+    is_foreign: bool,
     clients: Clients,
     lock: Lock,
     answer: LastAnswer,
@@ -78,6 +80,7 @@ impl Objects {
         Ok(Objects {
             name,
             prefix: prefix.into(),
+            is_foreign: false,
             clients,
             lock,
             answer,
@@ -86,12 +89,18 @@ impl Objects {
         })
     }
 
+    /// For single objects of other tools.
+    pub(super) fn foreign(self, is_foreign: bool) -> Self {
+        Objects { is_foreign, ..self }
+    }
+
     fn path(&self, name: &str) -> Path {
-        if self.prefix.is_empty() {
-            Path::from(name)
-        } else {
-            Path::from(format!("{}/{name}", self.prefix))
-        }
+        let whole = match self.prefix.is_empty() {
+            true => name.into(),
+            false => format!("{}/{name}", self.prefix),
+        };
+        let exact = self.is_foreign.then(|| Path::parse(&whole).ok());
+        exact.flatten().unwrap_or_else(|| Path::from(whole))
     }
 
     /// Does something, and does it again if the answer was lost. `work` gets whether that was so: it may have been done then.
@@ -472,6 +481,10 @@ impl Store for Objects {
 
     fn last_version(&self) -> Option<String> {
         self.answer.get().version
+    }
+
+    fn last_expiration(&self) -> Option<Timestamp> {
+        self.answer.get().expiration
     }
 
     fn software(&self) -> Option<String> {

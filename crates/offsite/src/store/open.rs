@@ -15,6 +15,22 @@ impl StoreUrl {
     /// # Errors
     /// A setting is missing or wrong.
     pub fn open(&self, settings: &StoreSettings) -> Result<Box<dyn Store + Send>, UrlError> {
+        self.open_for(false, settings)
+    }
+
+    /// The same to read single objects of other tools.
+    pub(crate) fn open_foreign(
+        &self,
+        settings: &StoreSettings,
+    ) -> Result<Box<dyn Store + Send>, UrlError> {
+        self.open_for(true, settings)
+    }
+
+    fn open_for(
+        &self,
+        is_foreign: bool,
+        settings: &StoreSettings,
+    ) -> Result<Box<dyn Store + Send>, UrlError> {
         let name = self.to_string();
         let can_lock = matches!(
             self,
@@ -62,6 +78,7 @@ impl StoreUrl {
             },
         })?;
         let objects = Objects::new(name.clone(), prefix, clients, settings.lock, answer);
-        Ok(Box::new(objects.map_err(|error| wrong(error.to_string()))?))
+        let objects = objects.map_err(|error| wrong(error.to_string()))?;
+        Ok(Box::new(objects.foreign(is_foreign)))
     }
 }

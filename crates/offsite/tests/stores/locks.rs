@@ -20,9 +20,11 @@ fn not_even_the_administrator_removes_a_locked_copy() {
         open_with("s3://backups", &server.settings(), settings)
     };
     // What is locked later needs nothing that is not.
-    node.copy(BACKUPS[0], &*store(Lock::None)).unwrap();
+    let unlocked = node.copy(BACKUPS[0], &*store(Lock::None)).unwrap();
     let store = store(Lock::Compliance);
-    node.copy(BACKUPS[1], &*store).unwrap();
+    let locked = node.copy(BACKUPS[1], &*store).unwrap();
+    // Or no copy of this month would be locked for longer than a day.
+    assert!(locked.expires >= unlocked.expires);
     let pruned = prune(&*store, &Whose::default(), true, false).unwrap();
     assert_eq!((pruned.removed, pruned.kept), (0, 4));
     // A pack, the manifest, and what all copies need.

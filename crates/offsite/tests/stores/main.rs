@@ -16,6 +16,7 @@ mod healing;
 mod locks;
 mod members;
 mod networks;
+mod rules;
 mod theft;
 mod weak;
 
@@ -46,6 +47,7 @@ const BACKUPS: [&str; 2] = ["2026-12-20_153320", "2026-12-20_153321"];
 /// A node with backups, and with keys.
 struct Node {
     dir: TempDir,
+    keep: Keep,
 }
 
 impl Node {
@@ -63,7 +65,8 @@ impl Node {
         std::fs::write(dir.path().join("private"), private).unwrap();
         std::fs::write(dir.path().join("public"), public).unwrap();
         std::fs::create_dir(dir.path().join("states")).unwrap();
-        Node { dir }
+        let keep = Keep::default();
+        Node { dir, keep }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -92,7 +95,7 @@ impl Node {
         let states = self.path("states");
         let settings = Settings {
             recipients: Some(&Recipients::read(&self.path("public")).unwrap()),
-            keep: Keep::default(),
+            keep: self.keep,
             signer: &Signer::of_node(&states).unwrap(),
             logbook: String::new(),
             only_if_lost: false,

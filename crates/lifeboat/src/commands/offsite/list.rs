@@ -220,6 +220,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         output::note(
             "whether these copies can come back was not checked, because more than 100 nodes have some here: choose one with --node or --cluster",
         );
+    } else if found.contains(&Condition::Unknown) {
+        output::note(
+            "whether the copies with `-` in LAST READ can come back is unknown: these credentials cannot read, or an older program has made them. `etcd-lifeboat offsite verify` tries it",
+        );
     }
     let keys = copies.iter().map(|copy| copy.key.clone());
     let conditions: BTreeMap<_, _> = keys.zip(found).collect();

@@ -36,7 +36,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             StoreUrl::Directory(_) => "An attacker on a node",
             StoreUrl::Bucket { .. } => "An attacker with these credentials",
         };
-        let lines = match theft.harm() {
+        let mut lines = match theft.harm() {
             Harm::None => vec![format!("{who} can neither overwrite nor remove an object.")],
             Harm::Hidden => vec![format!(
                 "{who} can hide copies, but not destroy them: the store keeps the older versions. Bring them back soon: the rules that `etcd-lifeboat offsite lifecycle` prints remove hidden versions after 32 days."
@@ -48,6 +48,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
                 [vec![first], numbered(&steps)].concat()
             }
         };
+        if theft.harm() != Harm::Destroyed && matches!(place, StoreUrl::Bucket { .. }) {
+            lines.push("`probe` has not tried to change the bucket itself: its versions, its rules or its policy. Who can do that can destroy all copies. So allow a node to write and to list, and nothing else: it is not enough to deny it to delete.".into());
+        }
         output::print(&format!("\n{}\n", lines.join("\n")));
     }
     Ok(if is_usable {

@@ -65,6 +65,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         output::bytes(pruned.removed_bytes),
         pruned.kept
     ));
+    if pruned.keeps_versions {
+        output::note(
+            "the bucket keeps them as older versions. Their space is free when a rule has removed these: NoncurrentVersionExpiration, as `etcd-lifeboat offsite lifecycle` prints it",
+        );
+    }
     if pruned.removed + pruned.kept + pruned.refused == 0 {
         output::note(&format!(
             "warning: there is no such copy: `etcd-lifeboat offsite list {}` shows all nodes and clusters",

@@ -1,0 +1,158 @@
+//! What the commands for copies off the node say is all of the truth, and their advice leads on.
+#![cfg(feature = "offsite")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
+
+#[allow(dead_code)]
+mod copied;
+mod node;
+
+use copied::{HOUR, Stage};
+use node::{command, lifeboat, text, told};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use tempfile::TempDir;
+use test_support::http_server::{HttpServer, answer};
+use test_support::object_stores::{BUCKET, PLAIN_BUCKET, S3};
+
+/// Restores on a machine that has no backups, and returns whether that was possible, and what was said.
+fn restore(stage: &Stage, source: &str, more: &[&str]) -> (bool, String) {
+    let (key, data_dir, none) = (stage.at("private"), stage.at("data"), stage.at("none"));
+    std::fs::create_dir_all(&none).unwrap();
+    let own = ["--offsite-key", &key, "--data-dir", &data_dir];
+    let args = [&["restore", source, "--backup-path", &none], &own[..], more];
+    let output = stage.output_of(command(&args.concat()));
+    let _ = std::fs::remove_dir_all(data_dir);
+    (output.status.success(), told(&output))
+}
+
+#[test]
+fn who_wants_a_moment_and_has_only_copies_is_sent_to_the_copy_before_it() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.write(3);
+    let first = stage.back_up();
+    stage.copy();
+    stage.clock.move_by(HOUR);
+    let between = format!("{:.0}", stage.clock.now());
+    stage.clock.move_by(HOUR);
+    stage.write(3);
+    stage.back_up();
+    stage.copy();
+    let url = stage.url();
+    let (is_done, said) = restore(&stage, &url, &["--to", &between]);
+    assert!(!is_done && said.contains(&format!("URL#{first}")), "{said}");
+    let (is_done, said) = restore(&stage, &url, &["--to-revision=4"]);
+    assert!(!is_done && !said.contains("oldest moment"), "{said}");
+    let (is_done, said) = restore(&stage, &format!("{url}#{first}"), &["--to-revision=4"]);
+    assert!(is_done, "{said}");
+}
+
+#[test]
+fn the_other_members_are_told_which_copy_the_first_one_has_taken() {
+    let Some(stage) = Stage::set() else { return };
+    stage.write(3);
+    let name = stage.back_up();
+    stage.copy();
+    let members = [
+        "--name=m1",
+        "--initial-cluster=m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380",
+        "--initial-advertise-peer-urls=https://10.0.0.1:2380",
+    ];
+    let (is_done, said) = restore(&stage, &stage.url(), &members);
+    let named = format!("{}#{name}-r4", stage.url());
+    assert!(is_done && said.contains(&named), "{said}");
+    let (is_done, said) = restore(&stage, &named, &members);
+    assert!(is_done, "{said}");
+}
+
+#[test]
+fn probe_says_if_a_directory_is_on_the_disk_of_the_system() {
+    let device = |path: &Path| path.metadata().unwrap().dev();
+    for above in ["/var/tmp", "/dev/shm"] {
+        let dir = TempDir::new_in(above).unwrap();
+        let url = format!("file://{}", text(dir.path()));
+        let said = told(&lifeboat(&["offsite", "probe", &url]));
+        let is_of_system = device(dir.path()) == device(Path::new("/"));
+        assert_eq!(said.contains("mount it"), is_of_system, "{said}");
+    }
+}
+
+#[test]
+fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
+    let dir = TempDir::new().unwrap();
+    let Some(store) = S3::start(dir.path()) else {
+        return;
+    };
+    let behind = store.address.clone();
+    // As a policy that allows everything, and denies to delete.
+    let line = HttpServer::start(move |request| {
+        let body = request.body();
+        match request.what.starts_with("DELETE") {
+            true => answer(403, ""),
+            false => request.pass_on(&behind, &body),
+        }
+    });
+    let mut probe = command(&["offsite", "probe", "s3://backups/etcd"]);
+    probe.envs(store.settings());
+    probe.env("AWS_ENDPOINT_URL", format!("http://{}", line.address));
+    let said = told(&probe.output().unwrap());
+    assert!(said.contains("can hide copies"), "{said}");
+    assert!(said.contains("has not tried"), "{said}");
+}
+
+#[test]
+fn prune_says_that_a_bucket_with_versions_keeps_what_it_removes() {
+    let dir = TempDir::new().unwrap();
+    let Some(store) = S3::start(dir.path()) else {
+        return;
+    };
+    for bucket in [BUCKET, PLAIN_BUCKET] {
+        let old = "lifeboat1/h/manifest/0000000000000001/n-0000000000000001/20200102T000000Z/2020-01-01_000000-r7.age";
+        store.administer(&format!("PUT /{bucket}/{old}"), &[], "x");
+        let url = format!("s3://{bucket}");
+        let mut prune = command(&["offsite", "prune", &url, "--forget", "--node=n"]);
+        let said = told(&prune.envs(store.settings()).output().unwrap());
+        assert!(said.contains("removed 1 "), "{said}");
+        assert_eq!(said.contains("older versions"), bucket == BUCKET, "{said}");
+    }
+}
+
+#[test]
+fn a_snapshot_of_another_tool_can_have_any_characters_in_its_name() {
+    let Some(stage) = Stage::set() else { return };
+    let Some(store) = S3::start(stage.dir.path()) else {
+        return;
+    };
+    store.administer("PUT /backups/k%C3%B6ln/snap~1.db", &[], "no database");
+    let mut verify = command(&["verify", "s3://backups/köln/snap~1.db"]);
+    verify.current_dir(stage.dir.path());
+    let said = told(&verify.envs(store.settings()).output().unwrap());
+    assert!(said.contains("snap~1.db: NOT OK"), "{said}");
+}
+
+#[test]
+fn list_says_that_it_does_not_know_whether_a_copy_comes_back_and_knows_an_empty_manifest() {
+    let Some(stage) = Stage::set() else { return };
+    stage.back_up();
+    stage.copy();
+    let list = || told(&stage.run(&["offsite", "list", &stage.url()]));
+    let mut find = std::process::Command::new("find");
+    let found = find.arg(stage.path("store")).args(["-name", "*.needs"]);
+    let needs = String::from_utf8(found.output().unwrap().stdout).unwrap();
+    let needs = needs.trim();
+    assert!(!list().contains("unknown"), "{}", list());
+    // As with credentials that cannot read.
+    std::fs::remove_file(needs).unwrap();
+    assert!(list().contains("is unknown"), "{}", list());
+    // As after a `cp` that was interrupted.
+    let manifest = needs.strip_suffix(".needs").unwrap();
+    std::fs::remove_file(manifest).unwrap();
+    std::fs::write(manifest, "").unwrap();
+    assert!(list().contains("CANNOT COME BACK"), "{}", list());
+}
