@@ -11,6 +11,7 @@
 mod copied;
 mod node;
 
+use backup_plan::record::Record;
 use copied::{HOUR, Stage};
 use node::{command, lifeboat, text, told};
 use std::os::unix::fs::MetadataExt;
@@ -18,6 +19,12 @@ use std::path::Path;
 use tempfile::TempDir;
 use test_support::http_server::{HttpServer, answer};
 use test_support::object_stores::{BUCKET, PLAIN_BUCKET, S3};
+
+const MEMBERS: [&str; 3] = [
+    "--name=m1",
+    "--initial-cluster=m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380",
+    "--initial-advertise-peer-urls=https://10.0.0.1:2380",
+];
 
 /// Restores on a machine that has no backups, and returns whether that was possible, and what was said.
 fn restore(stage: &Stage, source: &str, more: &[&str]) -> (bool, String) {
@@ -50,24 +57,6 @@ fn who_wants_a_moment_and_has_only_copies_is_sent_to_the_copy_before_it() {
     let (is_done, said) = restore(&stage, &url, &["--to-revision=4"]);
     assert!(!is_done && !said.contains("oldest moment"), "{said}");
     let (is_done, said) = restore(&stage, &format!("{url}#{first}"), &["--to-revision=4"]);
-    assert!(is_done, "{said}");
-}
-
-#[test]
-fn the_other_members_are_told_which_copy_the_first_one_has_taken() {
-    let Some(stage) = Stage::set() else { return };
-    stage.write(3);
-    let name = stage.back_up();
-    stage.copy();
-    let members = [
-        "--name=m1",
-        "--initial-cluster=m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380",
-        "--initial-advertise-peer-urls=https://10.0.0.1:2380",
-    ];
-    let (is_done, said) = restore(&stage, &stage.url(), &members);
-    let named = format!("{}#{name}-r4", stage.url());
-    assert!(is_done && said.contains(&named), "{said}");
-    let (is_done, said) = restore(&stage, &named, &members);
     assert!(is_done, "{said}");
 }
 
@@ -155,4 +144,24 @@ fn list_says_that_it_does_not_know_whether_a_copy_comes_back_and_knows_an_empty_
     std::fs::remove_file(manifest).unwrap();
     std::fs::write(manifest, "").unwrap();
     assert!(list().contains("CANNOT COME BACK"), "{}", list());
+}
+
+#[test]
+fn the_other_members_are_told_which_copy_the_first_one_has_taken_also_if_two_nodes_have_backed_up_in_one_second()
+ {
+    let Some(stage) = Stage::set() else { return };
+    stage.write(3);
+    let name = stage.back_up();
+    let record = stage.path("backups").join(&name).join("backup.json");
+    for node in ["a", "b"] {
+        let mut of_node = Record::from_json(&std::fs::read(&record).unwrap()).unwrap();
+        of_node.node = node.into();
+        std::fs::write(&record, of_node.to_json().unwrap()).unwrap();
+        stage.copy();
+    }
+    let (is_done, said) = restore(&stage, &format!("{}#a", stage.url()), &MEMBERS);
+    let named = format!("{}#a/{name}-r4", stage.url());
+    assert!(is_done && said.contains(&named), "{said}");
+    let (is_done, said) = restore(&stage, &named, &MEMBERS);
+    assert!(is_done && said.contains(&named), "{said}");
 }

@@ -6,7 +6,7 @@ use crate::format::{
     UNIT_BYTES, rows, sum_of,
 };
 use crate::health::Health;
-use crate::lifecycle::too_early;
+use crate::lifecycle::EarlyRule;
 use crate::mount;
 use crate::proof::Proof;
 use crate::resume::{Resumed, is_built_again, resume};
@@ -548,8 +548,9 @@ impl<'s> Shipment<'s> {
         self.state.writing = Some(writing.clone());
         self.state.write(self.dir).map_err(self.state_error())?;
         self.put(&key, object)?;
-        let (removed_at, known) = (self.store.last_expiration(), self.state.removed_after_days);
-        self.state.removed_after_days = too_early(removed_at, self.lifetime, self.now, known);
+        let (known, expiration) = (self.state.early_rule, self.store.last_expiration());
+        let kept = (key.class, self.settings.keep);
+        self.state.early_rule = EarlyRule::after_copy(known, expiration, kept, self.now);
         self.state.writing = None;
         self.state.life.clone_from(&self.backup.record.life);
         self.state.copied(writing);

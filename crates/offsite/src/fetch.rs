@@ -127,6 +127,20 @@ pub fn manifest(
     }
 }
 
+/// The same, and takes back a wrong note of damage, if these credentials can. After a disaster, no node is left to do that.
+pub(crate) fn manifest_of(
+    store: &dyn Store,
+    copy: &Copy,
+    identities: Option<&Identities>,
+    signer: Option<&str>,
+) -> Result<Manifest, FetchError> {
+    let manifest = manifest(store, &copy.key, identities, signer)?;
+    if copy.is_marked {
+        let _ = store.remove(&Beside::Damaged.name(&copy.key.to_string()));
+    }
+    Ok(manifest)
+}
+
 fn read_manifest(
     store: &dyn Store,
     key: &Key,
@@ -158,7 +172,7 @@ pub fn fetch(
     seen_revision: Option<i64>,
     monitor: &dyn Monitor,
 ) -> Result<(PathBuf, Report), FetchError> {
-    let manifest = manifest(store, &copy.key, identities, signer)?;
+    let manifest = manifest_of(store, copy, identities, signer)?;
     let head = &manifest.head;
     let name = copy.key.to_string();
     let record = Record::from_json(head.record.as_bytes());

@@ -55,7 +55,7 @@ impl Health {
             read_at: state.checked.read_at,
             lost: lost.collect(),
             other_server: state.other_server.clone(),
-            removed_after_days: state.removed_after_days,
+            removed_after_days: state.early_rule.map(|rule| rule.days),
         }
     }
 

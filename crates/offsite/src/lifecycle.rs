@@ -1,12 +1,13 @@
 //! Rules with which an object store removes old copies itself. It counts from the day on which it got an object, and knows nothing of the copies that
 //! need it. No input and no output.
 
-use crate::format::{Class, Keep, Lifetime, ROOT};
+use crate::format::{Class, Keep, ROOT};
 use crate::own_name::own_name;
-use crate::store::{Protocol, StoreUrl};
+use crate::store::{Expiration, Protocol, StoreUrl};
 use ::object_store::path::Path;
 use backup_plan::restore::instructions::quoted;
 use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
@@ -38,20 +39,43 @@ pub(crate) fn days_of_rule(removed_at: Timestamp, now: Timestamp) -> i64 {
     removed_at.duration_since(now).as_secs() / DAY.as_secs()
 }
 
-/// The days of a rule that removes copies before their time. `removed_at` is when it removes the newest manifest. `known` is what the last copy has shown: a rule for
-/// the whole bucket can be long enough for this copy, and too short for that of the month.
-pub(crate) fn too_early(
-    removed_at: Option<Timestamp>,
-    lifetime: Lifetime,
-    now: Timestamp,
-    known: Option<i64>,
-) -> Option<i64> {
-    let removed_at = removed_at?;
-    let days = days_of_rule(removed_at, now);
-    match removed_at < lifetime.packs_expire {
-        true => Some(days),
+/// A rule of the bucket that removes the copies of a class before their time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EarlyRule {
+    class: Class,
+    pub(crate) days: i64,
+    /// Then it is only for this class, and other copies show nothing of it.
+    is_printed: bool,
+}
+
+impl EarlyRule {
+    /// What is known after a copy of a class, whose manifest the store removes as `expiration` says. A rule for the whole bucket can be long enough for this copy, and
+    /// too short for that of the month.
+    pub(crate) fn after_copy(
+        known: Option<Self>,
+        expiration: Option<Expiration>,
+        (class, keep): (Class, Keep),
+        now: Timestamp,
+    ) -> Option<Self> {
+        let Expiration { at, is_printed } = expiration?;
+        let days = days_of_rule(at, now);
+        let found = EarlyRule {
+            class,
+            days,
+            is_printed,
+        };
         // A copy can last past midnight.
-        false => known.filter(|known| known.abs_diff(days) <= 1),
+        let is_there = |known: &Self| {
+            known.class != class
+                && (known.is_printed || !is_printed && known.days.abs_diff(days) <= 1)
+        };
+        let is_early = |rule: &Self| {
+            let stay = keep.packs_stay(rule.class);
+            stay.is_some_and(|stay| rule.days < stay.as_secs() / DAY.as_secs())
+        };
+        // Of two, the one for the longer class can matter for longer.
+        let both = known.filter(is_there).into_iter().chain([found]);
+        both.filter(is_early).max_by_key(|rule| rule.class)
     }
 }
 

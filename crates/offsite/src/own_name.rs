@@ -6,6 +6,8 @@ use crate::format::sum_of;
 /// <https://docs.aws.amazon.com/IAM/latest/APIReference/API_PutUserPolicy.html>
 const MOST: usize = 100;
 const SUM_DIGITS: usize = 6;
+/// How each such name begins.
+pub(crate) const OWN: &str = "etcd-copies-";
 
 pub(crate) fn own_name(bucket: &str, prefix: &str) -> String {
     let place = format!("{bucket} {prefix}");
@@ -13,7 +15,7 @@ pub(crate) fn own_name(bucket: &str, prefix: &str) -> String {
     let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
     // Different places can have the same words.
     let sum = sum_of(place.as_bytes());
-    format!("etcd-copies-{:.MOST$}-{sum:.SUM_DIGITS$}", words.join("-"))
+    format!("{OWN}{:.MOST$}-{sum:.SUM_DIGITS$}", words.join("-"))
 }
 
 #[cfg(test)]

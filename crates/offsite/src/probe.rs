@@ -98,8 +98,8 @@ impl Probe<'_> {
 
     /// By the answer to the write. The rules that are safe do not name the objects of a probe.
     fn check_rules(&mut self) {
-        if let Some(removed_at) = self.store.last_expiration() {
-            let days = days_of_rule(removed_at, self.now());
+        if let Some(expiration) = self.store.last_expiration() {
+            let days = days_of_rule(expiration.at, self.now());
             let found = format!(
                 "a rule of the bucket removes objects after {days} days, also those that copies still need: replace it by those of `etcd-lifeboat offsite lifecycle`"
             );

@@ -6,6 +6,7 @@ use crate::format::{
     Holder, Keep, Key, Kind, LineageId, Marks, NeededPack, Needs, NeedsOfCopy, UNIT_BYTES,
     short_sum,
 };
+use crate::lifecycle::EarlyRule;
 use crate::store::Lock;
 use crate::stored::Loss;
 use crate::stored_pack::StoredPack;
@@ -154,9 +155,8 @@ pub(crate) struct State {
     /// The newest copy of another server that has the same names, if there was one on the last day.
     #[serde(default)]
     pub(crate) other_server: Option<String>,
-    /// After how many days a rule of the bucket removes objects, if that is too early.
     #[serde(default)]
-    pub(crate) removed_after_days: Option<i64>,
+    pub(crate) early_rule: Option<EarlyRule>,
     /// The highest number that a pack ever had. A number that is used again would give old entries another page.
     newest_pack: u32,
     /// By the role of the file in a backup.
@@ -200,7 +200,7 @@ impl State {
             checked: Checked::default(),
             left_behind: BTreeMap::new(),
             other_server: None,
-            removed_after_days: None,
+            early_rule: None,
             newest_pack: 0,
             files: BTreeMap::new(),
             begun: BTreeMap::new(),
@@ -315,7 +315,8 @@ impl State {
 
     /// A new lock begins with a copy that stays as long as any. Otherwise none would be locked for more than some days, until the next month.
     pub(crate) fn begin_lock(&mut self, lock: Lock) {
-        if lock > Lock::None && self.packs.values().all(|pack| pack.lock < lock) {
+        let mut sent = self.packs.values().chain(self.lost.values());
+        if lock > Lock::None && sent.all(|pack| pack.lock < lock) {
             self.marks = Marks::default();
         }
     }

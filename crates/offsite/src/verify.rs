@@ -1,6 +1,6 @@
 //! Reads a copy back, and compares it with what the node has copied. Nothing is written to a disk.
 
-use crate::fetch::{Copy, manifest};
+use crate::fetch::{Copy, manifest_of};
 use crate::fetch_error::FetchError;
 use crate::format::{File, ManifestError, UNIT_BYTES, from_hex};
 use crate::packs::read_packs;
@@ -32,7 +32,7 @@ pub fn verify(
     signer: Option<&str>,
     monitor: &dyn Monitor,
 ) -> Result<Read, FetchError> {
-    let manifest = manifest(store, &copy.key, identities, signer)?;
+    let manifest = manifest_of(store, copy, identities, signer)?;
     let head = &manifest.head;
     let hash_key = HashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
     if head.files.iter().any(|file| file.bytes > MAX_FILE_BYTES) {

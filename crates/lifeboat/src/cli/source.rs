@@ -16,6 +16,7 @@ use {
     jiff::Timestamp,
     offsite::fetch_error::FetchError,
     offsite::foreign,
+    offsite::format::{Holder, LineageId},
     offsite::sealed::Identities,
     offsite::store::{StoreSettings, StoreUrl},
     std::path::PathBuf,
@@ -231,10 +232,17 @@ impl<'n> NamedCopy<'n> {
             let name = which.rsplit_once("-r").map_or(*which, |(name, _)| name);
             time_of_name(name).is_some()
         };
+        let (node, backup) = match which.and_then(|which| which.split_once('/')) {
+            Some((node, backup)) => (Some(node), Some(backup)),
+            None => (
+                which.filter(|which| !is_backup(which)),
+                which.filter(is_backup),
+            ),
+        };
         Ok(Some(NamedCopy {
             place: place.parse()?,
-            backup: which.filter(is_backup),
-            node: which.filter(|which| !is_backup(which)),
+            backup,
+            node,
             not_after: match moment {
                 Some(Wanted::Time(time)) => Some(time),
                 _ => None,
@@ -246,7 +254,9 @@ impl<'n> NamedCopy<'n> {
     fn url_of(&self, brought: &Path) -> Option<String> {
         let record = backup_store::restore::Source::open(brought).ok()?.record?;
         let (name, revision) = (brought.file_name()?.display(), record.snapshot.revision);
-        Some(format!("{}#{name}-r{revision}", self.place))
+        // As the store names it.
+        let Holder { node, .. } = Holder::of(0, &record.node, LineageId(0));
+        Some(format!("{}#{node}/{name}-r{revision}", self.place))
     }
 
     /// For example of k3s.

@@ -209,11 +209,15 @@ impl Keep {
         (periods > 0).then(|| class.period() * periods)
     }
 
+    /// How long the packs of the first copy of an hour, day, week or month stay. `None` if there is none.
+    pub(crate) fn packs_stay(self, class: Class) -> Option<SignedDuration> {
+        self.stays(class).map(|stays| stays + slack(stays))
+    }
+
     /// For how long after it was written an object of this class can be needed. `None` if there is none.
     #[must_use]
     pub fn needed(self, class: Class) -> Option<SignedDuration> {
-        let stays = self.stays(class);
-        let usual = stays.map(|stays| stays + slack(stays));
+        let usual = self.packs_stay(class);
         // Whatever is kept, there are such ones, too.
         let other = match class {
             Class::Hour => Some(FURTHER + slack(FURTHER)),

@@ -1,8 +1,10 @@
 //! The HTTP client of `object_store`: the one that the program has anyway.
 
+use super::interface::Expiration;
 use super::listed::readable;
 use super::proxy::{Proxies, Way};
 use super::settings::{StoreSettings, Variables};
+use crate::own_name::OWN;
 use ::object_store::RetryConfig;
 use ::object_store::client::{
     ClientOptions, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
@@ -52,7 +54,7 @@ pub(super) struct Said {
     /// The version of the object, if the store keeps older ones.
     pub(super) version: Option<String>,
     /// When a rule of the bucket removes the object.
-    pub(super) expiration: Option<Timestamp>,
+    pub(super) expiration: Option<Expiration>,
     /// The program of the store.
     pub(super) software: Option<String>,
     /// Where the bucket is, if it was asked for in another region.
@@ -90,12 +92,12 @@ impl LastAnswer {
         // https://docs.aws.amazon.com/AmazonS3/latest/userguide/AddingObjectstoVersionSuspendedBuckets.html
         let version = header("x-amz-version-id").filter(|version| *version != "null");
         said.version = version.filter(short).map(String::from);
-        // https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html
-        said.expiration = header("x-amz-expiration").and_then(|text| {
-            let (date, _) = text.split_once("expiry-date=\"")?.1.split_once('"')?;
-            rfc2822::DateTimeParser::new().parse_timestamp(date).ok()
-        });
         said.software = header("server").filter(short).map(String::from);
+        // For an object with a version, Ceph names the rule for older versions (`rgw_lc.cc`, `s3_expiration_header`), and not each release names itself.
+        let software = said.software.as_deref().unwrap_or_default();
+        let is_exact = version.is_none() || software == "AmazonS3" || software.starts_with("MinIO");
+        let rule = header("x-amz-expiration").filter(|_| is_exact);
+        said.expiration = rule.and_then(expiration);
         // Amazon answers a request for another region with a redirect, or refuses its signature.
         let region = response.headers().get("x-amz-bucket-region");
         let region = region.and_then(|region| region.to_str().ok());
@@ -125,6 +127,24 @@ impl LastAnswer {
         let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         said.overwrites = true;
     }
+}
+
+/// <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html>
+fn expiration(header: &str) -> Option<Expiration> {
+    let value = |name: &str| {
+        Some(
+            header
+                .split_once(&format!("{name}=\""))?
+                .1
+                .split_once('"')?
+                .0,
+        )
+    };
+    let at = rfc2822::DateTimeParser::new().parse_timestamp(value("expiry-date")?);
+    Some(Expiration {
+        at: at.ok()?,
+        is_printed: value("rule-id").is_some_and(|id| id.starts_with(OWN)),
+    })
 }
 
 /// How long the library repeats a request.

@@ -32,6 +32,14 @@ pub struct Locked {
     pub version: Option<String>,
 }
 
+/// When a rule of the bucket removes an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Expiration {
+    pub at: Timestamp,
+    /// Whether it is one of the rules that this program prints.
+    pub is_printed: bool,
+}
+
 /// Why a store did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -189,7 +197,7 @@ pub trait Store: Sync {
     }
 
     /// When a rule of the store removes the object that the last answer was about, if it says so.
-    fn last_expiration(&self) -> Option<Timestamp> {
+    fn last_expiration(&self) -> Option<Expiration> {
         None
     }
 

@@ -16,6 +16,6 @@ mod settings;
 mod url;
 mod variable;
 
-pub use interface::{Locked, Put, Store, StoreError, StoredObject};
+pub use interface::{Expiration, Locked, Put, Store, StoreError, StoredObject};
 pub use settings::{Lock, LockError, StoreSettings};
 pub use url::{Protocol, StoreUrl, UrlError};

@@ -1,7 +1,7 @@
 //! Copies in an object store.
 
 use super::http::{AGAIN_WITHIN, LastAnswer};
-use super::interface::{Locked, MAX_LISTED, Put, Store, StoreError, StoredObject};
+use super::interface::{Expiration, Locked, MAX_LISTED, Put, Store, StoreError, StoredObject};
 use super::settings::Lock;
 use crate::format::{Beside, Key};
 use ::object_store::client::{HttpError, HttpErrorKind};
@@ -483,7 +483,7 @@ impl Store for Objects {
         self.answer.get().version
     }
 
-    fn last_expiration(&self) -> Option<Timestamp> {
+    fn last_expiration(&self) -> Option<Expiration> {
         self.answer.get().expiration
     }
 

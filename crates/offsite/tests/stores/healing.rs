@@ -13,7 +13,7 @@ use offsite::fetch_error::FetchError;
 use offsite::format::{Beside, Key, Kind, LineageId};
 use offsite::prune::prune;
 use offsite::sealed::Identities;
-use offsite::store::{Store, StoreSettings, StoreUrl};
+use offsite::store::{Lock, Store, StoreSettings, StoreUrl};
 use offsite::stored::Loss;
 use offsite::verify::verify;
 use offsite::whose::Whose;
@@ -451,18 +451,38 @@ fn what_a_rule_has_moved_to_an_archive_is_sent_again() {
         list.replace(usual, archived).into()
     });
     let mut settings = server.settings();
-    node.copy(
-        BACKUPS[0],
-        &*open_with("s3://backups/a", &settings, StoreSettings::default()),
-    )
-    .unwrap();
+    let locked = || StoreSettings {
+        lock: Lock::Governance,
+        ..StoreSettings::default()
+    };
+    let (now, direct) = (
+        Timestamp::now(),
+        open_with("s3://backups/a", &settings, locked()),
+    );
+    let first = node.copy_at(now, BACKUPS[0], &*direct).unwrap();
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
-    let store = open_with("s3://backups/a", &settings, StoreSettings::default());
+    let store = open_with("s3://backups/a", &settings, locked());
     // A person can give this name to a tier that is no archive.
     assert!(matches!(shown(&*store)[..], [Condition::Whole { .. }]));
     is_archive.store(true, Ordering::Relaxed);
     assert_eq!(shown(&*store), [Condition::Lost(Loss::Archived)]);
-    let copied = node.copy(BACKUPS[1], &*store).unwrap();
+    let copied = node.copy_at(now, BACKUPS[1], &*store).unwrap();
     assert_eq!(copied.health.lost[0].loss, Loss::Archived);
+    // Each new one would go there, too, and be locked for a year.
+    assert!(copied.expires < first.expires);
     assert!(copied.sent_objects > 2, "not only what has changed");
+}
+
+#[test]
+fn a_wrong_note_on_the_last_manifest_of_a_lost_node_goes_when_somebody_has_read_it() {
+    let node = Node::new();
+    let store = directory(&node);
+    let copied = node.copy(BACKUPS[0], &*store).unwrap();
+    let note = format!("lifeboat1/{}.damaged", copied.copy.manifest);
+    store.put(&note, "a proxy has answered".into()).unwrap();
+    assert_eq!(shown(&*store), [Condition::Lost(Loss::Damaged)]);
+    let identities = Identities::read(&node.path("private")).unwrap();
+    let copy = &copies(&*store, &Whose::default()).unwrap()[0];
+    verify(&*store, copy, Some(&identities), None, &Silent).unwrap();
+    assert!(matches!(shown(&*store)[..], [Condition::Whole { .. }]));
 }

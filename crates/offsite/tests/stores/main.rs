@@ -78,6 +78,22 @@ impl Node {
         chosen(&repository, Some(name)).unwrap()
     }
 
+    /// A later backup with just the data of the first one.
+    fn same_again(&self, number: usize) -> Backup {
+        let name = format!("2026-12-21_0000{number:02}");
+        let first = self.backup(BACKUPS[0]);
+        let dir = self.path("backups").join(&name);
+        std::fs::create_dir(&dir).unwrap();
+        let mut record = first.record.clone();
+        for (file, sum) in std::mem::take(&mut record.sha256) {
+            let own = file.replace(BACKUPS[0], &name);
+            std::fs::copy(first.path(&file), dir.join(&own)).unwrap();
+            record.sha256.insert(own, sum);
+        }
+        std::fs::write(dir.join("backup.json"), record.to_json().unwrap()).unwrap();
+        self.backup(&name)
+    }
+
     fn copy(&self, name: &str, store: &dyn Store) -> Result<Copied, CopyError> {
         self.copy_at(Timestamp::now(), name, store)
     }

@@ -1,60 +1,130 @@
 //! Rules with which a bucket removes objects itself.
 
-use super::{BACKUPS, Node, open};
+use super::{BACKUPS, Node, Opened, open_with};
 use jiff::fmt::rfc2822::DateTimePrinter;
 use jiff::{SignedDuration, Timestamp};
 use offsite::format::{Class, Key, ROOT};
 use offsite::lifecycle::days;
 use offsite::probe::probe;
 use offsite::store::{StoreSettings, StoreUrl};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::{Arc, Mutex};
 use test_support::http_server::HttpServer;
-use test_support::object_stores::S3;
+use test_support::object_stores::{BUCKET, PLAIN_BUCKET, S3};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
+/// The name and the days of the rule for an object.
+type Rules = fn(&str) -> (&'static str, i32);
+
+const OF_BUCKET: Rules = |_| ("old", 30);
+const PRINTED: Rules = |name| match name.contains("/m/") {
+    true => ("etcd-copies-backups-m", 466),
+    false => ("etcd-copies-backups-h", 32),
+};
+
+/// A bucket that names its rules as Amazon and MinIO do: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html>
+struct WithRules {
+    node: Node,
+    rules: Arc<Mutex<Rules>>,
+    store: Opened,
+    copies: usize,
+    /// The same for all copies, so that no month begins between two of them.
+    now: Timestamp,
+    _servers: (S3, HttpServer),
+}
+
+impl WithRules {
+    fn start(bucket: &str, rules: Rules) -> Option<Self> {
+        let node = Node::new();
+        let server = S3::start(node.dir.path())?;
+        let rules = Arc::new(Mutex::new(rules));
+        let (to, shared) = (server.address.clone(), rules.clone());
+        let line = HttpServer::start(move |request| {
+            let body = request.body();
+            let mut answer = request.pass_on(&to, &body);
+            let (id, days) = shared.lock().unwrap()(&request.what);
+            let at = Timestamp::now() + DAY * days + DAY / 2;
+            let at = DateTimePrinter::new().timestamp_to_rfc9110_string(&at);
+            let at = at.unwrap();
+            let headers = format!(
+                "server: Ceph\r\nx-amz-expiration: expiry-date=\"{at}\", rule-id=\"{id}\"\r\n"
+            );
+            if request.what.starts_with("PUT") {
+                let second_line = answer.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+                answer.splice(second_line..second_line, headers.bytes());
+            }
+            answer
+        });
+        let mut settings = server.settings();
+        settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
+        Some(WithRules {
+            store: open_with(
+                &format!("s3://{bucket}"),
+                &settings,
+                StoreSettings::default(),
+            ),
+            _servers: (server, line),
+            copies: 0,
+            now: Timestamp::now(),
+            node,
+            rules,
+        })
+    }
+
+    /// What the node says after its next copy. Only the first one is that of the month.
+    fn problem(&mut self) -> String {
+        let backup = self.node.same_again(self.copies);
+        self.copies += 1;
+        let now = self.now;
+        let copied = self.node.copy_of(now, &backup, &*self.store).unwrap();
+        assert!(!copied.existed);
+        copied.health.problem(now).unwrap_or_default()
+    }
+}
+
 #[test]
-fn a_rule_that_removes_copies_before_their_time_is_named_until_it_is_changed() {
-    let node = Node::new();
-    let Some(server) = S3::start(node.dir.path()) else {
+fn a_rule_that_removes_copies_before_their_time_is_named_until_the_printed_ones_replace_it() {
+    let Some(mut bucket) = WithRules::start(PLAIN_BUCKET, OF_BUCKET) else {
         return;
     };
-    let rule_days = Arc::new(AtomicI32::new(30));
-    let (to, rule) = (server.address.clone(), rule_days.clone());
-    // As Amazon and MinIO answer: https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html
-    let with_rule = HttpServer::start(move |request| {
-        let body = request.body();
-        let mut answer = request.pass_on(&to, &body);
-        let at = Timestamp::now() + DAY * rule.load(Ordering::Relaxed) + DAY / 2;
-        let at = DateTimePrinter::new().timestamp_to_rfc9110_string(&at);
-        let header = format!(
-            "x-amz-expiration: expiry-date=\"{}\", rule-id=\"old\"\r\n",
-            at.unwrap()
-        );
-        if request.what.starts_with("PUT") {
-            let second_line = answer.iter().position(|byte| *byte == b'\n').unwrap() + 1;
-            answer.splice(second_line..second_line, header.bytes());
-        }
-        answer
-    });
-    let mut settings = server.settings();
-    settings.push(("AWS_ENDPOINT_URL", format!("http://{}", with_rule.address)));
-    let store = open(&settings);
-    let findings = probe(&*store).findings;
+    let findings = probe(&*bucket.store).findings;
     let found = findings.iter().find(|one| one.check == "lifecycle");
     assert!(found.unwrap().result.contains("after 30 days"));
-    let problem = |name| {
-        let copied = node.copy(name, &*store).unwrap();
-        copied.health.problem(Timestamp::now()).unwrap_or_default()
-    };
     // The second copy itself stays for less than 30 days, but that of the month is still in danger.
-    for name in BACKUPS {
-        let problem = problem(name);
-        assert!(problem.contains("after 30 days"), "{name}: {problem}");
+    for _ in 0..2 {
+        assert!(bucket.problem().contains("after 30 days"));
     }
-    rule_days.store(500, Ordering::Relaxed);
-    assert_eq!(problem(BACKUPS[0]), "");
+    *bucket.rules.lock().unwrap() = PRINTED;
+    assert_eq!(bucket.problem(), "");
+}
+
+#[test]
+fn a_rule_is_no_problem_any_more_once_copies_stay_for_a_shorter_time() {
+    let Some(mut bucket) = WithRules::start(PLAIN_BUCKET, OF_BUCKET) else {
+        return;
+    };
+    assert!(bucket.problem().contains("after 30 days"));
+    bucket.node.keep = "h=48,d=14".parse().unwrap();
+    assert_eq!(bucket.problem(), "");
+}
+
+#[test]
+fn printed_rules_that_are_too_short_for_a_longer_keep_are_named_also_after_the_next_copy() {
+    let Some(mut bucket) = WithRules::start(PLAIN_BUCKET, PRINTED) else {
+        return;
+    };
+    bucket.node.keep = "h=48,m=24".parse().unwrap();
+    for _ in 0..2 {
+        assert!(bucket.problem().contains("after 466 days"));
+    }
+}
+
+#[test]
+fn the_rule_for_older_versions_that_ceph_names_is_no_danger() {
+    let Some(mut bucket) = WithRules::start(BUCKET, |_| ("etcd-copies-backups-m", 32)) else {
+        return;
+    };
+    assert_eq!(bucket.problem(), "");
 }
 
 #[test]
@@ -69,14 +139,7 @@ fn after_a_shorter_keep_a_new_copy_needs_nothing_that_the_new_rules_remove() {
     node.copy_at(start, BACKUPS[0], &*store).unwrap();
     let first_packs = store.list(&format!("{ROOT}/m/data")).unwrap();
     node.keep = "m=12".parse().unwrap();
-    // Nothing has changed since.
-    let (first, mut second) = (node.backup(BACKUPS[0]), node.backup(BACKUPS[1]));
-    second.record.snapshot = first.record.snapshot.clone();
-    for (file, sum) in &first.record.sha256 {
-        let own = file.replace(BACKUPS[0], BACKUPS[1]);
-        std::fs::copy(first.path(file), second.path(&own)).unwrap();
-        second.record.sha256.insert(own, sum.clone());
-    }
+    let second = node.same_again(0);
     let copied = node.copy_of(start + DAY * 200, &second, &*store).unwrap();
     let removed_at = start + DAY * i32::try_from(days(node.keep, Class::Month).unwrap()).unwrap();
     assert!(removed_at < copied.expires);
