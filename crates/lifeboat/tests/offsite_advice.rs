@@ -165,3 +165,25 @@ fn the_other_members_are_told_which_copy_the_first_one_has_taken_also_if_two_nod
     let (is_done, said) = restore(&stage, &named, &MEMBERS);
     assert!(is_done && said.contains(&named), "{said}");
 }
+
+#[test]
+fn a_key_that_opens_only_the_copies_of_a_retired_node_does_not_count_as_proven() {
+    let Some(stage) = Stage::set() else { return };
+    let copy_as = |node: &str| {
+        let backups = stage.path("backups");
+        let backup = node::backup_command(&stage.server, &backups, &["--node-name", node]);
+        assert!(stage.output_of(backup).status.success());
+        stage.copy();
+    };
+    copy_as("retired");
+    let new = stage.run(&["offsite", "keygen", &stage.at("new")]);
+    std::fs::write(stage.path("public"), new.stdout).unwrap();
+    copy_as("running");
+    let is_proven_by = |key: &str, node: &str| {
+        let (url, key) = (stage.url(), stage.at(key));
+        stage.run(&["offsite", "verify", &url, "--key", &key, "--node", node]);
+        stage.path("store/lifeboat1/decrypted").exists()
+    };
+    assert!(!is_proven_by("private", "retired"));
+    assert!(is_proven_by("new", "running"));
+}

@@ -1,12 +1,32 @@
 //! A sign in the store that a person has decrypted a copy of a cluster. Nodes look for it, because nobody else notices a lost private key before
 //! it is needed.
 
+use crate::fetch::{Copy, copies, manifest};
 use crate::format::{ROOT, time_text};
+use crate::sealed::Identities;
 use crate::store::{Store, StoreError};
+use crate::whose::Whose;
 use jiff::Timestamp;
 
 fn dir(cluster: u64) -> String {
     format!("{ROOT}/decrypted/{cluster:016x}")
+}
+
+/// The newest copy of a cluster, if it is for other keys. Nodes ask whether the key of today was proven, and an old one also opens some copies.
+#[must_use]
+pub fn not_opened(
+    store: &dyn Store,
+    cluster: u64,
+    identities: Option<&Identities>,
+) -> Option<Copy> {
+    let (node, cluster) = (None, Some(cluster));
+    let newest = copies(store, &Whose { node, cluster })
+        .ok()?
+        .into_iter()
+        .next()?;
+    let read = manifest(store, &newest.key, identities, None);
+    read.is_err_and(|error| error.needs_other_key())
+        .then_some(newest)
 }
 
 /// Leaves the sign.

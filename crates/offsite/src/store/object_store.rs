@@ -257,6 +257,9 @@ impl Objects {
             false if problem.contains("InvalidContentType") => {
                 "the server does not use TLS at this port: its URL begins with http://".into()
             }
+            false if problem.contains("UnknownIssuer") => {
+                format!("{problem}: name the certificate of its CA with AWS_CA_BUNDLE")
+            }
             false => problem,
         };
         let mut refusals = ["403", "401"].iter();

@@ -97,7 +97,12 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     }
     output::print(&output::table(["NAME", "NODE", "RESULT"], rows));
     for cluster in decrypted {
-        if let Err(error) = proven_key::note(&*store, cluster, Timestamp::now()) {
+        if let Some(newest) = proven_key::not_opened(&*store, cluster, identities.as_ref()) {
+            output::note(&format!(
+                "this key does not open {} of {}, the newest copy of the cluster, so it does not count as proven",
+                newest.backup, newest.key.holder.node
+            ));
+        } else if let Err(error) = proven_key::note(&*store, cluster, Timestamp::now()) {
             output::note(&format!(
                 "the key works, but `kubectl lifeboat status` does not learn that: {error}"
             ));
