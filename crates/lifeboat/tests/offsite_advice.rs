@@ -54,8 +54,10 @@ fn who_wants_a_moment_and_has_only_copies_is_sent_to_the_copy_before_it() {
     let url = stage.url();
     let (is_done, said) = restore(&stage, &url, &["--to", &between]);
     assert!(!is_done && said.contains(&format!("URL#{first}")), "{said}");
+    let (is_done, said) = restore(&stage, &url, &["--to-revision=5"]);
+    assert!(!is_done && said.contains(&format!("URL#{first}")), "{said}");
     let (is_done, said) = restore(&stage, &url, &["--to-revision=4"]);
-    assert!(!is_done && !said.contains("oldest moment"), "{said}");
+    assert!(is_done && said.contains(&first), "{said}");
     let (is_done, said) = restore(&stage, &format!("{url}#{first}"), &["--to-revision=4"]);
     assert!(is_done, "{said}");
 }

@@ -1,6 +1,7 @@
 //! What is wrong with the copies of a node, and how the node knows.
 
 use crate::format::{Key, Kind};
+use crate::lifecycle::EarlyRule;
 use crate::state::State;
 use crate::stored::Loss;
 use jiff::{SignedDuration, Timestamp};
@@ -19,8 +20,7 @@ pub struct Health {
     pub lost: Vec<LostCopy>,
     /// The newest copy of another server that copies to the same place, under the same names.
     pub other_server: Option<String>,
-    /// After how many days a rule of the bucket removes objects, if that is too early.
-    pub removed_after_days: Option<i64>,
+    pub early_rule: Option<EarlyRule>,
 }
 
 /// A copy that cannot come back.
@@ -55,18 +55,14 @@ impl Health {
             read_at: state.checked.read_at,
             lost: lost.collect(),
             other_server: state.other_server.clone(),
-            removed_after_days: state.early_rule.map(|rule| rule.days),
+            early_rule: state.early_rule,
         }
     }
 
     /// What people must know of the losses of the last weeks, and of those that will come.
     #[must_use]
     pub fn problem(&self, now: Timestamp) -> Option<String> {
-        let rule = self.removed_after_days.map(|days| {
-            format!(
-                "a rule of the bucket removes objects after {days} days, so copies get lost before their time: replace it by those of `etcd-lifeboat offsite lifecycle`"
-            )
-        });
+        let rule = self.early_rule.as_ref().map(ToString::to_string);
         let all: Vec<_> = self.losses(now).into_iter().chain(rule).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }

@@ -9,6 +9,7 @@ use backup_plan::restore::instructions::quoted;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::fmt;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// After the loss of a cluster, people have this time to bring its newest copies back, which the store removes as all others.
@@ -41,11 +42,27 @@ pub(crate) fn days_of_rule(removed_at: Timestamp, now: Timestamp) -> i64 {
 
 /// A rule of the bucket that removes the copies of a class before their time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EarlyRule {
+pub struct EarlyRule {
     class: Class,
-    pub(crate) days: i64,
+    days: i64,
     /// Then it is only for this class, and other copies show nothing of it.
     is_printed: bool,
+}
+
+impl fmt::Display for EarlyRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let next = match self.class {
+            Class::Day if self.is_printed => "first copy of the next day",
+            Class::Week if self.is_printed => "first copy of the next week",
+            Class::Month if self.is_printed => "first copy of the next month",
+            _ => "next copy",
+        };
+        write!(
+            f,
+            "a rule of the bucket removes objects after {} days, too early: replace it by those of `etcd-lifeboat offsite lifecycle`, with your --keep. The {next} looks again",
+            self.days
+        )
+    }
 }
 
 impl EarlyRule {

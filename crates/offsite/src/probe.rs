@@ -1,7 +1,7 @@
 //! Whether a store does what copies need, and what its credentials can do to them.
 
-use crate::format::ROOT;
-use crate::lifecycle::days_of_rule;
+use crate::format::{Class, Keep, ROOT};
+use crate::lifecycle::{days, days_of_rule};
 use crate::mount::is_on_node;
 use crate::state::random_id;
 use crate::store::{Locked, Put, Store, StoreError};
@@ -99,11 +99,15 @@ impl Probe<'_> {
     /// By the answer to the write. The rules that are safe do not name the objects of a probe.
     fn check_rules(&mut self) {
         if let Some(expiration) = self.store.last_expiration() {
-            let days = days_of_rule(expiration.at, self.now());
-            let found = format!(
-                "a rule of the bucket removes objects after {days} days, also those that copies still need: replace it by those of `etcd-lifeboat offsite lifecycle`"
-            );
-            self.note("lifecycle", Err(found), false);
+            let found = days_of_rule(expiration.at, self.now());
+            let rule = format!("a rule of the bucket removes objects after {found} days");
+            let result = match Some(found) < days(Keep::default(), Class::Month) {
+                true => Err(format!(
+                    "{rule}, too early for the default --keep: replace it by those of `etcd-lifeboat offsite lifecycle`"
+                )),
+                false => Ok(format!("{rule}: that is enough for the default --keep")),
+            };
+            self.note("lifecycle", result, false);
         }
     }
 

@@ -37,6 +37,8 @@ pub(crate) struct WantedCopy<'w> {
     /// The name of the backup, also with its revision, as that of the object has it.
     pub(crate) name: Option<&'w str>,
     pub(crate) not_after: Option<Timestamp>,
+    /// The highest revision that it may have.
+    pub(crate) not_above: Option<i64>,
 }
 
 /// How a copy is brought back.
@@ -93,6 +95,7 @@ impl WantedCopy<'_> {
     fn is_in_time(&self, copy: &Copy) -> bool {
         let newest = self.not_after.map(name_of);
         newest.is_none_or(|newest| copy.made <= newest)
+            && self.not_above.is_none_or(|most| copy.revision <= most)
     }
 
     fn has_name(&self, copy: &Copy) -> bool {
@@ -192,7 +195,7 @@ impl WantedCopy<'_> {
         }
         if clusters.len() > 1 {
             output::note(&format!(
-                "{store} has copies of several clusters, one after the other: {}. `--cluster ID` chooses one",
+                "{store} has copies of several clusters, one after the other: {}. `offsite fetch --cluster ID` chooses one",
                 described(&clusters)
             ));
         }
@@ -462,7 +465,7 @@ mod tests {
                 node,
                 cluster,
                 name: Some(name),
-                not_after: None,
+                ..WantedCopy::default()
             };
             let copy = wanted.choose(&all, "STORE");
             copy.map(|copy| copy.key.holder.cluster)

@@ -13,7 +13,6 @@ use {
     backup_store::disk::hidden_dir::HiddenDir,
     backup_store::repository::time_of_name,
     backup_store::transfer::TransferError,
-    jiff::Timestamp,
     offsite::fetch_error::FetchError,
     offsite::foreign,
     offsite::format::{Holder, LineageId},
@@ -213,7 +212,7 @@ struct NamedCopy<'n> {
     backup: Option<&'n str>,
     node: Option<&'n str>,
     /// Of several, the newest one until then.
-    not_after: Option<Timestamp>,
+    moment: Option<Wanted>,
 }
 
 #[cfg(feature = "offsite")]
@@ -243,10 +242,7 @@ impl<'n> NamedCopy<'n> {
             place: place.parse()?,
             backup,
             node,
-            not_after: match moment {
-                Some(Wanted::Time(time)) => Some(time),
-                _ => None,
-            },
+            moment,
         }))
     }
 
@@ -271,10 +267,16 @@ impl<'n> NamedCopy<'n> {
         let identities = key.map(Identities::read).transpose()?;
         let settings = StoreSettings::default();
         let store = self.place.open(&settings)?;
+        let (not_after, not_above) = match self.moment {
+            Some(Wanted::Time(time)) => (Some(time), None),
+            Some(Wanted::Revision(revision)) if self.backup.is_none() => (None, Some(revision)),
+            _ => (None, None),
+        };
         let wanted = WantedCopy {
             name: self.backup,
             node: self.node,
-            not_after: self.not_after,
+            not_after,
+            not_above,
             ..WantedCopy::default()
         };
         let how = Bringing {

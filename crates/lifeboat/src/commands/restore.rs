@@ -336,10 +336,13 @@ fn for_people(plan: &Plan, result: &RestoreResult, url: Option<&str>) -> String 
             Some(revision) => format!(" --to-revision {revision}"),
             None => String::new(),
         };
-        let same = url.map_or_else(|| "the same snapshot".into(), quoted);
+        let same = match url {
+            Some(url) => format!("{} there with your --offsite-key and", quoted(url)),
+            None => "the same snapshot there with".into(),
+        };
         rows.push([
             "other members".into(),
-            format!("restore {same} there with --restore-id {id}{bump}{moment}"),
+            format!("restore {same} --restore-id {id}{bump}{moment}"),
         ]);
     }
     let title = if result.placed.is_some() {

@@ -115,8 +115,19 @@ fn printed_rules_that_are_too_short_for_a_longer_keep_are_named_also_after_the_n
     };
     bucket.node.keep = "h=48,m=24".parse().unwrap();
     for _ in 0..2 {
-        assert!(bucket.problem().contains("after 466 days"));
+        let problem = bucket.problem();
+        assert!(problem.contains("after 466 days") && problem.contains("next month"));
     }
+}
+
+#[test]
+fn probe_does_not_warn_of_a_rule_that_is_long_enough() {
+    let Some(bucket) = WithRules::start(PLAIN_BUCKET, |_| ("old", 500)) else {
+        return;
+    };
+    let findings = probe(&*bucket.store).findings;
+    let found = findings.iter().find(|one| one.check == "lifecycle");
+    assert!(found.unwrap().result.contains("enough"));
 }
 
 #[test]

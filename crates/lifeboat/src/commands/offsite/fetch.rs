@@ -73,6 +73,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         cluster: args.which.cluster,
         name: Some(&*args.name).filter(|name| *name != LATEST),
         not_after: args.not_after,
+        not_above: None,
     };
     let how = Bringing {
         identities: identities.as_ref(),
