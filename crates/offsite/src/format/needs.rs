@@ -171,7 +171,9 @@ impl Needs {
     pub fn is_damaged(&self, manifest: &str, bytes: u64) -> bool {
         let mut copies = self.copies.iter();
         let copy = copies.find(|copy| copy.manifest == manifest);
-        copy.is_some_and(|copy| copy.is_damaged || copy.bytes.is_some_and(|sent| sent != bytes))
+        bytes == 0
+            || copy
+                .is_some_and(|copy| copy.is_damaged || copy.bytes.is_some_and(|sent| sent != bytes))
     }
 
     /// The packs that a copy needs. `None` if nothing is known of it.

@@ -486,3 +486,25 @@ fn a_wrong_note_on_the_last_manifest_of_a_lost_node_goes_when_somebody_has_read_
     verify(&*store, copy, Some(&identities), None, &Silent).unwrap();
     assert!(matches!(shown(&*store)[..], [Condition::Whole { .. }]));
 }
+
+#[test]
+fn a_cleanup_keeps_the_copy_before_the_last_one_of_a_lost_cluster_if_that_is_empty() {
+    let node = Node::new();
+    let store = directory(&node);
+    let now = Timestamp::now();
+    let long_ago = now - SignedDuration::from_hours(500 * 24);
+    let [_, last] = BACKUPS.map(|name| node.copy_at(long_ago, name, &*store).unwrap());
+    let mut key = Key::parse_short(&last.copy.manifest).unwrap();
+    // As after a `cp` that was interrupted.
+    store.remove(&key.to_string()).unwrap();
+    store.put(&key.to_string(), "".into()).unwrap();
+    // The cluster was built again.
+    let (backup, revision) = (name_of(now), 1);
+    key.kind = Kind::Manifest { backup, revision };
+    key.expires = now + SignedDuration::from_hours(99);
+    key.holder.lineage = LineageId(1);
+    store.put(&key.to_string(), "x".into()).unwrap();
+    prune(&*store, &Whose::default(), false, false).unwrap();
+    let left = copies(&*store, &Whose::default()).unwrap();
+    assert!(left.iter().any(|copy| copy.backup == BACKUPS[0]));
+}
