@@ -189,3 +189,26 @@ fn a_key_that_opens_only_the_copies_of_a_retired_node_does_not_count_as_proven()
     assert!(!is_proven_by("private", "retired"));
     assert!(is_proven_by("new", "running"));
 }
+
+#[test]
+fn a_revision_that_only_a_former_cluster_has_a_copy_of_does_not_bring_that_one_back_unasked() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.create_cluster("first", "2026-05-03T10:00:00Z");
+    stage.write(2);
+    let former = stage.back_up();
+    stage.copy();
+    stage.clock.move_by(HOUR);
+    stage.build_again();
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    stage.create_cluster("second", "2026-06-12T10:00:00Z");
+    stage.write(30);
+    for pause in [0, 48 * HOUR] {
+        stage.clock.move_by(pause);
+        stage.back_up();
+        stage.copy();
+    }
+    let (is_done, said) = restore(&stage, &stage.url(), &["--to-revision=4"]);
+    assert!(!is_done && !said.contains(&former), "{said}");
+}

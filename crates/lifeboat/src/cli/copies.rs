@@ -37,7 +37,7 @@ pub(crate) struct WantedCopy<'w> {
     /// The name of the backup, also with its revision, as that of the object has it.
     pub(crate) name: Option<&'w str>,
     pub(crate) not_after: Option<Timestamp>,
-    /// The highest revision that it may have.
+    /// If the newest one has a higher revision, an earlier one of the same cluster is wanted.
     pub(crate) not_above: Option<i64>,
 }
 
@@ -95,7 +95,6 @@ impl WantedCopy<'_> {
     fn is_in_time(&self, copy: &Copy) -> bool {
         let newest = self.not_after.map(name_of);
         newest.is_none_or(|newest| copy.made <= newest)
-            && self.not_above.is_none_or(|most| copy.revision <= most)
     }
 
     fn has_name(&self, copy: &Copy) -> bool {
@@ -275,6 +274,28 @@ impl WantedCopy<'_> {
         Ok(meant.map(|(_, _, copy)| Copy::clone(copy)))
     }
 
+    /// Only the same lineage counts: a former cluster had the same revisions with other data.
+    fn before_revision<'c>(
+        &self,
+        all: &'c [Copy],
+        newest: &'c Copy,
+        store: &dyn Store,
+    ) -> anyhow::Result<&'c Copy> {
+        let Some(most) = self.not_above.filter(|most| newest.revision > *most) else {
+            return Ok(newest);
+        };
+        let mut earlier = all
+            .iter()
+            .filter(|copy| copy.key.holder == newest.key.holder && copy.made <= newest.made);
+        earlier.find(|copy| copy.revision <= most).ok_or_else(|| {
+            anyhow::anyhow!(
+                "the copies that lead to {} are all above revision {most}: choose another one from `etcd-lifeboat offsite list {}`, and give it as URL#NAME",
+                newest.backup,
+                store.name()
+            )
+        })
+    }
+
     /// Brings the copy back, and proves it.
     pub(crate) fn bring(
         &self,
@@ -294,7 +315,7 @@ impl WantedCopy<'_> {
             None => self.latest(store, &all, copy, how)?,
             Some(_) => None,
         };
-        let copy = meant.as_ref().unwrap_or(copy);
+        let copy = self.before_revision(&all, meant.as_ref().unwrap_or(copy), store)?;
         if !self.has_name(copy) {
             output::note(&format!(
                 "the copy that {} made at about that time is {}, at revision {}",
