@@ -87,7 +87,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
     };
     cluster.apply(&(another_crd("k8up.io") + &another_crd("velero.io")));
     cluster.apply(&manifests(IMAGE, &["--crds"]));
-    cluster.apply("{apiVersion: lifeboat.etcd.io/v1alpha1, kind: Backup, metadata: {name: weekly}, spec: {etcd: {schedule: '@weekly'}}}");
+    cluster.apply("{apiVersion: lifeboat.etcd.io/v1alpha1, kind: Backup, metadata: {name: weekly}, spec: {etcd: {schedule: '@yearly'}}}");
     wait_until("a backup", || (!kept(&cluster)[0].is_empty()).then_some(()));
     let groups = cluster.kubectl_ok(&["api-versions"]);
     assert!(!groups.contains("openshift"), "{groups}");

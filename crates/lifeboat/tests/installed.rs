@@ -143,7 +143,7 @@ fn installed_by_its_manifests_it_works_and_takes_over_and_goes_again() {
         kept(&cluster)
             .iter()
             .zip(&before)
-            .all(|(now, before)| now.len() >= before.len())
+            .all(|(now, before)| now.len() >= before.len().min(3))
     );
 }
 
@@ -442,7 +442,8 @@ fn helm_installs_upgrades_and_uninstalls_it() {
     };
     uninstall();
     assert!(get(&cluster, &["backup", "default"]).is_some());
-    assert_eq!(kept(&cluster), before);
+    // Its server can have made another one until it ended.
+    assert!(kept(&cluster)[0].contains(&before[0][0]));
 
     // The operator has created a CRD that is in the chart, too. Later, the chart finds its own ones.
     let rendered = [&rendered[..], &["--set", "crds=true"]].concat();

@@ -150,11 +150,11 @@ fn after_a_restart_the_newest_proven_backup_is_known_at_once() {
     let server = Server::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let mut agent = Agent::start(&server, &repository, &["--schedule", "@hourly"]);
+    let mut agent = Agent::start(&server, &repository, &["--schedule", "@yearly"]);
     agent.wait_for("backup made");
     agent.terminate();
     let again = TempDir::new().unwrap();
-    let flags = ["--schedule", "@hourly"];
+    let flags = ["--schedule", "@yearly"];
     let mut agent = Agent::start_logging_in(&server, &repository, again.path(), &flags);
     let made = wait_until("the newest backup", || {
         let (_, metrics) = agent.get("/metrics");

@@ -97,8 +97,7 @@ fn an_annotation_asks_every_node_for_a_backup_now_once() {
     let Some(cluster) = cluster(2, None) else {
         return;
     };
-    let _operator = Operator::start(&cluster, "a", &[]);
-    edit(&cluster, r#"{"schedule":"@yearly"}"#);
+    let _operator = Operator::start_yearly(&cluster);
     // What was due last year is made once.
     wait_until("a first backup of each node", || {
         kept(&cluster)

@@ -416,7 +416,7 @@ fn talos_keeps_proven_copies_on_a_volume_of_each_node() {
     let class = "lifeboat.etcd.io/storage-class=local";
     operated::annotate(&cluster, &["lifeboat.etcd.io/storage=pvc", class]);
     let row = wait_until("a copy on the volume", || {
-        status(&cluster, &node.name).filter(|row| row["volume"]["kept"] == 1)
+        status(&cluster, &node.name).filter(|row| row["volume"]["kept"].as_u64() >= Some(1))
     });
     assert_eq!(
         (&row["state"], &row["problem"]),

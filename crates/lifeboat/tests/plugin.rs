@@ -370,7 +370,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
         assert_eq!(output.status.code(), Some(2), "{wrong}: {}", told(&output));
     }
 
-    let _operator = Operator::start(&cluster, "a", &[]);
+    let _operator = Operator::start_yearly(&cluster);
     let repository = cluster.nodes()[0].root.join("var/lib/etcd-auto-backup");
     wait_until("the first backup", || {
         (!operated::node::names(&repository, "backup").is_empty()).then_some(())

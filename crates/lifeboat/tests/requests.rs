@@ -245,12 +245,12 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
     let policy = "{retentionType: RetentionNumber, retentionNumber: {maxNumberOfBackups: 2}}";
     backup(
         "often",
-        &format!("{{schedule: '0 * * * *', pvcName: often, retentionPolicy: {policy}}}"),
+        &format!("{{schedule: '0 0 1 1 *', pvcName: often, retentionPolicy: {policy}}}"),
     );
     // One that can't be done does not hold up the others.
     backup("bad", "{schedule: '*/5 * * * FRI-1'}");
-    backup("on-disk", "{schedule: '@hourly'}");
-    backup("zoned", "{schedule: '30 2 * * *', timeZone: Europe/Berlin}");
+    backup("on-disk", "{schedule: '@yearly'}");
+    backup("zoned", "{schedule: '30 2 1 1 *', timeZone: Europe/Berlin}");
     let message = wait_until("the missing claim to be told", || {
         let (holds, message) = degraded(&cluster, "often")?;
         holds.then_some(message)
@@ -273,7 +273,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
     assert_eq!(zoned["metadata"]["labels"]["app"], "cluster-backup-cronjob");
     assert_eq!(zoned["metadata"]["labels"]["backup-name"], "zoned");
 
-    // What is due once an hour is made now and then by hand, as kubectl does it.
+    // What is due once a year is made now and then by hand, as kubectl does it.
     let run_now = |backup: &str, number: u32| {
         let job = format!("{backup}-{number}");
         let from = format!("--from=cronjob/{backup}");

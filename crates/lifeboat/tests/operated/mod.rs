@@ -230,6 +230,14 @@ impl Operator {
         Operator::start_as(|_| {}, cluster, identity, more)
     }
 
+    /// For a test that counts backups: each node makes one at once, and no second one when the clock comes to the next five minutes.
+    pub(crate) fn start_yearly(cluster: &Operated) -> Operator {
+        let operator = Operator::start(cluster, "a", &["--controllers=*,-default-backup"]);
+        wait_until("the kind", || get(cluster, &["backups"]));
+        cluster.apply("{apiVersion: config.openshift.io/v1alpha1, kind: Backup, metadata: {name: default}, spec: {etcd: {schedule: '@yearly'}}}");
+        operator
+    }
+
     pub(crate) fn start_as(
         change: impl Fn(&mut Command),
         cluster: &Operated,
