@@ -10,8 +10,8 @@ mod node;
 
 use node::clock::{Clock, HALF_AN_HOUR};
 use node::{
-    assert_all_whole, backup_once, fill_with_noise, lifeboat, list, names, signal, text, told,
-    wait_until,
+    assert_all_whole, backup_once, fill_with_packed_noise, lifeboat, list, names, signal, text,
+    told, wait_until,
 };
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ impl Scene {
         let disk = FaultyDisk::mount(Filesystem::Xfs, 700)?;
         // Its own data, which has the same blocks, is on another disk.
         let server = Server::start(&require_usual()?);
-        fill_with_noise(&server, 8);
+        fill_with_packed_noise(&server, 8);
         Some(Scene {
             repository: disk.path().join("backups"),
             logs,

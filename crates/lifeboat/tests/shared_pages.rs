@@ -297,7 +297,7 @@ fn a_backup_that_the_disk_has_damaged_is_not_built_upon() {
         return;
     };
     let server = Server::start(&binaries);
-    fill_with_noise(&server, 8);
+    node::fill_with_packed_noise(&server, 8);
     let repository = disk.path().join("backups");
     for _ in 0..2 {
         backup(&server, &repository, "stream");

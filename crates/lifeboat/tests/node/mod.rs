@@ -301,6 +301,12 @@ pub(crate) fn fill_with_noise(server: &Server, mib: usize) {
     put_noise(server, mib, 0);
 }
 
+/// The same, and all snapshots have the same bytes from their first MiB to nearly their end. Each snapshot makes etcd commit, which writes to any free page.
+pub(crate) fn fill_with_packed_noise(server: &Server, mib: usize) {
+    fill_with_noise(server, mib);
+    server.client().defragment();
+}
+
 /// Replaces these values by others, and every page of the database, so that nothing is as it was in an earlier backup.
 pub(crate) fn renew_noise(server: &Server, mib: usize, seed: u64) {
     put_noise(server, mib, seed);
