@@ -262,7 +262,10 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
     for (all, before) in [OLD, OLD_REQUESTS].iter().zip(&before) {
         check_kept(&cluster, all, before);
     }
-    assert!(get(&cluster, &[OWN]).unwrap()["items"] == Value::Array(Vec::new()));
+    wait_until("the garbage collector", || {
+        let left = get(&cluster, &[OWN])?;
+        left["items"].as_array()?.is_empty().then_some(())
+    });
     let after = get(&cluster, &SET).unwrap();
     assert_eq!(after["metadata"]["uid"], set["metadata"]["uid"]);
     backups_go_on(&cluster);

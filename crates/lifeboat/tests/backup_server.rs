@@ -209,17 +209,16 @@ fn a_disk_that_fills_up_in_mid_run_is_told_and_the_run_after_it_succeeds() {
     let flags = ["--schedule", "@every 1s", "--min-free", "0"];
     let mut agent = Agent::start_logging_in(&server, &repository, &log_dir, &flags);
     // Stop it while it writes, fill the disk to the last byte, and let it go on.
+    let in_the_middle =
+        || node::partial_bytes(&repository).filter(|bytes| (1..30 << 20).contains(bytes));
     wait_until("a run that is at work", || {
-        let partial = names(&repository, "partial").pop()?;
+        in_the_middle()?;
         agent.signal("-STOP");
-        let snapshot = partial.replace(".partial-", "snapshot_") + ".db";
-        let size = std::fs::metadata(repository.join(&partial).join(snapshot))
-            .map_or(0, |file| file.len());
-        let in_the_middle = size > 0 && size < 30 << 20;
-        if !in_the_middle {
+        let caught = in_the_middle();
+        if caught.is_none() {
             agent.signal("-CONT");
         }
-        in_the_middle.then_some(())
+        caught
     });
     let filled = std::fs::write(&filler, vec![1; 200 << 20]);
     assert_eq!(filled.unwrap_err().kind(), std::io::ErrorKind::StorageFull);

@@ -474,7 +474,7 @@ fn a_backup_that_is_asked_to_stop_ends_by_itself_and_leaves_nothing() {
         .args(["--endpoints", &server.endpoint])
         .spawn()
         .unwrap();
-    wait_until("a run", || names(&repository, "partial").pop());
+    wait_until("a run", || node::partial_bytes(&repository));
     node::signal("-TERM", &backup.id().to_string());
     let status = backup.wait().unwrap();
     assert_eq!(status.code(), Some(1), "{status}");

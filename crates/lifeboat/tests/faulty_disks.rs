@@ -342,7 +342,9 @@ fn a_disk_that_hangs_in_mid_stream_holds_neither_etcd_nor_health_nor_the_way_out
     assert!(let_go.elapsed() < Duration::from_secs(5));
     assert_eq!(agent.get("/healthz").0, 200);
     let (_, metrics) = agent.get("/metrics");
-    assert!(metrics.contains("reason=\"disk-hangs\"} 1"), "{metrics}");
+    // The next try comes soon, and counts too.
+    let hangs = |count: &str| metrics.contains(&format!("reason=\"disk-hangs\"}} {count}"));
+    assert!(hangs("") && !hangs("0"), "{metrics}");
     // It waits for the same disk, and does not begin anew.
     agent.wait_for("failures=2");
     agent.signal("-TERM");

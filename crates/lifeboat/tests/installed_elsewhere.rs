@@ -152,6 +152,13 @@ fn status_says_why_the_operator_has_no_place_to_run_and_what_to_do() {
     let _ = status(&cluster, "push the image to a registry");
 
     let _ = kubectl(&["create", "quota", "none", "--hard=pods=0"]);
+    // A quota counts as soon as its controller has seen it.
+    let _ = kubectl(&[
+        "wait",
+        "quota/none",
+        "--for=jsonpath={.status.used.pods}",
+        "--timeout=120s",
+    ]);
     let _ = kubectl(&["delete", "pods", "--all", "--wait=false"]);
     let _ = status(&cluster, "exceeded quota: none");
 

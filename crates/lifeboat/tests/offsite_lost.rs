@@ -14,7 +14,7 @@ use node::{Agent, backup_command, backup_once, command, lifeboat, signal, text, 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::sync::mpsc;
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;
@@ -418,9 +418,12 @@ fn a_person_who_stops_a_fetch_finds_nothing_of_the_database_on_the_disk() {
     assert!(copied.status.success(), "{}", told(&copied));
     let behind = store.address.clone();
     let (asked, is_asked) = mpsc::channel();
+    let signalled = Arc::new(OnceLock::new());
+    let is_signalled = signalled.clone();
     let slow = HttpServer::start(move |request| {
         if request.what.starts_with("GET") && request.what.contains("/data/") {
             let _ = asked.send(());
+            is_signalled.wait();
             std::thread::sleep(Duration::from_millis(500));
         }
         let body = request.body();
@@ -436,6 +439,7 @@ fn a_person_who_stops_a_fetch_finds_nothing_of_the_database_on_the_disk() {
     is_asked.recv_timeout(Duration::from_secs(60)).unwrap();
     assert!(!files(Path::new(&to)).is_empty());
     signal("-INT", &fetching.id().to_string());
+    signalled.set(()).unwrap();
     assert!(!fetching.wait().unwrap().success());
     assert_eq!(files(Path::new(&to)), Vec::<PathBuf>::new());
 }

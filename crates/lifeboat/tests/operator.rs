@@ -255,8 +255,9 @@ fn what_the_operator_says_of_itself_is_so() {
 
 /// `kubectl explain` and `kubectl get` say what people need.
 fn the_custom_resources_explain_themselves(cluster: &Operated) {
-    let operator = Operator::start(cluster, "a", &[]);
-    operator.wait_for("created Backup/default");
+    let _operator = Operator::start(cluster, "a", &[]);
+    // The operator of an example can have created it.
+    wait_until("the default", || get(cluster, &["backup", "default"]));
     for (field, words) in [
         ("backup", "Backups of etcd on a schedule"),
         ("etcdbackup", "Requests one backup of etcd now"),

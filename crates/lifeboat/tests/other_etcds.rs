@@ -211,6 +211,8 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
         list(&repository)
             .iter()
             .filter(|line| line["etcd"].as_str() == etcd && line["kind"] == "backup")
+            // Others stay longer, as history.
+            .filter(|line| line["origin"] == "default")
             .filter_map(|line| line["name"].as_str().map(String::from))
             .collect::<Vec<_>>()
     };
@@ -231,7 +233,6 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
 
     events.stop();
     let before = of(None)[0].clone();
-    let kept = of(Some("events"));
     wait_until("its failure", || {
         agent
             .log()
@@ -239,6 +240,8 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
             .any(|line| line.contains("backup failed") && line.contains("etcd=\"events\""))
             .then_some(())
     });
+    // A run that had its snapshot went on to its end.
+    let kept = of(Some("events"));
     wait_until("newer backups of the other", || {
         (!of(None).contains(&before)).then_some(())
     });

@@ -235,7 +235,7 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
     if reads_file {
         fill_with_noise(cluster.member(&node.name), 8);
     }
-    let operator = Operator::start(&cluster, "a", &[]);
+    let operator = Operator::start_yearly(&cluster);
     let record = wait_until("a proven backup", || records(&node.root).into_iter().next());
     assert_eq!(record["platform"], platform);
     if reads_file {

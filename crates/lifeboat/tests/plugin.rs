@@ -373,7 +373,8 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
     let _operator = Operator::start_yearly(&cluster);
     let repository = cluster.nodes()[0].root.join("var/lib/etcd-auto-backup");
     wait_until("the first backup", || {
-        (!operated::node::names(&repository, "backup").is_empty()).then_some(())
+        let report = get(&cluster, &["nodebackup", "node-1"])?;
+        report["status"]["lastVerified"].is_object().then_some(())
     });
     let name = operated::node::names(&repository, "backup").remove(0);
     fails("node-1/2001-01-01_000000", &name);
@@ -469,15 +470,17 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
     let started = Instant::now();
     let whole = start().wait_with_output().unwrap();
     assert!(whole.status.success(), "{}", told(&whole));
-    let takes = started.elapsed();
+    let mut takes = started.elapsed();
     std::fs::remove_dir_all(interrupted.join(&large)).unwrap();
     let mut heard = 0;
-    for part in 1..10 {
+    for part in (1..10).chain(1..10) {
         let export = start();
         std::thread::sleep(takes * part / 10);
         operated::node::signal("-INT", &export.id().to_string());
         let output = export.wait_with_output().unwrap();
         if output.status.success() {
+            // The first one was slower than this one.
+            takes = takes * part / 10;
             std::fs::remove_dir_all(interrupted.join(&large)).unwrap();
         } else if output.status.code() == Some(1) {
             let told = told(&output);
@@ -489,7 +492,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
         }
         assert_eq!(count(&interrupted), 0, "after {part} tenths");
     }
-    assert!(heard > 2, "{heard} of 9 were heard in time");
+    assert!(heard > 2, "{heard} of 18 were heard in time");
 
     // By a connection that is slow, one that breaks once, and one that always breaks.
     for (cuts, whole) in [(0, true), (1, true), (2, false)] {
@@ -580,8 +583,16 @@ spec:
         "0".repeat(64)
     );
     let patch = ["patch", "nodebackup", "node-1", "--subresource=status"];
-    let _ = cluster.kubectl_ok(&[&patch[..], &["--type=json", "-p", &other]].concat());
-    fails(&what, "is not the one that NodeBackup/node-1 lists");
+    wait_until("the refusal", || {
+        let _ = cluster.kubectl_ok(&[&patch[..], &["--type=json", "-p", &other]].concat());
+        let output = export(&what);
+        // The server can write its report again between both.
+        if output.status.success() {
+            std::fs::remove_dir_all(target.join(&large)).unwrap();
+        }
+        let is_told = told(&output).contains("is not the one that NodeBackup/node-1 lists");
+        (is_told && output.status.code() == Some(1)).then_some(())
+    });
     assert_eq!(count(&target), 1);
     let to = ["--to", target.to_str().unwrap(), "--unlisted"];
     let output = kubectl_lifeboat(&cluster, &[&["export", &what][..], &to].concat());

@@ -439,6 +439,8 @@ fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
     let all = ["node1", "node2", "node3"];
     nodes.install(&[]);
     nodes.wait_until_well(3);
+    // A backup at the next five minutes would have the next change, or the empty etcd.
+    nodes.edit("@yearly", "");
     create_config_map(&nodes, "after-the-backup");
     for node in all {
         run(nodes.node(node), &format!("rm -rf {DATA_DIR}/member"));

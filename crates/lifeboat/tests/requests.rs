@@ -459,7 +459,11 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
             "apiVersion: config.openshift.io/v1alpha1\nkind: Backup\nmetadata: {{name: refused-{number}}}\nspec: {{etcd: {etcd}}}\n"
         );
         std::fs::write(&path, backup).unwrap();
-        let output = cluster.kubectl(&["create", "-f", text(&path)]);
+        // The API server lists a new kind a moment before it takes objects of it.
+        let output = wait_until("its kind", || {
+            let output = cluster.kubectl(&["create", "-f", text(&path)]);
+            (!told(&output).contains("could not find the requested resource")).then_some(output)
+        });
         let refused = told(&output);
         assert!(!output.status.success(), "{etcd} was taken");
         assert!(refused.contains(told_by), "{etcd}: {refused}");

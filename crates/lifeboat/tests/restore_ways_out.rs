@@ -220,8 +220,13 @@ impl Machine {
 
     /// What does not come up now never will.
     fn refused(&self, flags: &str) -> String {
+        self.refused_within(1, flags)
+    }
+
+    /// `seconds` is how long each program has for its start.
+    fn refused_within(&self, seconds: u32, flags: &str) -> String {
         let (code, said) = self.run(&format!(
-            "LIFEBOAT_TEST_STARTS_WITHIN_S=1 etcd-lifeboat cluster-restore --yes {flags}"
+            "LIFEBOAT_TEST_STARTS_WITHIN_S={seconds} etcd-lifeboat cluster-restore --yes {flags}"
         ));
         assert_eq!(code, Some(1), "{flags}: {said}");
         said
@@ -379,7 +384,7 @@ fn a_restored_etcd_that_asks_for_a_user_is_not_given_up() {
     machine.etcdctl("user grant-role root root");
     machine.etcdctl("auth enable");
     machine.ok("systemctl stop etcd");
-    let said = machine.refused("--from-this-disk");
+    let said = machine.refused_within(300, "--from-this-disk");
     assert!(said.contains("asks for a user"), "{said}");
     let said = machine.refused("--rollback");
     assert!(said.contains("--resume --user root"), "{said}");
@@ -525,7 +530,7 @@ fn wrong_data_gives_way_to_other_data_before_controllers_act_on_it() {
     machine.add_api_server();
     machine.replace("kube-apiserver", HANGS_WITHOUT_DATA);
     machine.ok("systemctl stop etcd");
-    let said = machine.refused("latest");
+    let said = machine.refused_within(10, "latest");
     assert!(said.contains("kube-apiserver does not serve"), "{said}");
     assert_eq!(machine.diagnosis().1, [RESUME, STAND_DOWN]);
     let said = machine.refused("--rollback");

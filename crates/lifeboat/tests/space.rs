@@ -62,7 +62,7 @@ fn found(server: &Server, dir: &Path) -> Value {
 }
 
 fn takes_writes(server: &Server) -> bool {
-    server.client().try_put(b"/test", b"").is_some()
+    server.client().put_unless_full(b"/test", b"")
 }
 
 /// The commands of the page for that night.
@@ -283,7 +283,11 @@ fn a_command_that_is_killed_after_any_step_goes_on_when_it_runs_again() {
             break;
         }
         runs += 1;
-        let found = found(&servers[0], dir.path());
+        // etcd goes on with a defragmentation that it was asked for, and does not answer meanwhile.
+        let found: Value = wait_until("an answer", || {
+            let output = space(&servers[0], dir.path(), &["--output=json"]).output();
+            serde_json::from_slice(&output.unwrap().stdout).ok()
+        });
         let members = found["members"].as_array().unwrap();
         let is_full = |member: &Value| {
             member["size_bytes"].as_u64().unwrap() * 10

@@ -308,6 +308,8 @@ fn on_a_controller_of_k0s_the_unit_makes_proven_backups_from_its_first_start() {
     let archives = "/var/lib/etcd-auto-backup/*/static_kuberesources_*.tar.gz";
     let (_, archived) = run(&format!("tar -tzf $(ls {archives} | head -n 1)"));
     assert!(archived.contains("var/lib/k0s/pki/ca.key"), "{archived}");
-    let (ready, answer) = run("curl --fail http://127.0.0.1:29379/readyz");
+    // The server counts a backup a moment after it has its name.
+    let (ready, answer) =
+        run("curl --fail --retry 30 --retry-delay 1 http://127.0.0.1:29379/readyz");
     assert!(ready, "{answer}");
 }

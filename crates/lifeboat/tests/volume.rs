@@ -93,6 +93,8 @@ fn a_backup_that_is_damaged_on_the_disk_is_not_copied_and_is_named_and_newer_one
     assert!(stage.copy(&[]).status.success());
     stage.back_up();
     let name = names(&stage.repository, "backup").remove(0);
+    // Before the damage, which a backup can find itself.
+    stage.back_up();
     let snapshot = stage
         .repository
         .join(&name)
@@ -101,7 +103,6 @@ fn a_backup_that_is_damaged_on_the_disk_is_not_copied_and_is_named_and_newer_one
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&snapshot, bytes).unwrap();
-    stage.back_up();
     let newest = names(&stage.repository, "backup").remove(0);
     let output = stage.copy(&[]);
     assert_eq!(output.status.code(), Some(1), "{}", told(&output));

@@ -146,6 +146,25 @@ impl Client {
         Some(response.header.unwrap_or_default().revision)
     }
 
+    /// Puts one value, also if that takes long or a leader is elected meanwhile. Returns `false` if the database is full.
+    pub fn put_unless_full(&self, key: &[u8], value: &[u8]) -> bool {
+        let request = api::PutRequest {
+            key: key.to_vec(),
+            value: value.to_vec(),
+            ..Default::default()
+        };
+        let since = std::time::Instant::now();
+        loop {
+            let mut client = KvClient::new(self.channel.clone());
+            match self.runtime.block_on(client.put(request.clone())) {
+                Ok(_) => return true,
+                Err(error) if error.message().contains("database space exceeded") => return false,
+                Err(error) => assert!(since.elapsed().as_secs() < 60, "{error}"),
+            }
+            std::thread::sleep(std::time::Duration::from_millis(100));
+        }
+    }
+
     /// Deletes all keys from `key` to before `range_end`; just `key` if that is empty.
     pub fn delete(&self, key: &[u8], range_end: &[u8]) {
         let request = api::DeleteRangeRequest {

@@ -419,6 +419,11 @@ impl Server {
             assert!(Instant::now() < deadline, "the learner was not promoted");
             std::thread::sleep(Duration::from_millis(100));
         }
+        // It refuses this until it has applied the change itself.
+        while !learner.etcdctl(&["get", "x"]).status.success() {
+            assert!(Instant::now() < deadline, "the learner has no vote");
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 
     /// Starts a stopped server again, with any version.

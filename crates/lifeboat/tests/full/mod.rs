@@ -26,11 +26,12 @@ pub(crate) fn fill_up(server: &Server, keys: usize) {
 pub(crate) fn fill_from(server: &Server, first: usize, keys: usize) -> usize {
     let client = server.client();
     let mut number = first;
-    while client
-        .try_put(&key(number % keys), &vec![number as u8; VALUE])
-        .is_some()
-    {
+    while client.put_unless_full(&key(number % keys), &vec![number as u8; VALUE]) {
         number += 1;
+        // The quota knows only what is in the file. A fast machine would write far more.
+        if number.is_multiple_of(16) {
+            client.write_batch();
+        }
         assert!(number < 10_000, "it has no quota");
     }
     number

@@ -296,6 +296,18 @@ pub(crate) fn fill(server: &Server, mib: usize) {
     client.write_batch();
 }
 
+/// Changes a bit of this value wherever the snapshot of a backup has it.
+pub(crate) fn damage_value(repository: &Path, name: &str, value: &[u8]) {
+    let snapshot = repository.join(name).join(format!("snapshot_{name}.db"));
+    let mut bytes = std::fs::read(&snapshot).unwrap();
+    let find = |bytes: &[u8]| bytes.windows(value.len()).position(|found| found == value);
+    assert!(find(&bytes).is_some());
+    while let Some(at) = find(&bytes) {
+        bytes[at] ^= 1;
+    }
+    std::fs::write(&snapshot, bytes).unwrap();
+}
+
 /// Values that no other block of a disk looks like.
 pub(crate) fn fill_with_noise(server: &Server, mib: usize) {
     put_noise(server, mib, 0);
@@ -387,14 +399,18 @@ pub(crate) fn open_reads(server: &Server) -> u64 {
     line.trim().parse::<f64>().unwrap() as u64
 }
 
+/// How much of its snapshot a run has written. `list` would take as long as a part of the run.
+pub(crate) fn partial_bytes(repository: &Path) -> Option<u64> {
+    let mut all = repository.read_dir().ok()?.flatten();
+    let partial = all.find(|one| one.file_name().to_string_lossy().starts_with(".partial-"))?;
+    let files = partial.path().read_dir().ok()?.flatten();
+    let sizes = files.filter_map(|file| Some(file.metadata().ok()?.len()));
+    sizes.max()
+}
+
 /// Waits until a run has written the first MiB of a snapshot.
 pub(crate) fn wait_for_first_mib(repository: &Path) {
     wait_until("the first MiB", || {
-        let partial = names(repository, "partial").pop()?;
-        let mut files = repository.join(partial).read_dir().ok()?.flatten();
-        files.find(|file| {
-            file.metadata()
-                .is_ok_and(|metadata| metadata.len() > 1 << 20)
-        })
+        partial_bytes(repository).filter(|bytes| *bytes > 1 << 20)
     });
 }

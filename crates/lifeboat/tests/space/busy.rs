@@ -153,6 +153,9 @@ fn a_disk_that_becomes_full_is_named_with_what_to_do() {
     let mut servers = Prepared::start(members.into());
     // 10 MiB are live.
     fill_up(&servers[0], 40);
+    // This member may not have written all of it yet.
+    servers[1].etcdctl_ok(&["get", "x"]);
+    servers[1].client().write_batch();
     let room = rustix::fs::statvfs(&disk.0).unwrap();
     let filler = (room.f_bavail * room.f_frsize) as usize - (5 << 20);
     std::fs::write(disk.0.join("filler"), vec![1; filler]).unwrap();

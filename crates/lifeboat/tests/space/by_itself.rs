@@ -24,6 +24,9 @@ fn with_free_pages(servers: &[Server]) {
         for number in 0..KEYS {
             revision = client.put(&key(number), &vec![0; VALUE]);
         }
+        servers
+            .iter()
+            .for_each(|server| server.client().write_batch());
     }
     for server in servers {
         let revision = revision.to_string();
@@ -77,7 +80,10 @@ fn servers_defragment_one_member_after_another_and_none_that_leads() {
             agent.get("/metrics").1.contains(metric).then_some(())
         });
     }
-    assert_ne!(leader(&mut servers, dir.path()).endpoint, before);
+    // It can lead again after its own turn.
+    let led = servers.iter().find(|server| server.endpoint == before);
+    let log = std::fs::read_to_string(led.unwrap().dir().join("log")).unwrap();
+    assert!(log.contains("leadership transfer finished"), "{log}");
     for server in &servers {
         assert!(size(server) < 3 * MIB as u64);
         assert!(takes_writes(server));
