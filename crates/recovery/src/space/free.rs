@@ -335,8 +335,11 @@ impl Run<'_> {
             return Ok(());
         }
         let client = self.member(facts, Some(id)).await?;
-        if client.status().await?.leader == id && facts.members.len() > 1 {
-            // The leadership has moved since the look. The next one shows it.
+        let status = client.status().await?;
+        let mut looked = facts.serving();
+        let has_shrunk = looked.any(|(one, was)| one.id == id && status.db_bytes < was.size_bytes);
+        if has_shrunk || status.leader == id && facts.members.len() > 1 {
+            // Somebody else has defragmented it since the look, or the leadership has moved. The next look shows it.
             return Ok(());
         }
         self.console.report(&format!(
