@@ -300,23 +300,17 @@ fn three_members_from_one_snapshot_are_one_cluster_and_another_restore_is_not() 
     }
     assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
 
-    // Another snapshot, another revision or another restore is another cluster.
+    // Another restore is another cluster.
     let dir = TempDir::new().unwrap();
-    for (number, (snapshot, flags)) in [
-        (&later, again.to_vec()),
-        (&snapshot, vec!["--restore-id", id]),
-        (&snapshot, vec!["--bump-to-revision", &target]),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        let other = restore(
-            &members[1],
-            &dir.path().join(number.to_string()),
-            snapshot,
-            &flags,
-        );
-        assert_ne!(other["cluster_id"], ids[0], "{flags:?}");
+    let other = restore(&members[1], &dir.path().join("x"), &snapshot, &again[2..]);
+    assert_ne!(other["cluster_id"], ids[0]);
+    // With another snapshot or another revision, a member would never find the others.
+    let data_dir = dir.path().join("y");
+    for (snapshot, more) in [(&later, &again[..]), (&snapshot, &again[..2])] {
+        let flags = [text(snapshot), "--data-dir", text(&data_dir)];
+        let said = refused(&[&flags[..], more].concat()).1;
+        assert!(said.contains("not what the first node"), "{said}");
+        assert!(!data_dir.exists());
     }
     // On another node `auto` could decide otherwise.
     let flags = [

@@ -69,7 +69,8 @@ pub async fn restore(mut node: Node, options: RestoreOptions, console: &dyn Cons
     journal.without = options.without;
     journal.together = options.together;
     let plan = plan_of(&node, &journal, &backup, false)?;
-    if let Some(together) = &mut journal.together {
+    if let (Some(together), Some(id)) = (&mut journal.together, &plan.restore_id) {
+        together.restore_id = id.as_str().into();
         together.revision = Some(plan.revision());
         journal.cluster_id = Some(format!("{:x}", plan.cluster_id));
     }

@@ -89,6 +89,10 @@ pub enum RestoreError {
     )]
     AutoWithId,
     #[error(
+        "{path} with these revisions is not what the first node has restored with this --restore-id, so this member would never find the others. Use the flags that it printed, and the same snapshot: a copy off the node and its original differ. With --to-revision, the change logs can differ: write that moment to a file with `restore --to-snapshot`, and restore that file on all nodes"
+    )]
+    NotAsOnFirstNode { path: PathBuf },
+    #[error(
         "{path} changed while it was read: restore a snapshot, or a clone of a member's database"
     )]
     Changed { path: PathBuf },

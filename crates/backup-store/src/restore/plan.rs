@@ -10,6 +10,7 @@ use super::unfinished;
 use crate::repository::Space;
 use backup_plan::restore::etcd_version::EtcdVersion;
 use backup_plan::restore::revision::{Bump, Target};
+use backup_plan::restore::token::RestoreId;
 use etcd_file::membership::{MemberIdentity, cluster_id};
 use etcd_file::new_cluster::Facts;
 use etcd_file::snapshot_file::sha256;
@@ -36,6 +37,8 @@ pub struct Plan {
     pub cluster_id: u64,
     /// The token from which the ids follow.
     pub token: String,
+    /// What the other members of this restore need. `None` if a token was given.
+    pub restore_id: Option<RestoreId>,
     /// The revision at which the cluster begins. `None` if it stays as it is.
     pub target: Option<Target>,
     /// The version of etcd for which the data directory is made.
@@ -110,7 +113,7 @@ pub fn plan(
             target.revision
         ));
     }
-    let token = token(
+    let (token, restore_id) = token(
         &settings,
         &source,
         target.as_ref().map(|target| target.revision),
@@ -139,6 +142,7 @@ pub fn plan(
         source,
         facts,
         token,
+        restore_id,
         target,
         etcd_version,
         settings,
@@ -151,10 +155,10 @@ fn token(
     settings: &RestoreSettings,
     source: &Source,
     revision: Option<i64>,
-) -> Result<String, RestoreError> {
-    let id = match &settings.identity {
-        Identity::Token(token) => return Ok(token.clone()),
-        Identity::Restore { id, .. } => id,
+) -> Result<(String, Option<RestoreId>), RestoreError> {
+    let (id, is_given) = match &settings.identity {
+        Identity::Token(token) => return Ok((token.clone(), None)),
+        Identity::Restore { id, is_given } => (id, *is_given),
     };
     // Without a comparison, the SHA-256 at the end may be that of other data.
     let sha256 = match source.trailer.filter(|_| !settings.skip_hash_check) {
@@ -172,7 +176,16 @@ fn token(
         }
         _ => None,
     };
-    Ok(id.token(&source.identity_at(&sha256, changes), revision))
+    let data = source.identity_at(&sha256, changes);
+    if is_given && id.is_for_other(&data, revision) {
+        let path = source.path.clone();
+        return Err(RestoreError::NotAsOnFirstNode { path });
+    }
+    let id = match is_given {
+        true => id.clone(),
+        false => id.made_for(&data, revision),
+    };
+    Ok((id.token(&data, revision), Some(id)))
 }
 
 /// Free bytes of the filesystem on which a directory is, or will be.

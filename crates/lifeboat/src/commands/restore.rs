@@ -124,6 +124,9 @@ struct RestoreResult {
     revision: i64,
     took_ms: u64,
     snapshot: PathBuf,
+    /// The copy off the node that was restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    url: Option<String>,
     /// The last revision that is restored, if it is later than the snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     to_revision: Option<i64>,
@@ -209,21 +212,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
     };
     bar.finish();
-    let restore_id = match &settings.identity {
-        // A plan alone has no id yet: the restore has another one.
-        Identity::Restore { id, is_given }
-            if plan.members.len() > 1 && (*is_given || !args.plan) =>
-        {
-            Some(id.as_str().to_string())
-        }
-        _ => None,
-    };
+    // A plan alone has no id yet: the restore has another one.
+    let has_id = plan.members.len() > 1 && (args.restore_id.is_some() || !args.plan);
+    let restore_id = plan.restore_id.as_ref().filter(|_| has_id);
+    let restore_id = restore_id.map(|id| id.as_str().to_string());
     let result = RestoreResult {
         cluster_id: format!("{:x}", plan.cluster_id),
         member_id: format!("{:x}", plan.member_id),
         revision: plan.revision(),
         took_ms: started.elapsed().as_millis() as u64,
         snapshot: plan.source().path.clone(),
+        url: source.url.clone(),
         to_revision: plan.settings.point.as_ref().map(|point| point.revision),
         data_dir: plan.settings.data_dir.clone(),
         token: plan.token.clone(),
@@ -245,7 +244,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let text = match args.output {
         Format::Json => output::json(&result)?,
-        Format::Table => for_people(&plan, &result, source.url.as_deref()),
+        Format::Table => for_people(&plan, &result),
     };
     output::print(&text);
     Ok(exit_code::DONE)
@@ -277,8 +276,7 @@ fn log(backup_path: &Path, plan: &Plan) {
     }
 }
 
-/// `url` names the copy off the node that was restored.
-fn for_people(plan: &Plan, result: &RestoreResult, url: Option<&str>) -> String {
+fn for_people(plan: &Plan, result: &RestoreResult) -> String {
     let revision = match &plan.target {
         None => format!(
             "{}, as in the snapshot: clients that watch may miss changes; use --bump-revision auto",
@@ -336,7 +334,7 @@ fn for_people(plan: &Plan, result: &RestoreResult, url: Option<&str>) -> String 
             Some(revision) => format!(" --to-revision {revision}"),
             None => String::new(),
         };
-        let same = match url {
+        let same = match &result.url {
             Some(url) => format!("{} there with your --offsite-key and", quoted(url)),
             None => "the same snapshot there with".into(),
         };
