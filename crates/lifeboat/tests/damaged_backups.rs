@@ -398,3 +398,111 @@ fn a_record_that_says_something_else_than_the_snapshot_is_told() {
     );
     assert!(message.contains(&is_told), "{message}");
 }
+
+/// The newest change of a backup is compared with the next one.
+const NEWEST_VALUE: &[u8] = b"the value of the newest change";
+/// Both first pages have it.
+const BOLT_MAGIC: &[u8] = &0xED0C_DAEDu32.to_le_bytes();
+
+/// Makes a backup, and damages these bytes of it. Returns its name.
+fn with_damaged(stage: &Stage, repository: &Path, bytes: &[u8]) -> String {
+    stage.server.client().put(b"newest", NEWEST_VALUE);
+    assert!(stage.run(repository).status.success());
+    let name = names(repository, "backup").remove(0);
+    node::damage_value(repository, &name, bytes);
+    name
+}
+
+#[test]
+fn the_last_backup_of_a_lost_cluster_stays_although_a_byte_of_it_is_damaged() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let (repository, _) = stage.copy("lost");
+    let name = with_damaged(&stage, &repository, NEWEST_VALUE);
+    stage.server.stop();
+    std::fs::remove_dir_all(stage.server.data_dir()).unwrap();
+    stage.server.start_again(&require_usual().unwrap());
+    // It has passed the old revision, so only its data shows that it is another one.
+    let client = stage.server.client();
+    for number in 0..410u32 {
+        client.put(&number.to_be_bytes(), b"");
+    }
+    let said = told(&stage.run(&repository));
+    assert!(said.contains("created again"), "{said}");
+    assert!(said.contains(&format!("damaged backup {name}")), "{said}");
+    let flags = [
+        "--backup-path",
+        text(&repository),
+        "--type=RetentionNumber",
+        "--max-number-of-backups=1",
+    ];
+    let pruned = lifeboat(&[&["prune-backups"], &flags[..]].concat());
+    assert!(pruned.status.success(), "{}", told(&pruned));
+    assert!(repository.join(name).exists(), "{}", told(&pruned));
+}
+
+#[rstest::rstest]
+#[case::value(NEWEST_VALUE)]
+#[case::structure(BOLT_MAGIC)]
+fn a_damaged_byte_in_the_last_backup_is_not_taken_for_an_etcd_that_began_again(
+    #[case] bytes: &[u8],
+) {
+    let Some(stage) = Stage::set() else {
+        return;
+    };
+    let (repository, _) = stage.copy("damaged value");
+    let name = with_damaged(&stage, &repository, bytes);
+    for is_first in [true, false] {
+        stage.server.client().put(b"later", b"");
+        let output = stage.run(&repository);
+        let said = told(&output);
+        assert!(output.status.success() && !said.contains("again"), "{said}");
+        assert_eq!(
+            said.contains(&format!("damaged backup {name}")),
+            is_first,
+            "{said}"
+        );
+    }
+    let listed = told(&lifeboat(&["list", "--backup-path", text(&repository)]));
+    assert!(!listed.contains("earlier life"), "{listed}");
+    let data_dir = stage.dir.path().join("data");
+    let places = [
+        "--backup-path",
+        text(&repository),
+        "--data-dir",
+        text(&data_dir),
+    ];
+    let restored = lifeboat(&[&["restore", "latest"], &places[..]].concat());
+    let newest = names(&repository, "backup").remove(0);
+    let said = told(&restored);
+    assert!(
+        restored.status.success() && said.contains(&newest),
+        "{said}"
+    );
+}
+
+#[test]
+fn who_restores_the_latest_backup_learns_of_a_newer_one_whose_record_is_damaged() {
+    let Some(stage) = Stage::set() else {
+        return;
+    };
+    let (repository, backups) = stage.copy("damaged record");
+    let data_dir = stage.dir.path().join("data");
+    let places = [
+        "--backup-path",
+        text(&repository),
+        "--data-dir",
+        text(&data_dir),
+    ];
+    let plan = || {
+        told(&lifeboat(
+            &[&["restore", "latest", "--plan"], &places[..]].concat(),
+        ))
+    };
+    std::fs::write(repository.join(&backups[2]).join("backup.json"), "{").unwrap();
+    assert!(!plan().contains("cannot be read"), "{}", plan());
+    std::fs::write(repository.join(&backups[0]).join("backup.json"), "{").unwrap();
+    let wanted = format!("{} is newer, and cannot be read", backups[0]);
+    assert!(plan().contains(&wanted), "{}", plan());
+}

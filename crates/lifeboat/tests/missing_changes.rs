@@ -274,3 +274,20 @@ fn what_is_asked_while_a_backup_is_removed_is_answered_by_another_one() {
         copy(&copies.join(name), &root.join(name));
     }
 }
+
+#[test]
+fn a_damaged_byte_in_the_newest_backup_hides_no_moment_before_it() {
+    let Some(mut story) = Story::begin(None) else {
+        return;
+    };
+    let value = "the value of the newest change";
+    story.put("newest", value);
+    story.back_up();
+    story.read_log();
+    let (root, data_dir) = (story.repository(), story.dir.path().join("data"));
+    node::damage_value(&root, &names(&root, "backup")[0], value.as_bytes());
+    let moment = format!("--to-revision={}", story.moment);
+    let places = ["--backup-path", text(&root), "--data-dir", text(&data_dir)];
+    let restored = restored(&[&["latest", &moment], &places[..]].concat());
+    assert_eq!(restored["revision"], story.moment);
+}

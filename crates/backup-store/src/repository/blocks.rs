@@ -134,7 +134,12 @@ impl<'h> Hashes<'h> {
     }
 
     /// Whether a block is as it was written. `buf` is for its bytes.
-    fn is_whole(&self, snapshot: &dyn ReadAt, index: usize, buf: &mut Vec<u8>) -> io::Result<bool> {
+    pub(super) fn is_whole(
+        &self,
+        snapshot: &dyn ReadAt,
+        index: usize,
+        buf: &mut Vec<u8>,
+    ) -> io::Result<bool> {
         let place = self.place(index);
         buf.resize((place.end - place.start) as usize, 0);
         snapshot.read_exact_at(buf, place.start)?;

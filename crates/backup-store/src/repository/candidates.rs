@@ -1,15 +1,15 @@
 //! What retention and restores know about the backups of a repository: their records, and which life of the cluster each is of.
 
-use super::directory::Repository;
+use super::compared::ComparedSnapshot;
+use super::directory::{Locked, Repository};
 use super::entry::{Entry, candidate_of};
 use super::error::RepositoryError;
 use super::names::snapshot_file;
-use crate::disk::local_file::LocalFile;
 use backup_plan::lives::{Past, recorded_name, set_lives};
 use backup_plan::record::Record;
 use backup_plan::retention::Candidate;
-use change_log::{Database, EdgeError};
-use rustix::fs::Advice;
+use change_log::{Database, EdgeError, has_same_past};
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 impl Repository {
@@ -19,30 +19,10 @@ impl Repository {
         let mut candidates: Vec<_> = entries.iter().filter_map(Entry::candidate).collect();
         set_lives(&mut candidates, &|one, other| {
             progress();
-            compared(&self.snapshot_of(&one.name), &self.snapshot_of(&other.name))
+            let (one, other) = (self.snapshot_of(&one.name), self.snapshot_of(&other.name));
+            compared(&one, &other, &|_| ())
         });
         candidates
-    }
-
-    /// How the record of a new backup names its life of the cluster. `snapshot` is not in its place yet.
-    pub(crate) fn life_of(
-        &self,
-        new: &Record,
-        (name, snapshot): (&str, &Path),
-        progress: &dyn Fn(),
-    ) -> Result<Option<String>, RepositoryError> {
-        let entries = self.entries()?;
-        let others: Vec<_> = entries.iter().filter_map(Entry::candidate).collect();
-        let candidate = candidate_of(name, new);
-        Ok(recorded_name(
-            &candidate,
-            &new.node,
-            &others,
-            &|_, other| {
-                progress();
-                compared(snapshot, &self.snapshot_of(&other.name))
-            },
-        ))
     }
 
     fn snapshot_of(&self, name: &str) -> PathBuf {
@@ -50,27 +30,73 @@ impl Repository {
     }
 }
 
-fn compared(one: &Path, other: &Path) -> Past {
-    match has_same_past(one, other) {
+impl Locked {
+    /// How the record of a new backup names its life of the cluster. `snapshot` is not in its place yet. What a disk has damaged is no other life:
+    /// `on_damage` gets the name and the problem of such a backup.
+    pub(crate) fn life_of(
+        &self,
+        new: &Record,
+        (name, snapshot): (&str, &Path),
+        progress: &dyn Fn(),
+        on_damage: &dyn Fn(String, String),
+    ) -> Result<Option<String>, RepositoryError> {
+        let entries = self.entries()?;
+        let mut others: Vec<_> = entries.iter().filter_map(Entry::candidate).collect();
+        let candidate = candidate_of(name, new);
+        let found = Cell::new(None);
+        let life_among = |others: &[Candidate]| {
+            recorded_name(&candidate, &new.node, others, &|_, other| {
+                progress();
+                compared(snapshot, &self.snapshot_of(&other.name), &|kept| {
+                    let dir = self.root().join(&other.name);
+                    if other.verified
+                        && let Some(problem) = kept.damage(&dir, progress)
+                    {
+                        found.set(Some((other.name.clone(), problem)));
+                    }
+                })
+            })
+        };
+        let mut life = life_among(&others);
+        let mut damaged = Vec::new();
+        while let Some((name, problem)) = found.take()
+            && let Some(other) = others.iter_mut().find(|other| other.name == name)
+        {
+            // The one before it is compared in its place.
+            other.verified = false;
+            let recorded = other.recorded_life.as_ref().map(|life| life.first.clone());
+            on_damage(name.clone(), problem.clone());
+            damaged.push((name, problem, recorded));
+            let without = life_among(&others);
+            // Otherwise it can be the last backup of a lost cluster, which retention would remove if it were marked.
+            let of_life = damaged.iter().filter(|(_, _, life)| *life == without);
+            for (name, problem, _) in of_life {
+                self.set_damage(name, Some(problem.clone()))?;
+                life.clone_from(&without);
+            }
+        }
+        Ok(life)
+    }
+}
+
+/// `in_doubt` gets the other snapshot if damage can be the cause of the answer.
+fn compared(one: &Path, other: &Path, in_doubt: &dyn Fn(&ComparedSnapshot)) -> Past {
+    let Some((one, other)) = ComparedSnapshot::open(one).zip(ComparedSnapshot::open(other)) else {
+        return Past::Unreadable;
+    };
+    let is_same = || -> Result<_, EdgeError> {
+        has_same_past(&Database::open(&one)?, &Database::open(&other)?)
+    };
+    let past = match is_same() {
         Ok(Some(true)) => Past::Same,
         Ok(Some(false)) => Past::Different,
         Ok(None) => Past::Gone,
         Err(_) => Past::Unreadable,
-    }
-}
-
-fn has_same_past(one: &Path, other: &Path) -> Result<Option<bool>, EdgeError> {
-    let open = |path: &Path| {
-        let file = LocalFile::open(path).map_err(std::io::Error::other)?;
-        // Only a few pages are needed, and etcd needs the disk.
-        let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
-        Ok::<_, EdgeError>(file)
     };
-    let (one, other) = (open(one)?, open(other)?);
-    let is_same = change_log::has_same_past(&Database::open(&one)?, &Database::open(&other)?);
-    // It needs the memory, too.
-    for file in [&one, &other] {
-        let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
+    if matches!(past, Past::Different | Past::Unreadable) {
+        in_doubt(&other);
     }
-    is_same
+    one.forget();
+    other.forget();
+    past
 }

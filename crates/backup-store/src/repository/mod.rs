@@ -13,6 +13,7 @@
 mod backup;
 pub mod blocks;
 mod candidates;
+pub(crate) mod compared;
 mod directory;
 pub mod disk_use;
 mod entry;

@@ -99,7 +99,9 @@ pub fn latest(
         if is_of_cluster(&root.join(&best.name)) {
             return Ok(named(&best.name).map(|entry| Latest {
                 entry,
-                reason: explained(best, &all) + &of_foreign(most.as_ref(), best),
+                reason: explained(best, &all)
+                    + &of_foreign(most.as_ref(), best)
+                    + &of_unreadable(&entries, best),
                 others: others.filter_map(named).collect(),
             }));
         }
@@ -119,6 +121,18 @@ fn of_foreign(foreign: Option<&Candidate>, best: &Candidate) -> String {
             ". {} has more data, {} keys and not {}, but it is of another cluster, or of an earlier one with other certificates: to bring that back, give its name",
             foreign.name, foreign.keys, best.keys
         )
+    })
+}
+
+/// Names a newer backup that was left out because a file of it is damaged or missing. Its snapshot can be whole.
+fn of_unreadable(entries: &[Entry], best: &Candidate) -> String {
+    let unreadable = entries
+        .iter()
+        .filter(|entry| matches!(entry.kind, Kind::Unreadable(_)));
+    let newest = unreadable.map(|entry| &entry.name).max();
+    let newer = newest.filter(|name| **name > best.name);
+    newer.map_or_else(String::new, |name| {
+        format!(". {name} is newer, and cannot be read: `list` says why. If `verify` finds its snapshot file whole, give that file to `restore`")
     })
 }
 

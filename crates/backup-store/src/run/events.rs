@@ -27,6 +27,13 @@ pub enum RunEvent {
         /// Where it is damaged.
         problem: String,
     },
+    /// The disk has damaged a backup with which the new one was compared.
+    Damaged {
+        /// The name of the damaged backup.
+        name: String,
+        /// Where it is damaged.
+        problem: String,
+    },
     /// A proven backup with which the new one would share pages cannot be read. An older one is used.
     UnreadableBase {
         /// The name of the backup.
@@ -110,6 +117,10 @@ impl std::fmt::Display for RunEvent {
             RunEvent::DamagedBase { name, problem } => write!(
                 f,
                 "backup {name} is damaged on the disk: its snapshot at offsets {problem}. The new backup is whole and does not share this part. Run `etcd-lifeboat verify` on the older backups too, and check the disk"
+            ),
+            RunEvent::Damaged { name, problem } => write!(
+                f,
+                "the disk has damaged backup {name}: {problem}. Run `etcd-lifeboat verify` on the older backups too, and check the disk"
             ),
             RunEvent::UnreadableBase { name, problem } => write!(
                 f,

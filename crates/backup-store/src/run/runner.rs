@@ -590,8 +590,10 @@ impl Runner {
         let progress = || {
             let _ = monitor.advance(0);
         };
+        let on_damage = |name, problem| (self.on_event)(RunEvent::Damaged { name, problem });
+        let new = (staging.name(), files.snapshot.as_path());
         // If the others cannot be read now, the next backup knows it.
-        let life = lock.life_of(&record, (staging.name(), &files.snapshot), &progress);
+        let life = lock.life_of(&record, new, &progress, &on_damage);
         record.life = life.ok().flatten();
         write_record(files, &record)?;
         let path = staging.publish()?;

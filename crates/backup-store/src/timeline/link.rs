@@ -5,7 +5,7 @@
 
 use super::life::KnownBackup;
 use crate::change_log::ChangeLog;
-use crate::disk::local_file::LocalFile;
+use crate::repository::compared::ComparedSnapshot;
 use crate::repository::names::snapshot_file;
 use change_log::{Database, SegmentName};
 use std::cmp::Reverse;
@@ -103,7 +103,7 @@ pub(super) fn link(log: &ChangeLog, segments: &[SegmentName], backups: &[&KnownB
     found
 }
 
-/// `None` if one of them cannot be read.
+/// `None` if one of them cannot be read, or is damaged.
 fn compare(log: &ChangeLog, segments: &[SegmentName], backup: &KnownBackup) -> Option<Link> {
     let (first, last) = (segments.first()?, segments.last()?);
     let of = |is_same| if is_same { Link::Same } else { Link::Different };
@@ -112,7 +112,7 @@ fn compare(log: &ChangeLog, segments: &[SegmentName], backup: &KnownBackup) -> O
         return Some(of(first.after.main() <= 1 && first.until >= backup.at));
     }
     let name = backup.path.file_name()?.to_str()?;
-    let file = LocalFile::open(&backup.path.join(snapshot_file(name))).ok()?;
+    let file = ComparedSnapshot::open(&backup.path.join(snapshot_file(name)))?;
     let database = Database::open(&file).ok()?;
     let is_before = |name: &&SegmentName| name.to.main() <= backup.revision;
     let before = segments.iter().rfind(is_before);
@@ -125,7 +125,7 @@ fn compare(log: &ChangeLog, segments: &[SegmentName], backup: &KnownBackup) -> O
         }
         None => None,
     };
-    Some(match compared {
+    let link = match compared {
         Some(is_same) => of(is_same),
         None if database.fits(head.head()) => {
             let after = backup.at.duration_since(last.until).as_secs().max(0);
@@ -133,5 +133,7 @@ fn compare(log: &ChangeLog, segments: &[SegmentName], backup: &KnownBackup) -> O
             Link::Possible(Reverse(after.max(before).unsigned_abs()))
         }
         None => Link::Different,
-    })
+    };
+    let is_damaged = link == Link::Different && file.damage(&backup.path, &|| ()).is_some();
+    (!is_damaged).then_some(link)
 }
