@@ -212,3 +212,180 @@ fn a_revision_that_only_a_former_cluster_has_a_copy_of_does_not_bring_that_one_b
     let (is_done, said) = restore(&stage, &stage.url(), &["--to-revision=4"]);
     assert!(!is_done && !said.contains(&former), "{said}");
 }
+
+/// Adds an object of the node `b` to the manifests of a cluster, or of the one that is there.
+fn of_node_b(stage: &Stage, cluster: Option<&str>, name: &str) {
+    let classes = stage.path("store/lifeboat1").read_dir().unwrap().flatten();
+    let mut dirs = classes.map(|class| class.path().join("manifest"));
+    let manifests = dirs.find(|dir| dir.exists()).unwrap();
+    let own = || {
+        manifests
+            .read_dir()
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap()
+            .path()
+    };
+    let cluster = cluster.map_or_else(own, |cluster| manifests.join(cluster));
+    let dir = cluster.join("b-0000000000000001/20990102T000000Z");
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(dir.join(name), "x").unwrap();
+}
+
+#[test]
+fn a_restore_from_the_copy_of_one_node_begins_above_what_the_others_reached_after_a_restore() {
+    let Some(stage) = Stage::set() else { return };
+    stage.write(3);
+    let backup = node::backup_command(&stage.server, &stage.path("backups"), &["--node-name=a"]);
+    assert!(stage.output_of(backup).status.success());
+    stage.copy();
+    of_node_b(&stage, None, "2020-01-01_000000-r3.age");
+    of_node_b(
+        &stage,
+        Some("0000000000000002"),
+        "2020-01-02_000000-r1000000841.age",
+    );
+    let flags = ["--bump-revision=auto", "--output=json"];
+    let url = format!("{}#a", stage.url());
+    let (is_done, said) = restore(&stage, &url, &flags);
+    assert!(
+        is_done && said.contains(r#""revision": 2000000841"#),
+        "{said}"
+    );
+    assert!(said.contains(&format!(r#""url": "{url}/"#)), "{said}");
+}
+
+#[test]
+fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_copy_that_stays() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.create_cluster("first", "2026-05-03T10:00:00Z");
+    stage.write(30);
+    let before = stage.back_up();
+    let value = b"the value of the newest change";
+    stage.server.client().put(b"newest", value);
+    let last = stage.back_up();
+    let snapshot = stage.path(&format!("backups/{last}/snapshot_{last}.db"));
+    let whole = std::fs::read(&snapshot).unwrap();
+    node::damage_value(&stage.path("backups"), &last, value);
+    stage.clock.move_by(HOUR);
+    stage.build_again();
+    stage.create_cluster("second", "2026-06-12T10:00:00Z");
+    stage.back_up();
+    // A block that both share.
+    let of_before = stage.path(&format!("backups/{before}/snapshot_{before}.db"));
+    let whole_before = std::fs::read(&of_before).unwrap();
+    node::damage_value(&stage.path("backups"), &before, b"kube-system");
+    assert!(stage.copy().contains("so are those before it"));
+    std::fs::write(&of_before, whole_before).unwrap();
+    let said = stage.copy();
+    assert!(
+        said.contains(&format!("{before} was copied in its place")),
+        "{said}"
+    );
+    assert!(said.contains(&format!("damaged {last}")), "{said}");
+    // Each try would send objects that stay for 13 months.
+    assert!(!stage.copy().contains("former cluster"));
+    assert_eq!(stage.fetch(&before).0, before);
+    // A server can repair it later.
+    std::fs::write(&snapshot, whole).unwrap();
+    assert!(stage.copy().contains(&format!("also copied {last}")));
+}
+
+#[test]
+fn who_wants_the_latest_copy_learns_that_the_manifest_of_a_later_one_is_gone() {
+    let Some(stage) = Stage::set() else { return };
+    let [first, second] = [(); 2].map(|()| {
+        stage.write(1);
+        let name = stage.back_up();
+        stage.copy();
+        name
+    });
+    assert!(!stage.fetch("latest").1.contains("manifest"));
+    let mut find = std::process::Command::new("find");
+    let manifest = ["-name", &format!("{second}-r*.age"), "-delete"];
+    let removed = find.arg(stage.path("store")).args(manifest).status();
+    assert!(removed.unwrap().success());
+    let (fetched, said) = stage.fetch("latest");
+    assert_eq!(fetched, first);
+    assert!(
+        said.contains(&second) && said.contains("manifest"),
+        "{said}"
+    );
+    assert!(!stage.fetch(&first).1.contains(&second));
+    // Another node can have come further.
+    of_node_b(&stage, None, "2099-01-01_000000-r9.age.needs");
+    assert!(stage.fetch("latest").1.contains("b began a later copy"));
+}
+
+#[test]
+fn fetch_says_if_it_cannot_look_for_higher_revisions_in_the_other_copies() {
+    let Some(stage) = Stage::set() else { return };
+    let Some(store) = S3::start(stage.dir.path()) else {
+        return;
+    };
+    stage.write(1);
+    let backups = stage.path("backups");
+    assert!(
+        node::backup_once(&stage.server, &backups, &[])
+            .status
+            .success()
+    );
+    let (url, public) = ("s3://backups/etcd", stage.at("public"));
+    let mut copy = command(&["offsite", "copy", url, "--recipients", &public]);
+    copy.arg("--backup-path").arg(&backups);
+    assert!(
+        copy.envs(store.settings())
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    let behind = store.address.clone();
+    // As a policy that lets somebody list only what is below one cluster.
+    let line = HttpServer::start(move |request| {
+        let body = request.body();
+        match request.what.contains("delimiter=") {
+            true => answer(403, ""),
+            false => request.pass_on(&behind, &body),
+        }
+    });
+    let name = node::names(&backups, "backup").remove(0);
+    let record = std::fs::read(backups.join(name).join("backup.json")).unwrap();
+    let cluster = Record::from_json(&record).unwrap().member.cluster_id;
+    for (address, is_warned) in [(&store.address, false), (&line.address, true)] {
+        let to = TempDir::new().unwrap();
+        let mut fetch = command(&["offsite", "fetch", url, "latest", "--cluster", &cluster]);
+        fetch.args(["--key", &stage.at("private"), "--to", text(to.path())]);
+        fetch.envs(store.settings());
+        fetch.env("AWS_ENDPOINT_URL", format!("http://{address}"));
+        let output = fetch.output().unwrap();
+        let said = told(&output);
+        assert!(output.status.success(), "{said}");
+        assert_eq!(said.contains("--bump-to-revision"), is_warned, "{said}");
+    }
+}
+
+#[test]
+fn a_copy_that_does_not_fit_beside_the_data_directory_can_come_to_another_disk() {
+    let Some(stage) = Stage::set() else { return };
+    let Some(disk) = node::SmallDisk::mount(stage.dir.path(), 1) else {
+        return;
+    };
+    node::fill_with_noise(&stage.server, 2);
+    let name = stage.back_up();
+    stage.copy();
+    let mut restore = command(&[
+        "restore",
+        &stage.url(),
+        "--offsite-key",
+        &stage.at("private"),
+    ]);
+    restore.arg("--data-dir").arg(disk.0.join("data"));
+    let said = told(&stage.output_of(restore));
+    assert!(said.contains("offsite fetch --to"), "{said}");
+    assert_eq!(disk.0.read_dir().unwrap().count(), 0);
+    assert_eq!(stage.fetch("latest").0, name);
+}

@@ -81,10 +81,9 @@ pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Conditio
             known.insert(&copy.key, found.unwrap_or(Condition::Unknown));
         }
     }
-    let of = |copy: &Copy| match copy.bytes {
-        // Only later copies know the size of a manifest. An interrupted `cp` leaves an empty one.
-        0 => Some(Condition::Lost(Loss::Damaged)),
-        _ => known.get(&copy.key).copied(),
+    let of = |copy: &Copy| match Needs::is_cut_off(copy.bytes) {
+        true => Some(Condition::Lost(Loss::Damaged)),
+        false => known.get(&copy.key).copied(),
     };
     let all = copies.iter();
     let found = all

@@ -49,16 +49,34 @@ pub struct Copy {
     pub cluster: Option<String>,
 }
 
+/// What a store lists.
+pub struct Listed {
+    /// Newest first.
+    pub copies: Vec<Copy>,
+    /// The manifests that nodes have announced, and that are not there.
+    pub missing: BTreeSet<Key>,
+}
+
 /// The copies in a store, newest first.
 ///
 /// # Errors
 /// The store did not answer, or refused.
 pub fn copies(store: &dyn Store, whose: &Whose<'_>) -> Result<Vec<Copy>, StoreError> {
+    Ok(listed(store, whose)?.copies)
+}
+
+/// The same, and what is missing.
+///
+/// # Errors
+/// The store did not answer, or refused.
+pub fn listed(store: &dyn Store, whose: &Whose<'_>) -> Result<Listed, StoreError> {
     let mut found = Vec::new();
+    let mut missing = BTreeSet::new();
     let mut marked = BTreeSet::new();
     for dir in whose.manifest_dirs(store)? {
         for object in store.list(&dir)? {
             marked.extend(Beside::Damaged.object(&object.name));
+            missing.extend(Beside::Needs.object(&object.name));
             if let Ok(key) = object.name.parse::<Key>() {
                 found.push((key, object));
             }
@@ -85,7 +103,10 @@ pub fn copies(store: &dyn Store, whose: &Whose<'_>) -> Result<Vec<Copy>, StoreEr
     });
     let mut copies: Vec<_> = copies.collect();
     copies.sort_by(|a, b| (&b.made, &b.backup, &b.key).cmp(&(&a.made, &a.backup, &a.key)));
-    Ok(copies)
+    for copy in &copies {
+        missing.remove(&copy.key);
+    }
+    Ok(Listed { copies, missing })
 }
 
 /// Reads the manifest of a copy.

@@ -11,41 +11,77 @@ use crate::format::{Holder, LineageId};
 use crate::sealed::Recipients;
 use crate::store::Store;
 use crate::whose::Whose;
+use backup_store::check::scrub::is_damaged;
 use backup_store::disk::durable_file;
 use backup_store::progress::Monitor;
 use backup_store::repository::Backup;
 use jiff::Timestamp;
 use std::path::Path;
 
-/// Copies a backup, unless the store has it. Who is interrupted goes on the next time.
-pub(crate) fn copy(
+fn lineage_of(backup: &Backup, settings: &Settings<'_>) -> Result<LineageId, CopyError> {
+    let recipients = settings.recipients.map_or("", Recipients::fingerprint);
+    let (cluster, node) = (cluster_of(backup)?, &backup.record.node);
+    Ok(LineageId::of_former(
+        cluster,
+        node,
+        backup.name(),
+        recipients,
+    ))
+}
+
+/// The lineages of the node of a backup that have a copy which is not lost. The state may be lost, so the store says it.
+fn stored(
     backup: &Backup,
+    wanted: &[LineageId],
+    store: &dyn Store,
+) -> Result<Vec<LineageId>, CopyError> {
+    let cluster = cluster_of(backup)?;
+    let whose = Whose {
+        node: Some(&Holder::of(cluster, &backup.record.node, LineageId(0)).node),
+        cluster: Some(cluster),
+    };
+    let mut there = copies(store, &whose)?;
+    there.retain(|copy| wanted.contains(&copy.key.holder.lineage));
+    let is_lost =
+        |condition: &Condition| matches!(condition, Condition::Lost(loss) if loss.needs_another());
+    let conditions = conditions(store, &mut there)?;
+    let whole = there
+        .iter()
+        .zip(&conditions)
+        .filter(|(_, condition)| !is_lost(condition));
+    Ok(whole.map(|(copy, _)| copy.key.holder.lineage).collect())
+}
+
+/// Copies the last backup, or the first whole one of those before it, unless the store has that. Who is interrupted goes on the next time.
+pub(crate) fn copy(
+    (last, before): (&Backup, &[Backup]),
     store: &dyn Store,
     states: &Path,
     settings: &Settings<'_>,
     monitor: &dyn Monitor,
 ) -> Result<Option<Copied>, CopyError> {
-    let cluster = cluster_of(backup)?;
-    let node = &backup.record.node;
-    let recipients = settings.recipients.map_or("", Recipients::fingerprint);
-    let lineage = LineageId::of_former(cluster, node, backup.name(), recipients);
-    // The state may be lost, so the store says what it has.
-    let whose = Whose {
-        node: Some(&Holder::of(cluster, node, lineage).node),
-        cluster: Some(cluster),
-    };
-    let mut there = copies(store, &whose)?;
-    there.retain(|copy| copy.key.holder.lineage == lineage);
-    let is_lost =
-        |condition: &Condition| matches!(condition, Condition::Lost(loss) if loss.needs_another());
-    if !conditions(store, &mut there)?.iter().all(is_lost) {
-        return Ok(None);
+    let all = || std::iter::once(last).chain(before);
+    let lineages = all().map(|backup| lineage_of(backup, settings));
+    let lineages = lineages.collect::<Result<Vec<_>, _>>()?;
+    let stored = stored(last, &lineages, store)?;
+    for (backup, lineage) in all().zip(lineages) {
+        if stored.contains(&lineage) {
+            return Ok(None);
+        }
+        // A copy finds damage only at its end. Each try would send everything again, for 13 months.
+        if !before.is_empty() && is_damaged(backup, monitor).map_err(|_| CopyError::Stopped)? {
+            continue;
+        }
+        // Copies of the running life must not wait, so this has a state of its own.
+        let dir = state_dir(states, &format!("{} former", store.name()));
+        let now = Timestamp::now();
+        let copied = copy_in(&dir, Some(lineage), backup, store, settings, now, monitor)?;
+        // It is not needed any more. What cannot be removed is used again.
+        let _ = durable_file::remove_dir(&dir);
+        return Ok(Some(copied));
     }
-    // Copies of the running life must not wait, so this has a state of its own.
-    let dir = state_dir(states, &format!("{} former", store.name()));
-    let now = Timestamp::now();
-    let copied = copy_in(&dir, Some(lineage), backup, store, settings, now, monitor)?;
-    // It is not needed any more. What cannot be removed is used again.
-    let _ = durable_file::remove_dir(&dir);
-    Ok(Some(copied))
+    Err(CopyError::Backup {
+        name: last.name().into(),
+        problem: "it is damaged, and so are those before it: check the disk".into(),
+    })
 }

@@ -60,7 +60,7 @@ pub struct Signed {
     pub warnings: Vec<String>,
 }
 
-/// The last backups of former lives of the cluster that had no copy, and what became of them.
+/// The last backups of former lives of the cluster that had no copy, and what became of them. The copy of a damaged one is that of a backup before it.
 pub type FormerCopies = Vec<(String, Result<Copied, CopyError>)>;
 
 impl NodeCopies<'_> {
@@ -156,23 +156,9 @@ impl NodeCopies<'_> {
     /// The proven backups of the same etcd that are newer than the last copy, newest first.
     fn older(&self, repository: &Repository, newest: &Backup, store: &dyn Store) -> Vec<Backup> {
         let last = last_in(&self.states(), &store.name()).map(|(last, _)| last.backup);
-        let entries = repository.entries().unwrap_or_default();
-        let of = |backup: &Backup| {
-            let record = &backup.record;
-            let cluster = record.member.cluster_id.clone();
-            (record.node.clone(), cluster, record.life.clone())
-        };
-        let proven = entries.iter().filter(|entry| {
-            let candidate = entry.candidate();
-            candidate.is_some_and(|one| one.verified && one.name != newest.name())
-        });
-        let older = proven.filter_map(Entry::backup).filter(|backup| {
-            let is_new = last
-                .as_ref()
-                .is_none_or(|last| backup.name() > last.as_str());
-            is_new && of(backup) == of(newest)
-        });
-        older.take(MOST_OLDER).cloned().collect()
+        let mut older = before(newest, &repository.entries().unwrap_or_default());
+        older.retain(|backup| last.as_deref().is_none_or(|last| backup.name() > last));
+        older
     }
 
     fn warnings(&self, store: &dyn Store) -> Vec<String> {
@@ -218,12 +204,15 @@ impl NodeCopies<'_> {
         let signer = Signer::of_node(&states).map_err(NewestError::Signer)?;
         let settings = self.settings(&signer, &[]);
         let mut done = Vec::new();
-        for backup in backups {
-            let copied = former::copy(backup, store, &states, &settings, monitor);
+        for last in backups {
+            // Without a name of their life, older backups can be of another former cluster.
+            let before = last.record.life.as_ref().map(|_| before(last, &entries));
+            let before = before.unwrap_or_default();
+            let copied = former::copy((last, &before), store, &states, &settings, monitor);
             // The next turn goes on with this one. Another one would take its state.
             let goes_on = matches!(copied, Err(CopyError::Store(_) | CopyError::Stopped));
             if let Some(copied) = copied.transpose() {
-                done.push((backup.name().into(), copied));
+                done.push((last.name().into(), copied));
             }
             if goes_on {
                 break;
@@ -239,4 +228,21 @@ impl NodeCopies<'_> {
         let key = Key::parse_short(&last.manifest)?;
         Some((last, key, health))
     }
+}
+
+/// The proven backups of the same etcd that are tried if one is damaged, newest first.
+fn before(own: &Backup, entries: &[Entry]) -> Vec<Backup> {
+    let of = |backup: &Backup| {
+        let record = &backup.record;
+        let cluster = record.member.cluster_id.clone();
+        (record.node.clone(), cluster, record.life.clone())
+    };
+    let proven = entries.iter().filter(|entry| {
+        let candidate = entry.candidate();
+        candidate.is_some_and(|one| one.verified && one.name != own.name())
+    });
+    let others = proven.filter_map(Entry::backup);
+    let others = others.filter(|backup| of(backup) == of(own));
+    let others = others.filter(|backup| backup.record.sequence < own.record.sequence);
+    others.take(MOST_OLDER).cloned().collect()
 }

@@ -11,7 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use offsite::backups::{TOGETHER, is_other_cluster, of_clusters};
 use offsite::behind::most_data_first;
 use offsite::condition::conditions;
-use offsite::fetch::{Copy, copies, fetch};
+use offsite::fetch::{Copy, Listed, fetch, listed};
 use offsite::fetch_error::FetchError;
 use offsite::format::Holder;
 use offsite::latest::latest;
@@ -307,7 +307,10 @@ impl WantedCopy<'_> {
             // A name can be that of the copy of another node.
             node: self.node.filter(|_| self.name.is_none()),
         };
-        let mut all = copies(store, &whose)?;
+        let Listed {
+            copies: mut all,
+            missing,
+        } = listed(store, &whose)?;
         self.note_clusters(store, &mut all)?;
         let copy = self.choose(&all, &store.name())?;
         self.is_one_backup(&all, store)?;
@@ -322,13 +325,18 @@ impl WantedCopy<'_> {
                 copy.key.holder.node, copy.backup, copy.revision
             ));
         }
+        let related = newer_copies::related(store, copy, &all, &whose);
         if self.node.is_some() && self.name.is_none() {
-            let is_in_time = |copy: &Copy| self.is_in_time(copy);
-            let warning =
-                newer_copies::of_other_node(store, copy, self.cluster.is_none(), &is_in_time);
+            let counts = |copy: &Copy| {
+                self.is_in_time(copy) && self.cluster.is_none_or(|id| id == copy.key.holder.cluster)
+            };
+            let warning = newer_copies::of_other_node(copy, &related, &counts);
             warning.inspect(|warning| output::note(warning));
         }
-        let seen = newer_copies::seen_revision(store, copy, &all, self.cluster.is_some());
+        if self.name.is_none() && self.not_after.is_none() && self.not_above.is_none() {
+            newer_copies::without_manifest(copy, &missing).inspect(|warning| output::note(warning));
+        }
+        let seen = newer_copies::seen_revision(copy, &related);
         let bar = Bar::new();
         let work = Work::begin()?;
         let monitor = UntilStopped(work.stop.clone(), bar.clone());

@@ -1,5 +1,6 @@
 //! What other copies in its place have that a copy off the node has not. What the store does not answer is left out: the copy is wanted all the same.
 
+use crate::cli::output;
 use backup_plan::restore::revision::MARGIN;
 use backup_store::repository::Repository;
 use backup_store::transfer::chosen;
@@ -7,38 +8,60 @@ use offsite::backups::is_other_cluster;
 use offsite::behind::{newer_than, with_more};
 use offsite::condition::conditions;
 use offsite::fetch::{Copy, copies};
-use offsite::store::Store;
+use offsite::format::{Key, Kind};
+use offsite::store::{Store, StoreError};
 use offsite::whose::{Whose, clusters_of_nodes};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Of how many other clusters of the same nodes the copies are listed.
-const MOST_CLUSTERS: usize = 8;
-
-fn of_cluster(store: &dyn Store, cluster: u64) -> Option<Vec<Copy>> {
+fn of_cluster(store: &dyn Store, cluster: u64) -> Result<Vec<Copy>, StoreError> {
     let (node, cluster) = (None, Some(cluster));
-    copies(store, &Whose { node, cluster }).ok()
+    copies(store, &Whose { node, cluster })
+}
+
+fn nodes_of(copies: &[Copy], cluster: u64) -> BTreeSet<String> {
+    let holders = copies.iter().map(|copy| &copy.key.holder);
+    let holders = holders.filter(|holder| holder.cluster == cluster);
+    holders.map(|holder| holder.node.clone()).collect()
+}
+
+/// The copies of a cluster, and those that its nodes have made in other ones: a restore makes another cluster ID.
+fn of_its_nodes(store: &dyn Store, cluster: u64) -> Result<Vec<Copy>, StoreError> {
+    let mut all = of_cluster(store, cluster)?;
+    let nodes = nodes_of(&all, cluster);
+    let others = clusters_of_nodes(store, &nodes)?.into_iter();
+    for other in others.filter(|id| *id != cluster) {
+        let copies = of_cluster(store, other)?.into_iter();
+        all.extend(copies.filter(|copy| nodes.contains(&copy.key.holder.node)));
+    }
+    Ok(all)
+}
+
+/// The same for a chosen copy, with a warning if they are unknown. `listed` has the copies of `whose`.
+pub(crate) fn related(
+    store: &dyn Store,
+    chosen: &Copy,
+    listed: &[Copy],
+    whose: &Whose<'_>,
+) -> Vec<Copy> {
+    if *whose == Whose::default() {
+        return listed.to_vec();
+    }
+    of_its_nodes(store, chosen.key.holder.cluster).unwrap_or_else(|error| {
+        output::note(&format!(
+            "warning: the other copies cannot be listed: {error}. If this cluster was restored after this copy, the next restore can begin at too low a revision. Move the fetched directory away and fetch it again, or use `restore --bump-to-revision`"
+        ));
+        listed.to_vec()
+    })
 }
 
 /// Who asks for the newest copy of a node may not know that this one was lost before the others, or left behind by a restore, which makes another cluster ID.
 pub(crate) fn of_other_node(
-    store: &dyn Store,
     chosen: &Copy,
-    of_any_cluster: bool,
-    is_in_time: &dyn Fn(&Copy) -> bool,
+    related: &[Copy],
+    counts: &dyn Fn(&Copy) -> bool,
 ) -> Option<String> {
-    let cluster = chosen.key.holder.cluster;
-    let mut all = of_cluster(store, cluster)?;
-    if of_any_cluster {
-        let nodes = all.iter().map(|copy| copy.key.holder.node.clone());
-        let nodes: BTreeSet<_> = nodes.collect();
-        let others = clusters_of_nodes(store, &nodes).ok()?.into_iter();
-        for other in others.filter(|id| *id != cluster).take(MOST_CLUSTERS) {
-            let copies = of_cluster(store, other)?.into_iter();
-            all.extend(copies.filter(|copy| nodes.contains(&copy.key.holder.node)));
-        }
-    }
-    let mut all: Vec<_> = all.iter().filter(|copy| is_in_time(copy)).collect();
+    let mut all: Vec<_> = related.iter().filter(|copy| counts(copy)).collect();
     all.sort_by(|one, other| other.made.cmp(&one.made));
     let newer = newer_than(chosen, &all)?;
     let (node, other) = (&chosen.key.holder.node, &newer.copy.key.holder.node);
@@ -48,25 +71,33 @@ pub(crate) fn of_other_node(
     ))
 }
 
+/// A node announces each manifest just before it sends it. Otherwise, nothing would show that the newest one was removed.
+pub(crate) fn without_manifest(chosen: &Copy, missing: &BTreeSet<Key>) -> Option<String> {
+    let cluster = chosen.key.holder.cluster;
+    let own = missing.iter().filter(|key| key.holder.cluster == cluster);
+    let later = own.filter_map(|key| match &key.kind {
+        Kind::Manifest { backup, revision }
+            if *revision > chosen.revision && *backup > chosen.backup =>
+        {
+            Some((revision, backup, &key.holder.node))
+        }
+        _ => None,
+    });
+    let (revision, backup, node) = later.max()?;
+    Some(format!(
+        "warning: {node} began a later copy, {backup} at revision {revision}, whose manifest is missing: it was not finished, or it was removed. A bucket with versions may still have it"
+    ))
+}
+
 /// The highest revision that clients have seen, if a restore has raised it far above that of the chosen copy. A restore knows only the revisions that the disk of its node
-/// shows. If that was lost, the copies are all that is left of these. `listed` has all copies of the node, unless `is_one_cluster`.
-pub(crate) fn seen_revision(
-    store: &dyn Store,
-    chosen: &Copy,
-    listed: &[Copy],
-    is_one_cluster: bool,
-) -> Option<i64> {
+/// shows. If that was lost, the copies are all that is left of these.
+pub(crate) fn seen_revision(chosen: &Copy, related: &[Copy]) -> Option<i64> {
     /// No cluster comes so far. Everybody who can write to the store can name a revision that leaves no room for a restore.
     const BELIEVED: i64 = 1 << 50;
-    let own = &chosen.key.holder;
-    // A restore makes another cluster ID.
-    let (node, cluster) = (Some(&*own.node), None);
-    let of_node = is_one_cluster.then(|| copies(store, &Whose { node, cluster }).ok());
-    let of_node = of_node.flatten().unwrap_or_default();
-    let related = listed
+    let nodes = nodes_of(related, chosen.key.holder.cluster);
+    let related = related
         .iter()
-        .chain(&of_node)
-        .filter(|copy| copy.key.holder.node == own.node || copy.key.holder.cluster == own.cluster);
+        .filter(|copy| nodes.contains(&copy.key.holder.node));
     let revisions = related.map(|copy| copy.revision);
     let highest = revisions.filter(|revision| *revision < BELIEVED).max()?;
     // The margin of a restore covers what a cluster does by itself.

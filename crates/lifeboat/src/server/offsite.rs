@@ -225,8 +225,14 @@ impl Copies {
                         Err(CopyError::Stopped) => {}
                         Err(error) => failed(error.to_string()),
                         Ok(copied) => {
+                            if copied.copy.backup != backup {
+                                tracing::warn!(
+                                    backup,
+                                    "the disk has damaged the last backup of a former cluster, so one before it was copied. Check the disk"
+                                );
+                            }
                             tracing::info!(
-                                backup,
+                                backup = copied.copy.backup,
                                 sent_bytes = copied.sent_bytes,
                                 expires = %copied.expires,
                                 "copied the last backup of a former cluster off the node"

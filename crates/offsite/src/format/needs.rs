@@ -166,12 +166,18 @@ impl Needs {
         }
     }
 
+    /// Whether a manifest of this size is damaged, whatever was sent. Only later copies know its size, but an interrupted `cp` leaves an empty one.
+    #[must_use]
+    pub fn is_cut_off(bytes: u64) -> bool {
+        bytes == 0
+    }
+
     /// Whether a manifest of this size is known to be damaged.
     #[must_use]
     pub fn is_damaged(&self, manifest: &str, bytes: u64) -> bool {
         let mut copies = self.copies.iter();
         let copy = copies.find(|copy| copy.manifest == manifest);
-        bytes == 0
+        Needs::is_cut_off(bytes)
             || copy
                 .is_some_and(|copy| copy.is_damaged || copy.bytes.is_some_and(|sent| sent != bytes))
     }

@@ -171,6 +171,11 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
         Ok(former) => {
             for (name, copied) in former {
                 match copied {
+                    Ok(copied) if copied.copy.backup != name => output::note(&format!(
+                        "warning: the disk has damaged {name}, the last backup of a former cluster. {} was copied in its place, and is kept until {} UTC",
+                        copied.copy.backup,
+                        shown(copied.expires)
+                    )),
                     Ok(copied) => output::note(&format!(
                         "also copied {name}, the last backup of a former cluster: {}, kept until {} UTC",
                         output::bytes(copied.sent_bytes),

@@ -29,7 +29,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     };
     output::print(&format!("{:#}\n", lifecycle.rules));
     output::note(&format!(
-        "If the nodes had a longer --keep before, leave its rules in place for as long as these keep objects: new rules also remove older objects, which copies can still need.\nTo use these rules, store them in lifecycle.json, and run this. It replaces all rules that are there, so add the others to the file first:\n  {}",
+        "If you have made --keep shorter, do not use these rules yet: they would remove old objects that copies still need. Wait for the highest number of days in them.\nTo use these rules, store them in lifecycle.json, and run this. It replaces all rules that are there, so add the others to the file first:\n  {}",
         lifecycle.command
     ));
     Ok(exit_code::DONE)
