@@ -278,7 +278,7 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
     let of_before = stage.path(&format!("backups/{before}/snapshot_{before}.db"));
     let whole_before = std::fs::read(&of_before).unwrap();
     node::damage_value(&stage.path("backups"), &before, b"kube-system");
-    assert!(stage.copy().contains("so are those before it"));
+    assert!(stage.copy().contains("no whole one before it"));
     std::fs::write(&of_before, whole_before).unwrap();
     let said = stage.copy();
     assert!(
@@ -291,6 +291,8 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
     assert_eq!(stage.fetch(&before).0, before);
     // A server can repair it later.
     std::fs::write(&snapshot, whole).unwrap();
+    // A copy does not need these.
+    std::fs::write(snapshot.with_file_name("blocks.b3"), "").unwrap();
     assert!(stage.copy().contains(&format!("also copied {last}")));
 }
 

@@ -8,10 +8,11 @@ use crate::copy::{Copied, Settings, cluster_of, copy_in, state_dir};
 use crate::copy_error::CopyError;
 use crate::fetch::copies;
 use crate::format::{Holder, LineageId};
+use crate::proof::is_whole;
 use crate::sealed::Recipients;
+use crate::state::State;
 use crate::store::Store;
 use crate::whose::Whose;
-use backup_store::check::scrub::is_damaged;
 use backup_store::disk::durable_file;
 use backup_store::progress::Monitor;
 use backup_store::repository::Backup;
@@ -64,24 +65,28 @@ pub(crate) fn copy(
     let lineages = all().map(|backup| lineage_of(backup, settings));
     let lineages = lineages.collect::<Result<Vec<_>, _>>()?;
     let stored = stored(last, &lineages, store)?;
+    // Copies of the running life must not wait, so this has a state of its own.
+    let dir = state_dir(states, &format!("{} former", store.name()));
+    let begun = State::read(&dir).map(|state| state.holder().lineage);
+    let begun = begun.filter(|begun| lineages.contains(begun));
     for (backup, lineage) in all().zip(lineages) {
         if stored.contains(&lineage) {
             return Ok(None);
         }
-        // A copy finds damage only at its end. Each try would send everything again, for 13 months.
-        if !before.is_empty() && is_damaged(backup, monitor).map_err(|_| CopyError::Stopped)? {
+        // A copy finds damage only at its end, and each try would send objects that stay for 13 months. One that goes on needs its time.
+        if !begun.map_or_else(|| is_whole(backup, monitor), |begun| Ok(begun == lineage))? {
             continue;
         }
-        // Copies of the running life must not wait, so this has a state of its own.
-        let dir = state_dir(states, &format!("{} former", store.name()));
         let now = Timestamp::now();
-        let copied = copy_in(&dir, Some(lineage), backup, store, settings, now, monitor)?;
-        // It is not needed any more. What cannot be removed is used again.
-        let _ = durable_file::remove_dir(&dir);
-        return Ok(Some(copied));
+        let copied = copy_in(&dir, Some(lineage), backup, store, settings, now, monitor);
+        if matches!(copied, Ok(_) | Err(CopyError::Backup { .. })) {
+            // It is not needed any more. What cannot be removed is used again.
+            let _ = durable_file::remove_dir(&dir);
+        }
+        return copied.map(Some);
     }
     Err(CopyError::Backup {
         name: last.name().into(),
-        problem: "it is damaged, and so are those before it: check the disk".into(),
+        problem: "it is damaged, and no whole one before it is left: check the disk".into(),
     })
 }

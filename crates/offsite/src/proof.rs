@@ -1,9 +1,13 @@
 //! Whether a file of a backup is still as it was when it was proven.
 
+use crate::copy_error::CopyError;
 use backup_plan::hex::hex;
+use backup_store::disk::device_file::DeviceFile;
+use backup_store::progress::Monitor;
 use backup_store::repository::Backup;
 use backup_store::repository::blocks;
 use ring::digest::{Context, SHA256, digest};
+use std::io::Read;
 
 pub(crate) enum Proof {
     /// A backup has hashes of the blocks of its snapshot. Where a processor has no instructions for SHA-256, they take less than a tenth of its time.
@@ -35,4 +39,37 @@ impl Proof {
         };
         backup.record.sha256.get(name) == Some(&hex(found.as_ref()))
     }
+}
+
+/// Whether a copy of a backup would find all its files as they were. What cannot be read is not whole.
+pub(crate) fn is_whole(backup: &Backup, monitor: &dyn Monitor) -> Result<bool, CopyError> {
+    let mut buf = vec![0; 1 << 20];
+    // The block hashes are not copied.
+    for name in backup
+        .record
+        .sha256
+        .keys()
+        .filter(|name| *name != blocks::FILE)
+    {
+        let Ok(file) = DeviceFile::open(&backup.path(name)) else {
+            return Ok(false);
+        };
+        monitor.step("checking", file.size_bytes);
+        let (mut file, mut proof) = (file.into_reader(), Proof::of(backup, name));
+        loop {
+            let bytes = match file.read(&mut buf) {
+                Ok(0) => break,
+                Ok(bytes) => bytes,
+                Err(_) => return Ok(false),
+            };
+            proof.update(buf.get(..bytes).unwrap_or_default());
+            if monitor.advance(bytes as u64).is_break() {
+                return Err(CopyError::Stopped);
+            }
+        }
+        if !proof.holds(backup, name) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

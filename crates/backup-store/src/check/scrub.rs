@@ -177,14 +177,6 @@ fn remember(repository: &Repository, name: String, now: Timestamp) -> Result<(),
     Ok(())
 }
 
-/// Reads a backup with block hashes once, and says whether it differs from what was written.
-///
-/// # Errors
-/// The work was stopped, or the backup was removed.
-pub fn is_damaged(backup: &Backup, monitor: &dyn Monitor) -> Result<bool, ScrubError> {
-    Ok(damage_of(backup, monitor)?.is_some())
-}
-
 fn damage_of(backup: &Backup, monitor: &dyn Monitor) -> Result<Option<Damage>, ScrubError> {
     let other = |problem: String| {
         Ok(Some(Damage {

@@ -25,34 +25,42 @@ fn nodes_of(copies: &[Copy], cluster: u64) -> BTreeSet<String> {
     holders.map(|holder| holder.node.clone()).collect()
 }
 
-/// The copies of a cluster, and those that its nodes have made in other ones: a restore makes another cluster ID.
-fn of_its_nodes(store: &dyn Store, cluster: u64) -> Result<Vec<Copy>, StoreError> {
-    let mut all = of_cluster(store, cluster)?;
-    let nodes = nodes_of(&all, cluster);
-    let others = clusters_of_nodes(store, &nodes)?.into_iter();
-    for other in others.filter(|id| *id != cluster) {
-        let copies = of_cluster(store, other)?.into_iter();
-        all.extend(copies.filter(|copy| nodes.contains(&copy.key.holder.node)));
-    }
-    Ok(all)
-}
-
-/// The same for a chosen copy, with a warning if they are unknown. `listed` has the copies of `whose`.
+/// The copies of the cluster of a chosen one, and those that its nodes have made in other clusters: a restore makes another cluster ID. `listed` has the
+/// copies of `whose`. Warns if some cannot be listed.
 pub(crate) fn related(
     store: &dyn Store,
     chosen: &Copy,
     listed: &[Copy],
     whose: &Whose<'_>,
 ) -> Vec<Copy> {
+    let mut all = listed.to_vec();
     if *whose == Whose::default() {
-        return listed.to_vec();
+        return all;
     }
-    of_its_nodes(store, chosen.key.holder.cluster).unwrap_or_else(|error| {
+    let mut failure = None;
+    let mut list = |cluster| {
+        let found = of_cluster(store, cluster).map_err(|error| failure = Some(error));
+        let found = found.unwrap_or_default().into_iter();
+        found
+            .filter(|copy| !whose.is(&copy.key.holder))
+            .collect::<Vec<_>>()
+    };
+    let own = chosen.key.holder.cluster;
+    if whose.node.is_some() {
+        all.extend(list(own));
+    }
+    let nodes = nodes_of(&all, own);
+    let clusters = clusters_of_nodes(store, &nodes);
+    for other in clusters.iter().flatten().filter(|id| **id != own) {
+        let copies = list(*other).into_iter();
+        all.extend(copies.filter(|copy| nodes.contains(&copy.key.holder.node)));
+    }
+    if let Some(error) = failure.or(clusters.err()) {
         output::note(&format!(
-            "warning: the other copies cannot be listed: {error}. If this cluster was restored after this copy, the next restore can begin at too low a revision. Move the fetched directory away and fetch it again, or use `restore --bump-to-revision`"
+            "warning: other copies cannot be listed: {error}. If this cluster was restored after this copy, the next restore can begin at too low a revision. Move the fetched directory away and fetch it again, or use `restore --bump-to-revision`"
         ));
-        listed.to_vec()
-    })
+    }
+    all
 }
 
 /// Who asks for the newest copy of a node may not know that this one was lost before the others, or left behind by a restore, which makes another cluster ID.
