@@ -21,8 +21,9 @@ fn with_free_pages(servers: &[Server]) {
     let enough = (QUOTA_MIB * MIB * 82 / 100) as u64;
     // On a slow machine, members write in other batches, and their files differ.
     while servers.iter().any(|server| size(server) < enough) {
-        for number in 0..KEYS {
-            revision = client.put(&key(number), &vec![0; VALUE]);
+        // Each batch writes the last values again. With large ones, one member is full before another one has enough.
+        for number in 0..32 {
+            revision = client.put(&key(number % KEYS), &vec![0; VALUE / 8]);
         }
         servers
             .iter()
