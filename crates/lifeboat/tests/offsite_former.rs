@@ -535,3 +535,24 @@ fn the_copy_of_a_later_cluster_does_not_have_what_a_member_without_a_quorum_has_
     assert!(said.contains("a had no quorum"), "{said}");
     assert!(!said.contains("has more"), "{said}");
 }
+
+#[test]
+fn the_last_copy_of_a_lost_cluster_is_sent_again_each_time_that_the_store_loses_it() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let last = stage.lose_a_cluster();
+    for _ in 0..3 {
+        let said = stage.copy();
+        assert!(said.contains(&format!("{SENT} {last}")), "{said}");
+        assert!(!stage.copy().contains(SENT));
+        let listed = told(&stage.run(&["offsite", "list", &stage.url()]));
+        assert!(!listed.contains("unknown"), "{listed}");
+        assert_eq!(stage.fetch(&last).0, last);
+        let mut find = Command::new("find");
+        let packs = ["-path", "*/data/*", "-type", "f", "-delete"];
+        let removed = find.arg(stage.path("store")).args(packs).status();
+        assert!(removed.unwrap().success());
+        stage.clock.move_by(60);
+    }
+}

@@ -32,15 +32,20 @@ pub enum Condition {
 /// # Errors
 /// The store did not answer, or refused.
 pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Condition>, StoreError> {
-    let mut lineages: BTreeMap<&Holder, Vec<&Copy>> = BTreeMap::new();
+    let mut lineages: BTreeMap<(&Holder, Option<Timestamp>), Vec<&Copy>> = BTreeMap::new();
     for copy in copies.iter() {
-        lineages.entry(&copy.key.holder).or_default().push(copy);
+        // The last copy of a former cluster is sent again without a state, so it knows only what it needs itself.
+        let alone = copy.key.is_last_of_former().then_some(copy.key.expires);
+        lineages
+            .entry((&copy.key.holder, alone))
+            .or_default()
+            .push(copy);
     }
     if lineages.len() > MOST_LINEAGES {
         return Ok(vec![Condition::Unknown; copies.len()]);
     }
     let (mut known, mut origins) = (BTreeMap::new(), BTreeMap::new());
-    for (holder, copies) in lineages {
+    for ((holder, _), copies) in lineages {
         let Some(needs) = needs(store, &copies) else {
             continue;
         };
