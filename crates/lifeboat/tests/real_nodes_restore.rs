@@ -52,6 +52,16 @@ fn run(node: &RealNode, script: &str) -> Output {
 
 /// Runs a block of the page. A person who is asked types the name of the node's member.
 fn person(nodes: &Nodes, node: &str, word: &str) -> String {
+    person_who_types(nodes, node, word, node)
+}
+
+/// After earlier restores, the command can ask first which data is meant, until it gets a number.
+fn restore_first_choice(nodes: &Nodes) -> String {
+    person_who_types(nodes, "node1", "restore-alone", "node1 1 node1")
+}
+
+/// Each of the `answers` is a line.
+fn person_who_types(nodes: &Nodes, node: &str, word: &str, answers: &str) -> String {
     let script = block(word);
     nodes.step(&format!("{node}: {}", script.replace('\n', "; ")));
     nodes
@@ -60,7 +70,7 @@ fn person(nodes: &Nodes, node: &str, word: &str) -> String {
         .unwrap();
     // In a terminal.
     let terminal =
-        format!("printf '%s\\n' {node} | script -qec 'bash -eu /root/block.sh' /dev/null");
+        format!("printf '%s\\n' {answers} | script -qec 'bash -eu /root/block.sh' /dev/null");
     let output = run(nodes.node(node), &terminal);
     let said = told(&output);
     println!("{said}");
@@ -647,7 +657,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         }
         match situation(&nodes, "node1").as_str() {
             // It was killed before the journal said what was begun.
-            "stood-down" => person(&nodes, "node1", "restore-alone"),
+            "stood-down" => restore_first_choice(&nodes),
             _ => person(&nodes, "node1", "resume"),
         };
         assert!(!config_map(&nodes, "in-no-backup"), "step {step}");
@@ -671,7 +681,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     let unpacked = run(node, &commands.join("\n"));
     assert!(unpacked.status.success(), "{}", told(&unpacked));
     assert_eq!(processes(node, "etcd"), Some(0), "nothing starts by itself");
-    person(&nodes, "node1", "restore-alone");
+    restore_first_choice(&nodes);
     person(&nodes, "node1", "continue");
     nodes.cluster.wait_until_ready().unwrap();
     assert!(!config_map(&nodes, "in-no-backup"));
