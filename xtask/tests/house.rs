@@ -302,11 +302,12 @@ fn no_file_of_a_crate_uses_a_file_that_uses_it() {
 }
 
 /// What each crate of the product uses, as the map in ARCHITECTURE.md shows it. An arrow that follows from others is not drawn there.
-const ARROWS: [(&str, &[&str]); 11] = [
+const ARROWS: [(&str, &[&str]); 12] = [
+    ("shell-command", &[]),
     ("etcd-file", &[]),
     ("change-log", &["etcd-file"]),
-    ("kubernetes-objects", &["etcd-file"]),
-    ("backup-plan", &["kubernetes-objects"]),
+    ("kubernetes-objects", &["etcd-file", "shell-command"]),
+    ("backup-plan", &["kubernetes-objects", "shell-command"]),
     ("cluster-api", &["backup-plan", "kubernetes-objects"]),
     (
         "backup-store",
@@ -315,15 +316,24 @@ const ARROWS: [(&str, &[&str]); 11] = [
             "change-log",
             "etcd-file",
             "kubernetes-objects",
+            "shell-command",
         ],
     ),
     (
         "recovery",
-        &["backup-plan", "backup-store", "kubernetes-objects"],
+        &[
+            "backup-plan",
+            "backup-store",
+            "kubernetes-objects",
+            "shell-command",
+        ],
     ),
-    ("offsite", &["backup-plan", "backup-store", "etcd-file"]),
-    ("operator", &["backup-plan", "cluster-api"]),
-    ("upgrade-check", &["kubernetes-objects"]),
+    (
+        "offsite",
+        &["backup-plan", "backup-store", "etcd-file", "shell-command"],
+    ),
+    ("operator", &["backup-plan", "cluster-api", "shell-command"]),
+    ("upgrade-check", &["kubernetes-objects", "shell-command"]),
     (
         "lifeboat",
         &[
@@ -334,6 +344,7 @@ const ARROWS: [(&str, &[&str]); 11] = [
             "offsite",
             "operator",
             "recovery",
+            "shell-command",
             "upgrade-check",
         ],
     ),
@@ -363,7 +374,8 @@ fn crates_use_only_those_below_them() {
 
 #[test]
 fn decisions_open_no_file_use_no_network_and_read_no_clock() {
-    const PURE: [&str; 6] = [
+    const PURE: [&str; 7] = [
+        "shell-command",
         "etcd-file",
         "change-log",
         "kubernetes-objects",
