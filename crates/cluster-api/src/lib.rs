@@ -21,4 +21,5 @@ pub mod history;
 pub mod offsite_target;
 pub mod placement;
 pub mod resources;
+pub mod source;
 pub mod validation;

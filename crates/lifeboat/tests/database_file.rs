@@ -38,7 +38,7 @@ fn a_copy_of_the_file_is_what_etcds_own_tools_take_for_a_snapshot(
     };
     let newest = server.client().put(b"newest", b"value");
     let repository = disk.path().join("backups");
-    let record = backup(&server, &repository, "auto");
+    let record = backup(&server, &repository, "file");
     assert_eq!(record["source"], "file", "{record}");
     assert_eq!(record["snapshot"]["revision"], newest);
     let levels = ["trailer", "structure", "content", "member"];
@@ -161,17 +161,17 @@ fn a_snapshot_is_read_back_within_the_limit_of_the_bandwidth() {
 }
 
 #[test]
-fn where_the_file_cannot_be_used_the_stream_is_used_and_the_record_says_why() {
+fn a_small_database_is_streamed_and_a_file_that_cannot_be_read_gives_no_backup() {
     let Some(binaries) = require_usual() else {
         return;
     };
     let server = Server::start(&binaries);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    let record = backup(&server, &repository, "auto");
+    let record = backup(&server, &repository, "file");
     assert_eq!(record["source"], "stream");
     let reason = record["source_reason"].as_str().unwrap();
-    assert!(reason.contains("the stream takes no longer"), "{reason}");
+    assert!(reason.contains("too small"), "{reason}");
     fill_with_noise(&server, 8);
     let flags = ["--source", "file"];
     for (more, wanted) in [

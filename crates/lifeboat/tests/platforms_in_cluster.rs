@@ -10,7 +10,7 @@
 mod operated;
 
 use operated::node::{command, fill_with_noise, told, wait_until};
-use operated::{Operated, Operator, edit, pass_on};
+use operated::{Operated, Operator, annotate, edit, pass_on};
 use rstest::rstest;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -238,9 +238,7 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
     let operator = Operator::start_yearly(&cluster);
     let record = wait_until("a proven backup", || records(&node.root).into_iter().next());
     assert_eq!(record["platform"], platform);
-    if reads_file {
-        assert_eq!(record["source"], "file", "{record:#}");
-    }
+    assert_eq!(record["source"], "stream", "{record:#}");
     let has_needed = || needed.is_empty() || archived(&node.root).contains(&needed.into());
     assert!(has_needed(), "{:#?}", archived(&node.root));
     // This starts the pod again.
@@ -250,6 +248,12 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
             .into_iter()
             .find(|newer| *newer != record)
     });
+    if reads_file {
+        annotate(&cluster, &["lifeboat.etcd.io/source=file"]);
+        wait_until("a backup from the database file", || {
+            (records(&node.root).first()?["source"] == "file").then_some(())
+        });
+    }
     kind.start_etcd(&node.root);
     // The next one may have begun before.
     let sequence = record["sequence"].as_u64().unwrap() + 2;

@@ -207,10 +207,7 @@ fn etcd_and_the_api_server_answer_whatever_happens_to_the_server_beside_etcd() {
     }
     nodes.wait_until_well(1);
     let record = newest_is_proven(&nodes, "node1");
-    // It knows where the database is, and reads it from there once it is large.
-    let reason = record["source_reason"].as_str().unwrap();
-    let known = ["the stream takes no longer", "can be read here"];
-    assert!(known.iter().any(|why| reason.contains(why)), "{reason}");
+    assert_eq!(record["source"], "stream", "{record}");
     nodes.kubectl_ok(&["delete", "backup", "default"]);
     wait_until("that it is off again", || {
         let kept = nodes.kept("node1");

@@ -115,18 +115,6 @@ impl RunError {
         )
     }
 
-    /// Whether the stream of the member can be better than a file that failed like this.
-    pub(crate) fn is_of_the_file(&self) -> bool {
-        matches!(
-            self,
-            RunError::UnusableFile { .. }
-                | RunError::Behind { .. }
-                | RunError::Damaged { .. }
-                | RunError::Check(_)
-                | RunError::Cut { .. }
-        )
-    }
-
     /// The reason as one word.
     #[must_use]
     pub fn reason(&self) -> Reason {

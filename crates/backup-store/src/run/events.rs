@@ -45,8 +45,6 @@ pub enum RunEvent {
     ManyPieces(String),
     /// Why the new backup shares no pages with the newest one, although this filesystem can do it.
     SharesNothing(String),
-    /// The file of the database was read, but gave no proven snapshot. The stream of the member was used instead.
-    FileFailed(String),
     /// Records are missing from the snapshot. It is kept, and the run is tried again.
     Incomplete(String),
     /// A proven backup was removed to free space for this run.
@@ -133,10 +131,6 @@ impl std::fmt::Display for RunEvent {
             RunEvent::SharesNothing(problem) => write!(
                 f,
                 "the new backup is written as a whole and shares no space with earlier ones: {problem}"
-            ),
-            RunEvent::FileFailed(problem) => write!(
-                f,
-                "the file of the database gave no proven snapshot, so the member's stream is used: {problem}"
             ),
             RunEvent::Incomplete(problem) => write!(f, "the run is tried again: {problem}"),
             RunEvent::GivenUp(Removal { name, reason, .. }) => {

@@ -40,6 +40,6 @@ pub use error::RunError;
 pub use events::RunEvent;
 pub use prune::{Pruned, history_cost, planned_forgetting, planned_removals, prune, remove_all};
 pub use runner::{Finished, Runner};
-pub use settings::{RunSettings, WantedSource};
+pub use settings::RunSettings;
 pub(crate) use source::defragmentation::Defragmentation;
 pub(crate) use source::file::FileSource;

@@ -9,10 +9,10 @@ use super::prune::{began_again, events, prune, prune_incomplete};
 use super::resource_sizes::Counting;
 use super::room::{Room, needed_bytes, needed_if_shared_bytes};
 use super::seal::{Files, Proven, write_other_files, write_record};
-use super::settings::{RunSettings, WantedSource};
+use super::settings::RunSettings;
 use super::source::Source;
 use super::source::defragmentation::Defragmentation;
-use super::source::file::FileSource;
+use super::source::file::{FileSource, SMALLEST_DB_BYTES};
 use super::source::stream::StreamSource;
 use super::space_guard::SpaceGuard;
 use super::steps::Steps;
@@ -24,7 +24,7 @@ use crate::repository::{Locked, Repository, Staging};
 use crate::restore::DB_FILE;
 use backup_plan::history::Keep;
 use backup_plan::reason::Reason;
-use backup_plan::record::{Level, Record};
+use backup_plan::record::{Level, Record, SnapshotSource};
 use jiff::Timestamp;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -68,8 +68,6 @@ struct Prepared {
 
 /// What a run knows before it takes the snapshot.
 struct Begun {
-    /// Whether the snapshot before this one was incomplete.
-    is_second: bool,
     lock: Arc<Locked>,
     defragmentation: Defragmentation,
     member: MemberClient,
@@ -107,21 +105,16 @@ impl Runner {
         settings: &RunSettings,
         keep: Keep,
     ) -> Result<Finished, RunError> {
-        match self.run_once(settings, keep, false).await {
+        match self.run_once(settings, keep).await {
             Err(error @ RunError::Incomplete { .. }) => {
                 (self.on_event)(RunEvent::Incomplete(error.to_string()));
-                self.run_once(settings, keep, true).await
+                self.run_once(settings, keep).await
             }
             result => result,
         }
     }
 
-    async fn run_once(
-        &self,
-        settings: &RunSettings,
-        keep: Keep,
-        is_second: bool,
-    ) -> Result<Finished, RunError> {
+    async fn run_once(&self, settings: &RunSettings, keep: Keep) -> Result<Finished, RunError> {
         let defragmentation = Defragmentation::of(settings.data_dir.as_deref());
         self.wait_until_over(&defragmentation).await?;
         let mut took = Steps::default();
@@ -156,7 +149,6 @@ impl Runner {
         took.end("ask");
         let asked = Asked::begin(settings, &status, &peers);
         let begun = Begun {
-            is_second,
             lock: prepared.lock.clone(),
             defragmentation,
             member,
@@ -361,34 +353,16 @@ impl Runner {
     }
 
     async fn prove_one(&self, place: &Making<'_>) -> Result<Proven, RunError> {
-        match place.settings.source {
-            WantedSource::Stream => self.by_stream(place, "set by --source".into()).await,
-            WantedSource::File => self.by_file(place, "set by --source").await,
-            WantedSource::Auto if place.begun.is_second => {
-                let reason = "auto: the snapshot before this one was incomplete";
-                self.by_stream(place, reason.into()).await
+        const REQUESTED: &str = "set by --source or by the annotation";
+        let reason = match place.settings.source {
+            None => "the default",
+            Some(SnapshotSource::File) if place.begun.status.db_bytes < SMALLEST_DB_BYTES => {
+                "the database is too small to be read from its file"
             }
-            WantedSource::Auto => {
-                let reason = "auto: the file of the database can be read here";
-                match self.by_file(place, reason).await {
-                    Err(problem) if problem.is_of_the_file() => {
-                        // Small databases and unknown directories are usual.
-                        let reason = match problem {
-                            RunError::UnusableFile { .. } => format!("auto: {problem}"),
-                            problem => {
-                                let word = problem.reason().name();
-                                (self.on_event)(RunEvent::FileFailed(problem.to_string()));
-                                format!(
-                                    "auto: the file of the database gave no proven snapshot: {word}"
-                                )
-                            }
-                        };
-                        self.by_stream(place, reason).await
-                    }
-                    result => result,
-                }
-            }
-        }
+            Some(SnapshotSource::File) => return self.by_file(place, REQUESTED).await,
+            Some(_) => REQUESTED,
+        };
+        self.by_stream(place, reason.into()).await
     }
 
     /// The backup with which the new one can share pages.

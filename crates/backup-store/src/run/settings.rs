@@ -1,20 +1,9 @@
 //! The settings of a run.
 
 use crate::member::Connection;
-use backup_plan::record::Trigger;
+use backup_plan::record::{SnapshotSource, Trigger};
 use kubernetes_objects::encryption::EncryptedResources;
 use std::path::PathBuf;
-
-/// Where a snapshot should come from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WantedSource {
-    /// The file of the database if that is possible, and the stream of the member otherwise.
-    Auto,
-    /// The stream of the member.
-    Stream,
-    /// The file. If it cannot be used, there is no backup.
-    File,
-}
 
 #[derive(Clone)]
 pub struct RunSettings {
@@ -42,8 +31,8 @@ pub struct RunSettings {
     pub encryption: Vec<EncryptedResources>,
     /// The version of Kubernetes, if the node's files say it.
     pub kubernetes: Option<String>,
-    /// Where the snapshot should come from.
-    pub source: WantedSource,
+    /// The requested source of the snapshot. The default is the stream.
+    pub source: Option<SnapshotSource>,
     /// The member's data directory, as it is visible here. `None` if it is unknown.
     pub data_dir: Option<PathBuf>,
     /// Bytes to keep free; none for the default of the filesystem.

@@ -16,6 +16,7 @@ use cluster_api::changes::changes_without;
 use cluster_api::defragmentation::defragment_between;
 use cluster_api::history::{KEEP_DAILY, KEEP_HOURLY, history};
 use cluster_api::resources::{BackupSpec, REQUESTED_AT};
+use cluster_api::source::source;
 use cluster_api::validation::validate;
 use futures::StreamExt;
 use jiff::Timestamp;
@@ -363,7 +364,7 @@ impl Follower {
         is_valid
     }
 
-    /// What every server takes from the annotations: what its change log leaves out, when its member may be defragmented, and a request for a backup now, if that is newer than the newest
+    /// What every server takes from the annotations: what its change log leaves out, when its member may be defragmented, the source of its snapshots, and a request for a backup now, if that is newer than the newest
     /// backup.
     async fn follow_annotations(&mut self, backup: &FollowedBackup) {
         match changes_without(&backup.annotations) {
@@ -373,6 +374,10 @@ impl Follower {
         match defragment_between(&backup.annotations) {
             Ok(window) => self.observed.defragment.set_window(window),
             Err(problem) => self.report(&format!("{problem}; going on as before")),
+        }
+        match source(&backup.annotations) {
+            Ok(source) => self.observed.source.send_modify(|old| *old = source),
+            Err(problem) => self.report(&format!("{problem}; keeping the current source")),
         }
         let requested_at = backup.annotations.get(REQUESTED_AT);
         if requested_at == self.requested_at.as_ref() {

@@ -129,6 +129,8 @@ pub(crate) struct Observed {
     /// What the keys begin with that nobody wants in the change log. `None` as long as that is not known.
     left_out_of_changes: Mutex<Option<Vec<String>>>,
     pub(crate) defragment: DefragmentState,
+    /// The source that the annotation of the `Backup` requests. It overrides the flag.
+    pub(crate) source: watch::Sender<Option<backup_plan::record::SnapshotSource>>,
     /// `None` as long as it is not known.
     next_upgrade: Mutex<Option<NextUpgrade>>,
     changed: Notify,
@@ -151,6 +153,7 @@ impl Observed {
             left_out_of_changes: Mutex::default(),
             change_log_problem: Mutex::default(),
             defragment: DefragmentState::default(),
+            source: watch::Sender::new(None),
             next_upgrade: Mutex::default(),
             changed: Notify::new(),
             looked: watch::Sender::new(false),

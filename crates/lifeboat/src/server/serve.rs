@@ -448,7 +448,8 @@ impl Server {
         // The run asks the member again: by then minutes may have passed, and another member may be the leader.
         let known = async {
             let member = MemberClient::connect(&node.main.connection).await.ok()?;
-            let status = member.status().await.ok()?;
+            // A learner refuses to list the members, and etcd counts that as a failed request.
+            let status = member.status().await.ok().filter(|own| !own.learner)?;
             let voters: Vec<_> = member
                 .members()
                 .await
@@ -502,7 +503,8 @@ impl Server {
         }
     }
 
-    async fn run_once(&self, node: NodeRuns, keep: Keep) -> Result<(), Failed> {
+    async fn run_once(&self, mut node: NodeRuns, keep: Keep) -> Result<(), Failed> {
+        node.main.source = self.observed.source.borrow().clone().or(node.main.source);
         let made = self.run_in(&self.backup_path, &node.main, keep).await;
         made.map_err(|error| explained(error, node.is_guessed))
     }

@@ -20,6 +20,7 @@ use cluster_api::defragmentation::defragment_between;
 use cluster_api::history::{KEEP_DAILY, KEEP_HOURLY, history, history_of_flags};
 use cluster_api::placement::{Placement, SERVERS, STORAGE, STORAGE_CLASS, Servers, VOLUME_SIZE};
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
+use cluster_api::source::source;
 use cluster_api::validation::{ValidBackup, validate};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -196,6 +197,7 @@ async fn apply_objects(
             .or(wanted.err())
             .or(changes_without(annotations).err())
             .or(defragment_between(annotations).err())
+            .or(source(annotations).err())
         {
             // The servers go on as they are, or as they are by default.
             if !has_sidecars {

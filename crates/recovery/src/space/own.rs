@@ -71,7 +71,8 @@ pub async fn defragment_own(place: &Place, part_s: u32) -> Result<OwnTurn> {
 async fn worth_a_look(place: &Place) -> Result<(Option<MemberClient>, u64, Vec<u64>)> {
     let own = MemberClient::connect(&place.run.connection).await?;
     let status = own.status().await?;
-    if !can_win(status.db_bytes, status.in_use_bytes) {
+    // A learner refuses the next request, and etcd counts that as a failure.
+    if status.learner || !can_win(status.db_bytes, status.in_use_bytes) {
         return Ok((None, status.member_id, Vec::new()));
     }
     let members = own.members().await?.iter().map(|peer| peer.id).collect();

@@ -5,6 +5,9 @@
 //! waits after its first pages, and everything else is read from the file here. Pages that are not of the transaction can change meanwhile.
 //! They are free in the snapshot.
 //!
+//! The stream is then cancelled, which etcd counts as a failed request (see [`super::stream`]). No
+//! way to end it early avoids that, so this source is used only on request.
+//!
 //! The file is only opened for reading and never locked: etcd holds a lock on it.
 //!
 //! A reflink of the live file is no better way. etcd then writes each page to a new place: after one backup of 9 GiB, its file was in 2,287
@@ -43,7 +46,7 @@ const METAS_BYTES: usize = 128 << 10;
 /// More than a member can have sent before it waits. Whoever receives more than this had an open transaction until then.
 const SENT_AHEAD_BYTES: u64 = 2 * WINDOW_BYTES as u64;
 /// The stream of a smaller database could end before the file is read.
-const SMALLEST_DB_BYTES: u64 = 2 * SENT_AHEAD_BYTES;
+pub(crate) const SMALLEST_DB_BYTES: u64 = 2 * SENT_AHEAD_BYTES;
 /// etcd cannot write to its file during a read, on some filesystems.
 const READ_BYTES: usize = 256 << 10;
 /// For a part of the database. The member cannot reuse pages meanwhile.
@@ -72,9 +75,6 @@ impl Source for FileSource<'_> {
         space: &SpaceGuard,
         monitor: &SharedMonitor,
     ) -> Result<Taken, RunError> {
-        if self.db_bytes < SMALLEST_DB_BYTES {
-            return Err(self.unusable("it is so small that the stream takes no longer".into()));
-        }
         let began = Instant::now();
         let (transaction, database) = self.begin(disk).await?;
         let ended = Ended::of(monitor);

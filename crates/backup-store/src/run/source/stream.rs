@@ -1,5 +1,10 @@
-//! Writes a member's snapshot stream to the disk. A separate thread writes to the disk. While the run waits for the disk, it
-//! reads nothing. When the disk hangs, the stream is closed, because the member's database grows while it is open.
+//! Writes a member's snapshot stream to the disk. A separate thread writes to the disk, and nothing
+//! is read while the run waits for that thread.
+//!
+//! etcd 3.4 to 3.7 count a stream that the client cancels as `grpc_code="Unknown"` (`Snapshot` and
+//! `togRPCError` in `etcdserver/api/v3rpc`). Snapshots are rare, so two such failures within five
+//! minutes fire the critical alert `etcdHighNumberOfFailedGRPCRequests` of etcd's mixin. Therefore
+//! the stream is read to its end even if the snapshot cannot be stored.
 //!
 //! One thread hashes and writes. More threads would take their time from etcd, which works on the same stream. The pages are checked
 //! afterwards: they arrive in any order, so a check on the way would have to remember most of them.
@@ -31,6 +36,8 @@ const BATCHES_WAITING: usize = 4;
 const WRITING: &str = "writing the snapshot";
 /// How often a run checks whether it should stop, also without data.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How long a run that was told to stop continues to read the stream. It has 4 s to clean up and end.
+const DRAIN_AFTER_STOP: Duration = Duration::from_secs(2);
 
 /// The snapshot stream of a member.
 pub(crate) struct StreamSource<'m> {
@@ -53,10 +60,6 @@ impl Source for StreamSource<'_> {
         monitor: &SharedMonitor,
     ) -> Result<Taken, RunError> {
         monitor.step("stream", self.expected_bytes);
-        let mut stream = tokio::select! {
-            stream = self.member.snapshot() => stream?,
-            () = self.defragmentation.begins() => return Err(RunError::Defragmentation),
-        };
         let (sender, pieces) = mpsc::channel(BATCHES_WAITING);
         let (path, space) = (path.to_path_buf(), space.clone());
         let expected_bytes = self.expected_bytes;
@@ -65,11 +68,10 @@ impl Source for StreamSource<'_> {
             write(writer, pieces)
         })?;
         let received = tokio::select! {
-            received = receive(&mut stream, &sender, self.expected_bytes, monitor) => received,
+            received = receive(self.member, sender, self.expected_bytes, monitor) => received,
+            // The member would stall until the stream ends, which is worse than a failed request.
             () = self.defragmentation.begins() => Err(RunError::Defragmentation),
         };
-        // The request to the member ends here, even if the writer is not finished.
-        drop((sender, stream));
         if let Err(RunError::DiskHangs(_)) = received {
             return Err(disk.hangs(&writing, HANGS_AFTER).into());
         }
@@ -80,17 +82,57 @@ impl Source for StreamSource<'_> {
     }
 }
 
-/// Sends the pieces of the stream to the writer.
+/// Requests the stream and passes it to the writer. If that fails on our side, discards the rest.
 async fn receive(
-    stream: &mut SnapshotStream,
-    sender: &Sender<Vec<Bytes>>,
+    member: &MemberClient,
+    sender: Sender<Vec<Bytes>>,
     expected_bytes: u64,
     monitor: &SharedMonitor,
 ) -> Result<(), RunError> {
-    let start = Instant::now();
-    let allowed = allowed(expected_bytes);
+    let mut stream = member.snapshot().await?;
+    let mut timing = Timing {
+        start: Instant::now(),
+        allowed: allowed(expected_bytes),
+        waited_for_disk: Duration::ZERO,
+    };
+    let forwarded = forward(&mut stream, sender, &mut timing, monitor).await;
+    if !matches!(forwarded, Err(RunError::Member(_))) {
+        let _ = tokio::time::timeout(timing.left_for_member(), drain(&mut stream, monitor)).await;
+    }
+    forwarded
+}
+
+/// The time limit of a stream, and how it was spent.
+struct Timing {
+    start: Instant,
+    allowed: Duration,
+    waited_for_disk: Duration,
+}
+
+impl Timing {
+    /// What is left of the limit if the time spent waiting for our disk is not counted.
+    fn left_for_member(&self) -> Duration {
+        (self.allowed + self.waited_for_disk).saturating_sub(self.start.elapsed())
+    }
+}
+
+/// Reads and discards the rest of the stream, so that etcd counts the request as successful.
+async fn drain(stream: &mut SnapshotStream, monitor: &SharedMonitor) {
+    let mut rest = pin!(async { while let Ok(Some(_)) = stream.next().await {} });
+    let stopped = || monitor.advance(0).is_break();
+    if stopped() || until_stopped(&mut rest, stopped).await.is_err() {
+        let _ = tokio::time::timeout(DRAIN_AFTER_STOP, rest).await;
+    }
+}
+
+/// Sends the pieces of the stream to the writer, until the stream or the writer ends.
+async fn forward(
+    stream: &mut SnapshotStream,
+    sender: Sender<Vec<Bytes>>,
+    timing: &mut Timing,
+    monitor: &SharedMonitor,
+) -> Result<(), RunError> {
     let mut received_bytes = 0u64;
-    let mut waited_for_disk = Duration::ZERO;
     let stopped = || monitor.advance(0).is_break();
     let mut batch = Vec::new();
     let mut batch_bytes = 0;
@@ -103,12 +145,12 @@ async fn receive(
             }
             None => is_over = true,
         }
-        let took = start.elapsed();
-        if took > allowed {
+        let took = timing.start.elapsed();
+        if took > timing.allowed {
             return Err(RunError::TooSlow {
                 received_bytes: received_bytes + batch_bytes as u64,
                 took,
-                waited_for_disk,
+                waited_for_disk: timing.waited_for_disk,
             });
         }
         if batch_bytes < BATCH_BYTES && !is_over {
@@ -121,7 +163,9 @@ async fn receive(
         batch_bytes = 0;
         let waiting_since = Instant::now();
         let sending = tokio::time::timeout(HANGS_AFTER, sender.send(std::mem::take(&mut batch)));
-        match until_stopped(sending, stopped).await? {
+        let sent = until_stopped(sending, stopped).await;
+        timing.waited_for_disk += waiting_since.elapsed();
+        match sent? {
             Ok(Ok(())) => {}
             // The writer has ended. Its own result has the reason.
             Ok(Err(_)) => return Ok(()),
@@ -132,7 +176,6 @@ async fn receive(
                 }));
             }
         }
-        waited_for_disk += waiting_since.elapsed();
     }
     Ok(())
 }

@@ -3,11 +3,11 @@
 use crate::cli::flags::connection::ConnectionArgs;
 use backup_plan::platform::{self, FoundEtcd, Platform, PlatformError};
 use backup_plan::reason::Reason;
-use backup_plan::record::Trigger;
+use backup_plan::record::{SnapshotSource, Trigger};
 use backup_store::member::Connection;
 use backup_store::node::host_root::HostRoot;
 use backup_store::node::own_address::is_here;
-use backup_store::run::{RunSettings, WantedSource};
+use backup_store::run::RunSettings;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -39,7 +39,7 @@ pub(crate) struct NodeArgs {
     /// Name of the node, for the record of each backup [default: the host name]
     #[arg(long, value_name = "NAME", env = "NODE_NAME")]
     node_name: Option<String>,
-    /// Source of the snapshot: auto reads the file of the database while the member holds it, and the member's stream if that is not possible
+    /// Source of the snapshot; file uses less CPU, but triggers etcd's alert etcdHighNumberOfFailedGRPCRequests
     #[arg(long, value_enum, default_value = "auto")]
     source: Source,
     /// Data directory of this node's etcd member [default: read from the node's files]
@@ -56,7 +56,7 @@ pub(crate) struct NodeArgs {
 /// Source of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Source {
-    /// The source with the lowest load on etcd.
+    /// Currently always the stream.
     Auto,
     /// The snapshot stream of the member.
     Stream,
@@ -64,12 +64,12 @@ enum Source {
     File,
 }
 
-impl From<Source> for WantedSource {
+impl From<Source> for Option<SnapshotSource> {
     fn from(source: Source) -> Self {
         match source {
-            Source::Auto => WantedSource::Auto,
-            Source::Stream => WantedSource::Stream,
-            Source::File => WantedSource::File,
+            Source::Auto => None,
+            Source::Stream => Some(SnapshotSource::Stream),
+            Source::File => Some(SnapshotSource::File),
         }
     }
 }
@@ -203,10 +203,7 @@ impl NodeArgs {
                 etcd: Some(etcd.name),
                 // Its data is in another directory.
                 data_dir: None,
-                source: match main.source {
-                    WantedSource::File => WantedSource::Auto,
-                    source => source,
-                },
+                source: None,
                 ..main.clone()
             });
         }
