@@ -3,6 +3,7 @@
 use crate::member::Trust;
 use crate::member::error::MemberError;
 use crate::member::pem_file::{read_certificates, read_client_certificate, read_client_key};
+use crate::member::socket::BufferedConnector;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,6 +14,9 @@ pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much of a snapshot a member may send ahead. With HTTP/2's default of 64 KiB it waits after every
 /// second piece.
 pub(crate) const WINDOW_BYTES: u32 = 1 << 20;
+/// The largest HTTP/2 frame that a member may send. With TLS, etcd serves gRPC through Go's `net/http`,
+/// which hands each frame to another goroutine. This size lets a piece of a snapshot fit into one frame.
+const FRAME_BYTES: u32 = 128 << 10;
 
 /// How often a silent member is asked whether it is still there. etcd closes the connection if it is asked more often than each 5 s
 /// (`DefaultGRPCKeepAliveMinTime` in `server/embed/config.go`).
@@ -64,10 +68,10 @@ pub(crate) async fn open(connection: &Connection) -> Result<(String, Channel), M
     };
     let mut endpoint = Endpoint::from_shared(url.clone())
         .map_err(|error| endpoint_error(error.to_string()))?
-        .connect_timeout(DIAL_TIMEOUT)
         // Some requests take minutes. Without this, a machine that has lost its power is noticed only at their end.
         .http2_keep_alive_interval(ALIVE_EVERY)
         .keep_alive_timeout(ALIVE_WITHIN)
+        .max_frame_size(FRAME_BYTES)
         .initial_stream_window_size(WINDOW_BYTES)
         // A stream can wait while other requests are answered.
         .initial_connection_window_size(2 * WINDOW_BYTES);
@@ -78,7 +82,8 @@ pub(crate) async fn open(connection: &Connection) -> Result<(String, Channel), M
             .map_err(|error| endpoint_error(causes(&error)))?;
     }
     // The limit includes the TLS handshake: a frozen member still accepts connections.
-    let channel = tokio::time::timeout(DIAL_TIMEOUT, endpoint.connect())
+    let connecting = endpoint.connect_with_connector(BufferedConnector::new(DIAL_TIMEOUT));
+    let channel = tokio::time::timeout(DIAL_TIMEOUT, connecting)
         .await
         .map_err(|_| MemberError::NoAnswer {
             endpoint: url.clone(),

@@ -10,6 +10,7 @@ mod maintenance;
 mod metrics;
 mod p521;
 pub(crate) mod pem_file;
+mod socket;
 mod trust;
 mod v2_api;
 mod writes;
