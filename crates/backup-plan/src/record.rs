@@ -100,6 +100,9 @@ pub struct Record {
     /// How much of the snapshot was written for this backup, in bytes. The rest is shared. Missing if it shares nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_bytes: Option<u64>,
+    /// The random ID of the repository in which the backup was made. Missing in older records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository_id: Option<String>,
     /// Whether it is a copy that came back. Then it is elsewhere, too, and can be of another cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_brought: bool,

@@ -8,6 +8,8 @@
 )]
 
 mod copied;
+#[path = "offsite_former/imported.rs"]
+mod imported;
 mod node;
 
 use copied::{HOUR, Stage};

@@ -14,7 +14,7 @@ use crate::store::{Store, StoreError, StoreUrl};
 use backup_plan::retention::last_of_former_lives;
 use backup_store::logbook::Logbook;
 use backup_store::progress::Monitor;
-use backup_store::repository::{Backup, Entry, Repository, RepositoryError};
+use backup_store::repository::{Backup, Entry, Repository, RepositoryError, describe_imported};
 use backup_store::transfer::{TransferError, chosen};
 use jiff::Timestamp;
 use std::io;
@@ -78,7 +78,8 @@ impl NodeCopies<'_> {
         }
     }
 
-    /// Copies the newest proven backup.
+    /// Uploads the newest verified backup that this node made. An imported backup may belong to
+    /// another cluster, whose data must not reach this destination.
     ///
     /// # Errors
     /// Why there is no copy.
@@ -139,6 +140,11 @@ impl NodeCopies<'_> {
             proven.filter(|at| copied.key_since.is_none_or(|since| *at >= since))
         });
         let mut warnings = self.warnings(store);
+        let imported = describe_imported(&repository.entries().unwrap_or_default());
+        warnings
+            .extend(imported.map(|imported| {
+                format!("skipped backups that this node did not make: {imported}")
+            }));
         warnings.extend(copied.health.other_server.as_ref().map(|newest| {
             format!(
                 "another server copies to {} under the names of this one, last {newest}: if it is of another cluster, give each cluster a place of its own",
@@ -156,7 +162,7 @@ impl NodeCopies<'_> {
     /// The proven backups of the same etcd that are newer than the last copy, newest first.
     fn older(&self, repository: &Repository, newest: &Backup, store: &dyn Store) -> Vec<Backup> {
         let last = last_in(&self.states(), &store.name()).map(|(last, _)| last.backup);
-        let mut older = before(newest, &repository.entries().unwrap_or_default());
+        let mut older = before(newest, &repository.local_entries().unwrap_or_default());
         older.retain(|backup| last.as_deref().is_none_or(|last| backup.name() > last));
         older
     }
@@ -189,16 +195,14 @@ impl NodeCopies<'_> {
         monitor: &dyn Monitor,
     ) -> Result<FormerCopies, NewestError> {
         let repository = Repository::open_own(self.backup_path)?;
-        let entries = repository.entries()?;
+        let entries = repository.local_entries()?;
         let candidates = repository.candidates(&entries, &|| {
             let _ = monitor.advance(0);
         });
         let last = last_of_former_lives(&candidates);
         let backups = last.iter().filter_map(|name| {
             let mut entries = entries.iter();
-            let backup = entries.find(|entry| entry.name == *name)?.backup()?;
-            // Somebody may have looked at the data of another cluster here, which must not get into this place.
-            (!backup.record.is_brought).then_some(backup)
+            entries.find(|entry| entry.name == *name)?.backup()
         });
         let states = self.states();
         let signer = Signer::of_node(&states).map_err(NewestError::Signer)?;

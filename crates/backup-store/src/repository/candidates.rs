@@ -16,7 +16,35 @@ impl Repository {
     /// The backups among these entries. `progress` is called now and then: a few pages of snapshots are read.
     #[must_use]
     pub fn candidates(&self, entries: &[Entry], progress: &dyn Fn()) -> Vec<Candidate> {
-        let mut candidates: Vec<_> = entries.iter().filter_map(Entry::candidate).collect();
+        self.with_lives(
+            entries.iter().filter_map(Entry::candidate).collect(),
+            progress,
+        )
+    }
+
+    /// Like [`candidates`](Self::candidates), but imported backups are ordered before the newest
+    /// local one. Retention takes the newest backup to be that of the running cluster.
+    pub(crate) fn retention_candidates(
+        &self,
+        entries: &[Entry],
+        progress: &dyn Fn(),
+    ) -> Vec<Candidate> {
+        let local = entries.iter().filter(|entry| !entry.is_imported());
+        let local = local
+            .filter_map(Entry::candidate)
+            .filter(|one| one.verified);
+        let newest = local.map(|one| one.sequence).max();
+        let candidates = entries.iter().filter_map(|entry| {
+            let mut candidate = entry.candidate()?;
+            if let Some(newest) = newest.filter(|_| entry.is_imported()) {
+                candidate.sequence = candidate.sequence.min(newest.saturating_sub(1));
+            }
+            Some(candidate)
+        });
+        self.with_lives(candidates.collect(), progress)
+    }
+
+    fn with_lives(&self, mut candidates: Vec<Candidate>, progress: &dyn Fn()) -> Vec<Candidate> {
         set_lives(&mut candidates, &|one, other| {
             progress();
             let (one, other) = (self.snapshot_of(&one.name), self.snapshot_of(&other.name));

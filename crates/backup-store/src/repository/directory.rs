@@ -8,6 +8,7 @@ use super::lock_file;
 use super::names::{
     HOLD_FILE, LOCK_FILE, OTHER_ETCD, PARTIAL, RECORD_FILE, REMOVING, name_of, time_of_name,
 };
+use super::provenance::{self, Identity, Provenance};
 use super::space::Space;
 use super::staging::Staging;
 use crate::disk::durable_file;
@@ -30,6 +31,8 @@ const OWNER_RIGHTS: u32 = 0o700;
 #[derive(Debug, Clone)]
 pub struct Repository {
     root: PathBuf,
+    /// A volume holds nothing but copies, so its backups count as local wherever they were made.
+    is_volume: bool,
 }
 
 /// The right to change a repository, until it is dropped or the process ends. It owns the repository, so that it can go to the
@@ -55,7 +58,28 @@ impl Repository {
         if !root.is_dir() {
             return Err(RepositoryError::NotADirectory { root: root.into() });
         }
-        Ok(Repository { root: root.into() })
+        Ok(Repository::at(root.into()))
+    }
+
+    fn at(root: PathBuf) -> Self {
+        Repository {
+            root,
+            is_volume: false,
+        }
+    }
+
+    /// Treats the repository as a volume that receives copies of a node's backups.
+    pub(crate) fn into_volume(self) -> Self {
+        Repository {
+            is_volume: true,
+            ..self
+        }
+    }
+
+    /// Whether a run has recorded that it makes backups here.
+    #[must_use]
+    pub fn has_identity(&self) -> bool {
+        self.root.join(provenance::FILE).exists()
     }
 
     /// Opens the repository of this node, and gives the owner of its directory its own rights back. Changes nothing else.
@@ -175,7 +199,7 @@ impl Repository {
         for name in self.names()? {
             let root = self.root.join(&name);
             if let Some(etcd) = other_etcd(&name, &root) {
-                others.push((etcd.to_string(), Repository { root }));
+                others.push((etcd.to_string(), Repository::at(root)));
             }
         }
         Ok(others)
@@ -193,7 +217,11 @@ impl Repository {
     /// names that start with a dot, except the working directories of runs.
     pub fn entries(&self) -> Result<Vec<Entry>, RepositoryError> {
         let mut entries = Vec::new();
-        for name in self.names()? {
+        let names = self.names()?;
+        // Read after the names, because the first run writes it before it publishes its backup. If
+        // it is unreadable, each run warns about that.
+        let identity = Identity::read(&self.root).ok().flatten();
+        for name in names {
             let path = self.root.join(&name);
             if name.starts_with('.') && !name.starts_with(PARTIAL) {
                 continue;
@@ -202,7 +230,15 @@ impl Repository {
                 continue;
             }
             let kind = Kind::of(&path, &name);
+            let provenance = match &kind {
+                Kind::Backup(backup) if self.is_volume && !backup.record.is_brought => {
+                    Some(Provenance::Local)
+                }
+                Kind::Backup(backup) => Some(Provenance::of(&backup.record, identity.as_ref())),
+                _ => None,
+            };
             entries.push(Entry {
+                provenance,
                 disk_bytes: disk_bytes(&path),
                 held: path.join(HOLD_FILE).symlink_metadata().is_ok(),
                 name,
@@ -213,6 +249,21 @@ impl Repository {
             let sequence = entry.record().map_or(0, |record| record.sequence);
             std::cmp::Reverse((sequence, entry.name.clone()))
         });
+        Ok(entries)
+    }
+
+    /// Like [`entries`](Self::entries), but without imported backups.
+    pub fn local_entries(&self) -> Result<Vec<Entry>, RepositoryError> {
+        let mut entries = self.entries()?;
+        entries.retain(|entry| !entry.is_imported());
+        Ok(entries)
+    }
+
+    /// Like [`entries`](Self::entries), but imported backups come last. On a new machine, they are
+    /// all that is known about the cluster.
+    pub fn entries_local_first(&self) -> Result<Vec<Entry>, RepositoryError> {
+        let mut entries = self.entries()?;
+        entries.sort_by_key(Entry::is_imported);
         Ok(entries)
     }
 
@@ -320,6 +371,14 @@ impl Locked {
         let staging = Staging::in_repository(self.clone(), self.root().join(&name), name, dir)?;
         // If two have the highest possible number, the later name is the newer backup.
         Ok((staging, sequence.saturating_add(1)))
+    }
+
+    /// Records that a new backup is made in this repository, and returns the repository ID.
+    pub(crate) fn register(&self, new: &Record) -> Result<String, RepositoryError> {
+        let local = self.local_entries()?;
+        let local = local.iter().rev().filter_map(Entry::record);
+        let path = self.root.join(provenance::FILE);
+        Identity::register(&self.root, local, new).map_err(RepositoryError::io("update", &path))
     }
 
     /// Starts a copy of a backup with this name.

@@ -2,6 +2,7 @@
 
 use super::backup::Backup;
 use super::names::{PARTIAL, RECORD_FILE, snapshot_file, time_of_name};
+use super::provenance::Provenance;
 use backup_plan::record::{Level, Record};
 use backup_plan::retention::{Candidate, RecordedLife};
 use std::os::unix::fs::MetadataExt;
@@ -18,6 +19,8 @@ pub struct Entry {
     pub disk_bytes: u64,
     /// Whether it is held, so that it is never removed automatically.
     pub held: bool,
+    /// Where the backup comes from. `None` if the entry is not a readable backup.
+    pub provenance: Option<Provenance>,
 }
 
 #[derive(Debug, Clone)]
@@ -50,6 +53,14 @@ impl Kind {
 }
 
 impl Entry {
+    /// Whether it is a backup that was not made in this repository. It may belong to another
+    /// cluster, so it must not be treated as a backup of this node.
+    #[must_use]
+    pub fn is_imported(&self) -> bool {
+        self.provenance
+            .is_some_and(|provenance| provenance != Provenance::Local)
+    }
+
     /// The backup. `None` if the entry is something else, or is unreadable.
     #[must_use]
     pub fn backup(&self) -> Option<&Backup> {
@@ -76,6 +87,23 @@ impl Entry {
             ..candidate
         })
     }
+}
+
+/// Names the imported backups among `entries` for a message. Returns `None` if there are none.
+#[must_use]
+pub fn describe_imported(entries: &[Entry]) -> Option<String> {
+    const MAX_NAMED: usize = 3;
+    let imported = entries.iter().filter(|entry| entry.is_imported());
+    let described = imported.filter_map(|entry| {
+        let (how, node) = (entry.provenance?.name(), &entry.record()?.node);
+        Some(format!("{} ({how}, from node {node:?})", entry.name))
+    });
+    let mut described: Vec<_> = described.collect();
+    if described.len() > MAX_NAMED {
+        let more = described.split_off(MAX_NAMED).len();
+        described.push(format!("and {more} more"));
+    }
+    (!described.is_empty()).then(|| described.join(", "))
 }
 
 /// What a record says for retention and restores.

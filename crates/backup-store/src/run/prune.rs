@@ -6,7 +6,7 @@ use super::events::RunEvent;
 use crate::progress::Monitor;
 use crate::repository::disk_use::SharedSpace;
 use crate::repository::{Entry, Locked, Repository, RepositoryError, Space};
-use backup_plan::history::{Cost, Keep, decide};
+use backup_plan::history::{Cost, Decision, Keep, decide};
 use backup_plan::record::Record;
 use backup_plan::retention::{self, Candidate, NotForgotten, Policy, Removal, forgotten};
 
@@ -37,38 +37,77 @@ pub fn prune(
     let progress = || {
         let _ = monitor.advance(0);
     };
-    let entries = repository.entries()?;
-    let candidates = repository.candidates(&entries, &progress);
-    let mut removals = removals(
+    let decision = plan(repository, keep, origin, &progress)?;
+    for name in decision.taken_over {
+        progress();
+        match repository.make_history(&name) {
+            Ok(()) => pruned.taken_over.push(name),
+            Err(error) => pruned.failed.push(error.to_string()),
+        }
+    }
+    let removed = remove_all(repository, decision.removals, &progress);
+    pruned.removed = removed.removed;
+    pruned.failed.extend(removed.failed);
+    Ok(pruned)
+}
+
+/// Local backups are judged as if there were no imported ones, so that those never displace them.
+/// Imported backups are judged together with the local ones, so that they expire too.
+fn plan(
+    repository: &Repository,
+    keep: Keep,
+    origin: Option<&str>,
+    progress: &dyn Fn(),
+) -> Result<Decision, RepositoryError> {
+    let all = repository.entries()?;
+    let (imported, local): (Vec<_>, Vec<_>) = all.iter().cloned().partition(Entry::is_imported);
+    let mut decision = plan_among(repository, &local, keep, origin, progress)?;
+    if !imported.is_empty() {
+        let is_imported = |name: &String| imported.iter().any(|entry| entry.name == *name);
+        let Decision {
+            removals,
+            taken_over,
+        } = plan_among(repository, &all, keep, origin, progress)?;
+        decision
+            .removals
+            .extend(removals.into_iter().filter(|one| is_imported(&one.name)));
+        decision
+            .taken_over
+            .extend(taken_over.into_iter().filter(is_imported));
+    }
+    Ok(decision)
+}
+
+fn plan_among(
+    repository: &Repository,
+    entries: &[Entry],
+    keep: Keep,
+    origin: Option<&str>,
+    progress: &dyn Fn(),
+) -> Result<Decision, RepositoryError> {
+    let candidates = repository.retention_candidates(entries, progress);
+    let removals = removals(
         repository,
-        &entries,
+        entries,
         &candidates,
         keep.policy,
         origin,
-        &progress,
+        progress,
     );
     if let Some(origin) = origin
         && let space = repository.space()?
-        && let cost = history_cost(&entries, origin, space)
+        && let cost = history_cost(entries, origin, space)
         && let newest = entries.iter().find_map(Entry::record)
         && let newest_bytes = newest.map_or(0, |newest| newest.snapshot.size_bytes)
         && let has_space = space.has_room_for_history(newest_bytes)
         && let Some(rules) = keep.history.rules(keep.policy, cost, has_space)
     {
-        let decision = decide(&candidates, removals, origin, rules);
-        removals = decision.removals;
-        for name in decision.taken_over {
-            progress();
-            match repository.make_history(&name) {
-                Ok(()) => pruned.taken_over.push(name),
-                Err(error) => pruned.failed.push(error.to_string()),
-            }
-        }
+        return Ok(decide(&candidates, removals, origin, rules));
     }
-    let removed = remove_all(repository, removals, &progress);
-    pruned.removed = removed.removed;
-    pruned.failed.extend(removed.failed);
-    Ok(pruned)
+    Ok(Decision {
+        removals,
+        taken_over: Vec::new(),
+    })
 }
 
 /// Removes older incomplete backups of the origin of a new one. They never count for retention, so they would fill the disk if the
@@ -106,7 +145,7 @@ pub(crate) fn began_again(repository: &Repository, new: &Record) -> Option<RunEv
     if new.incomplete.is_some() {
         return None;
     }
-    let mut newest = repository.entries().ok()?;
+    let mut newest = repository.local_entries().ok()?;
     newest.retain(|entry| entry.candidate().is_some_and(|one| one.verified));
     newest.truncate(2);
     let newest = repository.candidates(&newest, &|| ());
@@ -152,7 +191,7 @@ pub fn planned_forgetting(
     repository: &Repository,
     name: &str,
 ) -> Result<Result<Vec<Removal>, NotForgotten>, RepositoryError> {
-    let candidates = repository.candidates(&repository.entries()?, &|| ());
+    let candidates = repository.retention_candidates(&repository.entries()?, &|| ());
     Ok(forgotten(&candidates, name))
 }
 
@@ -178,16 +217,7 @@ pub fn planned_removals(
     policy: Policy,
     origin: Option<&str>,
 ) -> Result<Vec<Removal>, RepositoryError> {
-    let entries = repository.entries()?;
-    let candidates = repository.candidates(&entries, &|| ());
-    Ok(removals(
-        repository,
-        &entries,
-        &candidates,
-        policy,
-        origin,
-        &|| (),
-    ))
+    Ok(plan(repository, Keep::newest(policy), origin, &|| ())?.removals)
 }
 
 /// What history costs, by the newest backups of an origin. `entries` begins with the newest one.
@@ -196,7 +226,8 @@ pub fn history_cost(entries: &[Entry], origin: &str, space: Space) -> Cost {
     // A single one may have found its base damaged.
     const NEWEST: usize = 3;
     let is_own = |entry: &&Entry| entry.record().is_some_and(|record| record.origin == origin);
-    let mut newest = entries.iter().filter(is_own).take(NEWEST);
+    let local = entries.iter().filter(|entry| !entry.is_imported());
+    let mut newest = local.filter(is_own).take(NEWEST);
     let largest = newest.clone().filter_map(Entry::candidate);
     let largest = largest.map(|candidate| candidate.disk_bytes).max();
     let shares_pages = |entry: &Entry| {

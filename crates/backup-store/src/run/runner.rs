@@ -569,6 +569,10 @@ impl Runner {
         // If the others cannot be read now, the next backup knows it.
         let life = lock.life_of(&record, new, &progress, &on_damage);
         record.life = life.ok().flatten();
+        match lock.register(&record) {
+            Ok(id) => record.repository_id = Some(id),
+            Err(error) => record.warnings.push(error.to_string()),
+        }
         write_record(files, &record)?;
         let path = staging.publish()?;
         if let Some(event) = began_again(lock, &record) {

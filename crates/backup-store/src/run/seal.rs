@@ -145,6 +145,7 @@ pub(crate) fn write_other_files(
         cluster: summary.noticed.values().find_map(cluster_record),
         // Set when it is published.
         life: None,
+        repository_id: None,
         members: peers.iter().map(cluster_member).collect(),
         linearized: proven.linearized,
         snapshot: snapshot_record(&summary, taken.data_bytes, written.file_bytes),

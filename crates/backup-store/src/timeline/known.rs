@@ -41,6 +41,7 @@ fn known_of(repository: &Repository, entries: &[Entry]) -> Vec<KnownBackup> {
             at: taken_at(record),
             cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap_or_default(),
             order: record.sequence,
+            is_imported: entry.is_imported(),
             cluster: record.cluster.clone(),
             keys: record.snapshot.total_keys,
         })
@@ -177,7 +178,11 @@ impl Timeline {
     /// The life that runs now: that of the newest backup, whatever the clock said, or one that began since.
     #[must_use]
     pub fn running(&self) -> Option<usize> {
-        let backup = self.backups.iter().max_by_key(|one| one.order);
+        // An imported backup may be of another cluster, so it counts only if there is no local one.
+        let backup = self
+            .backups
+            .iter()
+            .max_by_key(|one| (!one.is_imported, one.order));
         let has_backup = |life| self.backups.iter().any(|one| one.life == life);
         let since = self.segments.last().filter(|(name, life)| {
             !has_backup(*life) && backup.is_none_or(|backup| backup.at <= name.until)

@@ -27,6 +27,16 @@ pub enum TransferError {
         /// The repository.
         root: PathBuf,
     },
+    /// The only verified backups in the repository were made elsewhere.
+    #[error(
+        "{root} has no verified backup that this node made, only imported ones: {imported}; make a backup first"
+    )]
+    OnlyImported {
+        /// The repository.
+        root: PathBuf,
+        /// The imported backups.
+        imported: String,
+    },
     /// The repository cannot be read.
     #[error(transparent)]
     Repository(#[from] RepositoryError),

@@ -10,6 +10,7 @@ use crate::disk::local_file::read_small;
 use crate::progress::Monitor;
 use crate::repository::names::{RECORD_FILE, time_of_name};
 use crate::repository::{Backup, Entry, MAX_RECORD_BYTES, Repository, Staging};
+use crate::repository::{UNKNOWN_REPOSITORY, describe_imported};
 use backup_plan::record::Record;
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -27,7 +28,12 @@ pub fn send(
     name: Option<&str>,
     out: impl Write,
 ) -> Result<(), TransferError> {
-    let backup = chosen(repository, name)?;
+    // A volume has no identity, because no backups are made there.
+    let backup = if repository.has_identity() {
+        chosen(repository, name)?
+    } else {
+        chosen(&repository.clone().into_volume(), name)?
+    };
     let send_error = |source| TransferError::Send {
         name: backup.name().into(),
         source,
@@ -51,7 +57,7 @@ pub fn send(
     out.flush().map_err(send_error)
 }
 
-/// A backup by its name; without a name, the newest proven one.
+/// A backup by its name; without a name, the newest verified one that is not imported.
 ///
 /// # Errors
 /// There is no such backup, or the repository cannot be read.
@@ -59,7 +65,7 @@ pub fn chosen(repository: &Repository, name: Option<&str>) -> Result<Backup, Tra
     let entries = repository.entries()?;
     let wanted = |entry: &&Entry| match (name, entry.candidate()) {
         (Some(name), Some(candidate)) => candidate.name == name,
-        (None, Some(candidate)) => candidate.verified,
+        (None, Some(candidate)) => candidate.verified && !entry.is_imported(),
         (_, None) => false,
     };
     let found = entries.iter().find(wanted);
@@ -68,7 +74,10 @@ pub fn chosen(repository: &Repository, name: Option<&str>) -> Result<Backup, Tra
     }
     let root = repository.root().to_path_buf();
     let Some(name) = name else {
-        return Err(TransferError::NoneProven { root });
+        return Err(match describe_imported(&entries) {
+            Some(imported) => TransferError::OnlyImported { root, imported },
+            None => TransferError::NoneProven { root },
+        });
     };
     let backups = entries.iter().filter(|entry| entry.record().is_some());
     let there: Vec<_> = backups.map(|entry| entry.name.as_str()).collect();
@@ -117,8 +126,14 @@ pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arriv
         )));
     }
     let mut missing = record.sha256.clone();
-    let arrived = Arrived::begin(dir, &name, record)?;
-    arrived.write(RECORD_FILE, |path| durable_file::write(path, &json))?;
+    let mut arrived = Arrived::begin(dir, &name, record)?;
+    if arrived.record.repository_id.is_some() {
+        arrived.write(RECORD_FILE, |path| durable_file::write(path, &json))?;
+    } else {
+        // An older version made it. Without an ID, it could pass as a local backup.
+        arrived.record.repository_id = Some(UNKNOWN_REPOSITORY.into());
+        arrived.write_record()?;
+    }
     for entry in entries {
         let mut entry = entry.map_err(|error| match error.kind() {
             // These are the errors of the library for a truncated header.

@@ -6,7 +6,7 @@
 use crate::check::verify::{Level, Options, Report, verify};
 use crate::disk::size::mib;
 use crate::progress::Monitor;
-use crate::repository::{Entry, Locked, Repository, RepositoryError, Space};
+use crate::repository::{Entry, Locked, Repository, RepositoryError, Space, describe_imported};
 use crate::run::prune;
 use crate::transfer::{TransferError, take_from};
 use backup_plan::copies::{Listed, removals_for_copy, to_copy};
@@ -74,13 +74,15 @@ pub fn copy_new(
     policy: Policy,
     monitor: &dyn Monitor,
 ) -> Result<Copied, VolumeError> {
-    let locked = Arc::new(Repository::create(volume)?.lock()?);
+    let locked = Arc::new(Repository::create(volume)?.into_volume().lock()?);
     let mut done = Copied::default();
     for (name, error) in locked.sweep()?.stuck {
         done.warnings.push(format!("cannot remove {name}: {error}"));
     }
     let mut problem = None;
-    let (backups, copies) = (from.entries()?, locked.entries()?);
+    let (mut backups, copies) = (from.entries()?, locked.entries()?);
+    let imported = describe_imported(&backups);
+    backups.retain(|entry| !entry.is_imported());
     for backup in to_copy(&listed(&backups), &listed(&copies)) {
         if monitor.advance(0).is_break() {
             break;
@@ -102,6 +104,12 @@ pub fn copy_new(
         done.removed
             .extend(removed.map(|removal| (removal.name, removal.reason)));
         done.warnings.extend(pruned.failed);
+    }
+    // Reported with each new copy, and not each time that nothing is new.
+    if let Some(imported) = imported.filter(|_| !done.copied.is_empty()) {
+        done.warnings.push(format!(
+            "skipped backups that this node did not make: {imported}"
+        ));
     }
     match problem {
         Some(problem) => Err(problem),

@@ -5,6 +5,7 @@ use crate::cli::output::{self, Format};
 use backup_plan::record::{Level, Record, SpaceRecord, names_of};
 use backup_plan::space::{fullness, warning};
 use backup_store::change_log::{ChangeLog, Reach};
+use backup_store::repository::Provenance;
 use backup_store::repository::disk_use::DiskUse;
 use backup_store::repository::{DEFAULT_ROOT, Entry, Kind, Repository, RepositoryError};
 use backup_store::restore::{RestoreError, reach};
@@ -40,6 +41,9 @@ struct Listed {
     etcd: Option<String>,
     origin: Option<String>,
     kind: &'static str,
+    /// Whether the backup was made in this directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provenance: Option<Provenance>,
     time: Option<Timestamp>,
     revision: Option<i64>,
     size_bytes: Option<u64>,
@@ -80,6 +84,7 @@ impl Listed {
             name: entry.name,
             etcd,
             kind,
+            provenance: entry.provenance,
             held: entry.held,
             problem,
             what,
@@ -147,10 +152,12 @@ fn reach_of(repository: &Repository) -> String {
 fn space_of(listed: &[Listed]) -> (String, Vec<String>) {
     let (mut text, mut warnings) = (String::new(), Vec::new());
     let mut known = BTreeSet::new();
-    let proven = listed
+    let mut proven: Vec<_> = listed
         .iter()
-        .filter(|line| line.verified.contains(&Level::Content));
-    for newest in proven.filter(|line| known.insert(&line.etcd)) {
+        .filter(|line| line.verified.contains(&Level::Content))
+        .collect();
+    proven.sort_by_key(|line| line.provenance != Some(Provenance::Local));
+    for newest in proven.into_iter().filter(|line| known.insert(&line.etcd)) {
         let bytes = newest.size_bytes.unwrap_or_default();
         let space = newest.space.as_ref();
         let etcd = newest.etcd.as_ref();
@@ -235,7 +242,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                     };
                     [
                         output::one_line(&name),
-                        line.kind.into(),
+                        match line.provenance {
+                            None | Some(Provenance::Local) => line.kind.into(),
+                            Some(imported) => format!("{} ({})", line.kind, imported.name()),
+                        },
                         or_dash(line.origin),
                         or_dash(line.revision.map(|revision| revision.to_string())),
                         or_dash(line.size_bytes.map(output::bytes)),

@@ -2,7 +2,7 @@
 
 use crate::cli::exit_code;
 use crate::cli::output;
-use backup_store::repository::{DEFAULT_ROOT, Repository};
+use backup_store::repository::{DEFAULT_ROOT, Repository, describe_imported};
 use backup_store::transfer::send;
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ Examples:
   etcd-lifeboat send-backup > newest.tar
   etcd-lifeboat send-backup 2026-11-22_031500 | ssh elsewhere tar x")]
 pub(crate) struct Args {
-    /// Name of the backup [default: the newest proven backup]
+    /// Name of the backup [default: the newest verified backup that this node made]
     name: Option<String>,
     /// Directory of the backups
     #[arg(long, value_name = "DIR", default_value = DEFAULT_ROOT)]
@@ -32,6 +32,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return Ok(exit_code::USAGE);
     }
     let repository = Repository::open_own(&args.backup_path)?;
+    if args.name.is_none()
+        && repository.has_identity()
+        && let Some(imported) = describe_imported(&repository.entries()?)
+    {
+        output::note(&format!(
+            "skipped backups that this node did not make: {imported}; give a name to send one of them"
+        ));
+    }
     send(&repository, args.name.as_deref(), out.lock())?;
     Ok(exit_code::DONE)
 }

@@ -31,6 +31,9 @@ pub(super) struct FormerClusters(Mutex<(Vec<String>, Vec<FormerCluster>)>);
 impl FormerClusters {
     /// Those of a repository. What cannot be read now stays as it was known.
     pub(super) fn of(&self, repository: &Repository, entries: &[Entry]) -> Vec<FormerCluster> {
+        // An imported backup does not mean that etcd was restored or reset on this node.
+        let local = entries.iter().filter(|entry| !entry.is_imported());
+        let entries = &local.cloned().collect::<Vec<_>>();
         let backups = entries.iter().filter(|entry| entry.record().is_some());
         let names: Vec<_> = backups.map(|entry| entry.name.clone()).collect();
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);

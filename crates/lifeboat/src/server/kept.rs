@@ -7,7 +7,7 @@ use backup_plan::freshness::{self, Freshness};
 use backup_plan::history::Cost;
 use backup_plan::record::Record;
 use backup_store::change_log::Reach;
-use backup_store::repository::{Entry, Kind, Repository, Space};
+use backup_store::repository::{Entry, Kind, Repository, Space, describe_imported};
 use backup_store::run::history_cost;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -33,6 +33,10 @@ pub(crate) struct Kept {
     pub(crate) newest: Option<Record>,
     /// The newest proven backups, by name.
     pub(crate) entries: Vec<KeptBackup>,
+    /// The newest verified backups that this node did not make. They count for nothing else here.
+    pub(crate) imported: Vec<KeptBackup>,
+    /// Names the imported backups, if there are any.
+    pub(crate) imported_summary: Option<String>,
     /// When this server's newest backup was complete.
     pub(crate) last_success: Option<Timestamp>,
     /// Proven backups by origin and cluster id.
@@ -86,6 +90,7 @@ pub(super) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> K
     let mut kept = Kept {
         history_cost: space.map(|space| history_cost(entries, ORIGIN, space)),
         space,
+        imported_summary: describe_imported(entries),
         ..Kept::default()
     };
     for entry in entries {
@@ -100,6 +105,17 @@ pub(super) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> K
             kept.unreadable.push((entry.name.clone(), problem.into()));
         }
         if !candidate.verified {
+            continue;
+        }
+        let backup = || KeptBackup {
+            name: entry.name.clone(),
+            held: entry.held,
+            record: record.clone(),
+        };
+        if entry.is_imported() {
+            if kept.imported.len() < NEWEST_KEPT {
+                kept.imported.push(backup());
+            }
             continue;
         }
         if candidate.history_of.is_some() {
@@ -118,17 +134,21 @@ pub(super) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> K
             kept.newest.get_or_insert_with(|| record.clone());
         }
         if kept.entries.len() < NEWEST_KEPT {
-            kept.entries.push(KeptBackup {
-                name: entry.name.clone(),
-                held: entry.held,
-                record: record.clone(),
-            });
+            kept.entries.push(backup());
         }
     }
     kept
 }
 
 impl Kept {
+    /// The backups that a `NodeBackup` lists. Readers take the first one as the node's newest, so
+    /// imported backups only follow local ones. `export` finds them there by name.
+    #[cfg(feature = "kubernetes")]
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &KeptBackup> {
+        let imported = self.imported.iter().filter(|_| !self.entries.is_empty());
+        self.entries.iter().chain(imported).take(NEWEST_KEPT)
+    }
+
     pub(super) fn freshness(
         &self,
         schedule: &Schedule,

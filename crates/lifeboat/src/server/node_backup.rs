@@ -252,7 +252,7 @@ fn status(observed: &Observed) -> NodeBackupStatus {
         history: history(&view),
         change_log: change_log(&view),
         unreadable: signed(view.kept.unreadable.len() as u64),
-        backups: view.kept.entries.iter().map(entry).collect(),
+        backups: view.kept.listed().map(entry).collect(),
         // Another process reports it.
         volume: None,
         offsite: offsite(&view),

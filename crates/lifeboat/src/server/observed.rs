@@ -437,7 +437,16 @@ impl Observed {
         };
         let now = Timestamp::now();
         let was_off = self.view(now).history_off().is_some();
-        self.state().1 = kept;
+        let imported = kept.imported_summary.clone();
+        let before = std::mem::replace(&mut self.state().1, kept);
+        if let Some(names) = imported
+            .as_ref()
+            .filter(|_| before.imported_summary != imported)
+        {
+            tracing::warn!(
+                "backups that this node did not make do not count as its own, and are not uploaded or copied to a volume: {names}"
+            );
+        }
         if let Some(why) = self.view(now).history_off().filter(|_| !was_off) {
             tracing::info!("no hourly and daily backups are kept: {why}");
         }

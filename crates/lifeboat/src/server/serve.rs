@@ -290,7 +290,7 @@ impl Server {
     async fn missed(&self, agenda: &Agenda) -> bool {
         let path = self.backup_path.clone();
         let looking = move || {
-            let entries = Repository::open_own(&path).and_then(|all| all.entries());
+            let entries = Repository::open_own(&path).and_then(|all| all.local_entries());
             let own = entries.ok()?.into_iter().filter_map(|entry| {
                 let record = entry.record().filter(|record| record.origin == ORIGIN);
                 let started_at = record.map(|record| record.started_at);

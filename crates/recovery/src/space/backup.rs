@@ -32,7 +32,7 @@ const LOOKING: &str = "looking for the newest backup";
 /// The newest proven backup, of any cluster, and its directory.
 fn newest(backups: &Path) -> Option<(PathBuf, Record)> {
     let repository = Repository::open(backups).ok()?;
-    let entries = repository.entries().ok()?;
+    let entries = repository.local_entries().ok()?;
     entries.iter().find_map(|entry| {
         let record = entry.record()?;
         let is_proven = record.verified.contains(&Level::Content);

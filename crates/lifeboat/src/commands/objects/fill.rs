@@ -15,7 +15,7 @@ const SHORTEST: SignedDuration = SignedDuration::from_hours(12);
 impl Fill {
     /// By the backups of this node.
     pub(super) fn of(repository: &Repository) -> Result<Option<Self>, RepositoryError> {
-        let entries = repository.entries()?;
+        let entries = repository.entries_local_first()?;
         let records = entries.iter().filter_map(Entry::record);
         let mut proven = records.filter(|record| record.verified.contains(&Level::Content));
         let Some(newest) = proven.next() else {

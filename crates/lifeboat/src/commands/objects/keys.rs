@@ -32,7 +32,7 @@ pub(super) struct Archives {
 impl Archives {
     /// Those of a node, the newest one first. Of archives with the same content only one.
     pub(super) fn of(repository: &Repository) -> Result<Self, RepositoryError> {
-        let entries = repository.entries()?;
+        let entries = repository.entries_local_first()?;
         let mut seen = HashSet::new();
         let different = entries.iter().filter(|entry| {
             let files = entry.record().map(|record| &record.sha256);

@@ -243,7 +243,7 @@ fn see_earlier(check: &mut Check, changes: &Changes, pieces: &Pieces<'_>) -> any
 
 /// The newest backup. The objects can be read from another one, if nothing has changed since.
 fn newest_of(repository: &Repository) -> anyhow::Result<Option<Source>> {
-    let entries = repository.entries()?;
+    let entries = repository.entries_local_first()?;
     let is_proven = |entry: &&Entry| {
         let record = entry.record();
         record.is_some_and(|record| record.problem().is_none())

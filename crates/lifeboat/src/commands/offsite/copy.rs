@@ -20,6 +20,8 @@ const OLD: SignedDuration = SignedDuration::from_hours(48);
 
 /// Copy the newest proven backup of this node
 ///
+/// Backups that were downloaded, exported or copied into the backup directory are skipped.
+///
 /// Only pages that changed since the last copy are sent. The name of a copy says until when it stays: `prune` removes it after that.
 ///
 /// Object stores take their credentials and settings from the usual variables: for S3, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and,
