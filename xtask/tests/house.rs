@@ -6,6 +6,8 @@
     clippy::indexing_slicing
 )]
 
+mod printed_commands;
+
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

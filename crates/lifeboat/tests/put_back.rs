@@ -8,6 +8,8 @@
 
 #[path = "put_back/ending.rs"]
 mod ending;
+#[path = "put_back/hostile_names.rs"]
+mod hostile_names;
 #[path = "put_back/one_by_one.rs"]
 mod one_by_one;
 mod operated;
@@ -470,6 +472,7 @@ fn a_changed_namespace_gets_its_old_content_and_its_pods_go_on() {
     ending::its_disks_are_kept(&cluster);
     one_by_one::each_comes_back_as_it_was_last(&cluster);
     one_by_one::a_field_that_cannot_come_back_is_named(&cluster);
+    hostile_names::advice_passes_them_to_kubectl_unchanged(&cluster);
 }
 
 /// A chart with one object.

@@ -5,10 +5,10 @@ use crate::format::{Class, Keep, ROOT};
 use crate::own_name::own_name;
 use crate::store::{Expiration, Protocol, StoreUrl};
 use ::object_store::path::Path;
-use backup_plan::restore::instructions::quoted;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use shell_command::ShellCommand;
 use std::fmt;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
@@ -111,7 +111,7 @@ pub fn lifecycle(place: &StoreUrl, keep: Keep) -> Option<Lifecycle> {
         let objects = Path::from(format!("{prefix}/{ROOT}/{}", class.letter()));
         Some((class.letter(), format!("{objects}/"), days(keep, class)?))
     });
-    let name = quoted(bucket);
+
     let rule = own_name(bucket, prefix);
     Some(match protocol {
         // https://docs.aws.amazon.com/AmazonS3/latest/API/API_LifecycleRule.html, which MinIO and Ceph follow.
@@ -123,9 +123,10 @@ pub fn lifecycle(place: &StoreUrl, keep: Keep) -> Option<Lifecycle> {
                 "Expiration": {"Days": days},
                 "NoncurrentVersionExpiration": {"NoncurrentDays": VERSIONS_DAYS},
             })).collect::<Vec<_>>()}),
-            command: format!(
-                "aws s3api put-bucket-lifecycle-configuration --bucket {name} --lifecycle-configuration file://lifecycle.json"
-            ),
+            command: ShellCommand::new("aws s3api put-bucket-lifecycle-configuration")
+                .option("--bucket", bucket)
+                .flag("--lifecycle-configuration file://lifecycle.json")
+                .into(),
         },
         // https://learn.microsoft.com/azure/storage/blobs/lifecycle-management-policy-structure
         Protocol::Azure => Lifecycle {
@@ -149,10 +150,10 @@ pub fn lifecycle(place: &StoreUrl, keep: Keep) -> Option<Lifecycle> {
                 "action": {"type": "Delete"},
                 "condition": {"age": days, "matchesPrefix": [objects]},
             })).collect::<Vec<_>>()}}),
-            command: format!(
-                "gcloud storage buckets update {} --lifecycle-file=lifecycle.json",
-                quoted(&format!("gs://{bucket}"))
-            ),
+            command: ShellCommand::new("gcloud storage buckets update")
+                .arg(format!("gs://{bucket}"))
+                .flag("--lifecycle-file=lifecycle.json")
+                .into(),
         },
     })
 }

@@ -6,9 +6,10 @@ use crate::own_name::own_name;
 use crate::store::{Protocol, StoreUrl};
 use crate::theft::{Theft, Tried};
 use ::object_store::path::Path;
-use backup_plan::restore::instructions::{Instruction, quoted};
+use backup_plan::restore::instructions::Instruction;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use shell_command::ShellCommand;
 
 /// The software of an object store, as far as its commands differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,26 +79,26 @@ struct Bucket<'b> {
 impl Bucket<'_> {
     fn protection(&self, software: Software, theft: &Theft) -> Vec<Instruction> {
         let mut steps = Vec::new();
-        let name = quoted(self.name);
+
         let can = |tried: &Tried| *tried != Tried::Refused;
         if software == Software::Amazon {
             if can(&theft.overwrites) {
                 steps.push(step(
                     "Let the bucket refuse to overwrite a copy. This replaces its policy: if it has one, add the statement to it",
-                    vec![format!(
-                        "aws s3api put-bucket-policy --bucket {name} --policy {}",
-                        in_quotes(&self.written_once())
-                    )],
+                    vec![self.put_policy(&self.written_once())],
                 ));
             }
         } else if theft.removes_versions.is_none() {
             steps.push(step(
                 "Let the bucket keep older versions",
                 vec![match software {
-                    Software::MinIo => format!("mc version enable {}", self.in_minio()),
-                    _ => format!(
-                        "aws s3api put-bucket-versioning --bucket {name} --versioning-configuration Status=Enabled"
-                    ),
+                    Software::MinIo => ShellCommand::new("mc version enable")
+                        .arg(format!("ALIAS/{}", self.name))
+                        .into(),
+                    _ => ShellCommand::new("aws s3api put-bucket-versioning")
+                        .option("--bucket", self.name)
+                        .flag("--versioning-configuration Status=Enabled")
+                        .into(),
                 }],
             ));
         }
@@ -160,27 +161,35 @@ impl Bucket<'_> {
             })
         });
         let mut statements: Vec<_> = [write, list].into_iter().chain(limit).collect();
-        let name = quoted(self.name);
+
         let policy_name = &self.policy_name;
         match software {
             // https://docs.aws.amazon.com/cli/latest/reference/iam/put-user-policy.html
             Software::Amazon => step(
                 &format!("{text}. For a role, the command is put-role-policy"),
-                vec![format!(
-                    "aws iam put-user-policy --user-name USER --policy-name {policy_name} --policy-document {}",
-                    in_quotes(&policy(&statements))
-                )],
+                vec![
+                    ShellCommand::new("aws iam put-user-policy --user-name USER")
+                        .option("--policy-name", policy_name)
+                        .option("--policy-document", policy(&statements))
+                        .into(),
+                ],
             ),
             // https://min.io/docs/minio/linux/reference/minio-mc-admin/mc-admin-policy.html
             Software::MinIo => step(
                 &format!("{text}. ALIAS is what mc calls this server"),
                 vec![
-                    format!(
-                        "echo {} > {policy_name}.json",
-                        in_quotes(&policy(&statements))
-                    ),
-                    format!("mc admin policy create ALIAS {policy_name} {policy_name}.json"),
-                    format!("mc admin policy attach ALIAS {policy_name} --user USER"),
+                    ShellCommand::new("echo")
+                        .arg(policy(&statements))
+                        .redirect(format!("{policy_name}.json"))
+                        .into(),
+                    ShellCommand::new("mc admin policy create ALIAS")
+                        .arg(policy_name)
+                        .arg(format!("{policy_name}.json"))
+                        .into(),
+                    ShellCommand::new("mc admin policy attach ALIAS")
+                        .arg(policy_name)
+                        .flag("--user USER")
+                        .into(),
                 ],
             ),
             // https://docs.ceph.com/en/latest/radosgw/bucketpolicy/
@@ -207,10 +216,7 @@ impl Bucket<'_> {
                     &format!(
                         "{text}. This replaces the policy of the bucket: if it has one, add the statements to it. {more}"
                     ),
-                    vec![format!(
-                        "aws s3api put-bucket-policy --bucket {name} --policy {}",
-                        in_quotes(&policy(&statements))
-                    )],
+                    vec![self.put_policy(&policy(&statements))],
                 )
             }
         }
@@ -220,8 +226,11 @@ impl Bucket<'_> {
         format!("arn:aws:s3:::{}/{}/*", self.name, self.copies)
     }
 
-    fn in_minio(&self) -> String {
-        quoted(&format!("ALIAS/{}", self.name))
+    fn put_policy(&self, policy: &Value) -> String {
+        ShellCommand::new("aws s3api put-bucket-policy")
+            .option("--bucket", self.name)
+            .option("--policy", policy)
+            .into()
     }
 }
 
@@ -229,24 +238,25 @@ impl Bucket<'_> {
 /// <https://learn.microsoft.com/rest/api/storageservices/create-service-sas#permissions-for-a-directory-container-or-blob>
 fn azure(container: &str, now: Timestamp) -> Vec<Instruction> {
     let in_a_year = now + SignedDuration::from_hours(365 * 24);
-    let command = format!(
-        "az storage container generate-sas --name {} --permissions cl --expiry {} --https-only --output tsv",
-        quoted(container),
-        in_a_year.strftime("%Y-%m-%d")
-    );
+    let command = ShellCommand::new("az storage container generate-sas")
+        .option("--name", container)
+        .flag("--permissions cl")
+        .option("--expiry", in_a_year.strftime("%Y-%m-%d"))
+        .flag("--https-only --output tsv");
     vec![step(
         "Give the nodes what this command prints as AZURE_STORAGE_SAS_TOKEN, and not the key of the account. Make a new one before it expires",
-        vec![command],
+        vec![command.into()],
     )]
 }
 
 /// Who cannot delete an object cannot replace it: <https://cloud.google.com/storage/docs/access-control/iam-roles>
 fn google(bucket: &str) -> Vec<Instruction> {
     let grant = |role: &str| {
-        format!(
-            "gcloud storage buckets add-iam-policy-binding {} --member=serviceAccount:ACCOUNT --role=roles/storage.{role}",
-            quoted(&format!("gs://{bucket}"))
-        )
+        ShellCommand::new("gcloud storage buckets add-iam-policy-binding")
+            .arg(format!("gs://{bucket}"))
+            .flag("--member=serviceAccount:ACCOUNT")
+            .option("--role=", format!("roles/storage.{role}"))
+            .to_string()
     };
     vec![step(
         "Give the service account of the nodes these two roles, and take all others from it",
@@ -266,9 +276,6 @@ fn policy(statements: &[Value]) -> Value {
 }
 
 /// JSON as one word for a shell.
-fn in_quotes(json: &Value) -> String {
-    quoted(&json.to_string())
-}
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,7 @@ use age::secrecy::ExposeSecret;
 use age::x25519;
 use age::{Decryptor, Encryptor, Identity, Recipient, pq};
 use backup_store::disk::local_file::{LocalFile, read_small, text_of};
+use shell_command::ShellCommand;
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -38,7 +39,10 @@ pub enum KeyError {
     Ssh { path: PathBuf, line: usize },
     #[error("line {line} of {path} is not a key of age")]
     NotAKey { path: PathBuf, line: usize },
-    #[error("{path} is protected by a passphrase: decrypt it first, with `age -d {path} > FILE`")]
+    #[error(
+        "{path} is protected by a passphrase: decrypt it first, with `{}`",
+        ShellCommand::new("age -d").arg(path.display()).redirect("FILE")
+    )]
     Locked { path: PathBuf },
     #[error("the keys in {path} cannot be used together: {problem}")]
     Mixed { path: PathBuf, problem: String },

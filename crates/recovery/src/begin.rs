@@ -25,6 +25,7 @@ use backup_store::node::own_address::host_of;
 use backup_store::restore::{FoundPoint, LATEST, Plan, Wanted, choose, find_point, random_id};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use shell_command::ShellCommand;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -268,11 +269,11 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     });
     if let Some(peer) = half {
         bail!(
-            "nothing was changed: the cluster has a member {} with the peer URL {}, but this node is {name} with {}. If that member is this node's old one, remove it by `etcdctl member remove {:x}`",
+            "nothing was changed: the cluster has a member {} with the peer URL {}, but this node is {name} with {}. If that member is this node's old one, remove it by `{}`",
             peer.name,
             peer.peer_urls.join(", "),
             own_urls.join(", "),
-            peer.id
+            ShellCommand::new("etcdctl member remove").arg(format!("{:x}", peer.id))
         );
     }
     let others: Vec<_> = members
@@ -296,10 +297,12 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
         && !own_urls.iter().all(|url| is_loopback(&url))
     {
         bail!(
-            "nothing was changed: the member {} has the peer URL {}, at which no other member can reach it. Give it its address first: etcdctl member update {:x} --peer-urls=https://ADDRESS-OF-ITS-NODE:2380",
+            "nothing was changed: the member {} has the peer URL {}, at which no other member can reach it. Give it its address first: {}",
             peer.name,
             peer.peer_urls.join(", "),
-            peer.id
+            ShellCommand::new("etcdctl member update")
+                .arg(format!("{:x}", peer.id))
+                .flag("--peer-urls=https://ADDRESS-OF-ITS-NODE:2380")
         );
     }
     // etcd itself lets the removal of a member that is down pass.
@@ -550,23 +553,14 @@ fn plan_for_people(
     if let Some(together) = &journal.together
         && !is_plan
     {
-        let without = match journal.without.is_empty() {
-            true => String::new(),
-            false => format!(" --without {}", journal.without.join(",")),
-        };
-        let moment = match journal.later {
-            None => String::new(),
-            Some(later) => format!(" --to-revision {}", later.revision),
-        };
-        rows.push([
-            "run on the other nodes".into(),
-            format!(
-                "etcd-lifeboat cluster-restore PATH-OF-THE-COPY{moment} --members {} --restore-id {} --bump-to-revision {}{without}",
-                together.members,
-                together.restore_id,
-                plan.revision()
-            ),
-        ]);
+        let without = (!journal.without.is_empty()).then(|| journal.without.join(","));
+        let command = ShellCommand::new("etcd-lifeboat cluster-restore PATH-OF-THE-COPY")
+            .options("--to-revision", journal.later.map(|later| later.revision))
+            .option("--members", &together.members)
+            .option("--restore-id", &together.restore_id)
+            .option("--bump-to-revision", plan.revision())
+            .options("--without", without);
+        rows.push(["run on the other nodes".into(), command.into()]);
     }
     let target = plan.target.iter().flat_map(|target| &target.warnings);
     for warning in warnings.iter().chain(target) {

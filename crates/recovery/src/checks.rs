@@ -15,6 +15,7 @@ use backup_store::node::certificates::{CertificateProblem, problem_of};
 use backup_store::node::own_address::{host_of, is_here};
 use backup_store::restore::{OldMember, Source, is_locked};
 use jiff::Timestamp;
+use shell_command::ShellCommand;
 use std::io;
 use std::path::Path;
 
@@ -36,9 +37,9 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
                 && !dir.is_dir()
             {
                 bail!(
-                    "{} does not exist: create it with the owner that {unit}.service has (User=), for example by `install -d -m 0700 -o etcd -g etcd {}`",
+                    "{} does not exist: create it with the owner that {unit}.service has (User=), for example by `{}`",
                     dir.display(),
-                    dir.display()
+                    ShellCommand::new("install -d -m 0700 -o etcd -g etcd").arg(dir.display())
                 );
             }
         }
@@ -195,9 +196,9 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
             ""
         };
         bail!(
-            "members of the old cluster do not answer, and may come back: {}.{danger} Make sure that each of them is destroyed, or run `cluster-restore --stand-down` on it; then name all of them with --without {}",
+            "members of the old cluster do not answer, and may come back: {}.{danger} Make sure that each of them is destroyed, or run `cluster-restore --stand-down` on it; then name all of them with {}",
             missing.join(", "),
-            known.join(",")
+            ShellCommand::fragment().option("--without", known.join(","))
         );
     }
     Ok(())
@@ -342,8 +343,10 @@ pub(crate) fn check_old_member(old: &OldMember, best: Option<&BackupFacts>) -> R
 pub(crate) fn check_newer(revision: i64, best: Option<&BackupFacts>) -> Result<(), String> {
     match best.filter(|backup| backup.revision > revision) {
         Some(backup) => Err(format!(
-            "the proven backup {} is newer, at revision {}, than the member on this disk, which has at most revision {revision}. Restore the backup: etcd-lifeboat cluster-restore {}",
-            backup.name, backup.revision, backup.name
+            "the proven backup {} is newer, at revision {}, than the member on this disk, which has at most revision {revision}. Restore the backup: {}",
+            backup.name,
+            backup.revision,
+            ShellCommand::new("etcd-lifeboat cluster-restore").arg(&backup.name)
         )),
         None => Ok(()),
     }

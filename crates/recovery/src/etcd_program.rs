@@ -11,6 +11,7 @@ use backup_plan::platform::control_plane::StartedBy;
 use backup_plan::restore::etcd_version::EtcdVersion;
 use backup_store::disk::durable_file;
 use backup_store::disk::local_file::LocalFile;
+use shell_command::ShellCommand;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -167,7 +168,11 @@ fn containerd(args: &[&str]) -> Result<String> {
         .map_err(failed("cannot start ctr, the command of containerd"))?;
     if !output.status.success() {
         let problem = String::from_utf8_lossy(&output.stderr);
-        bail!("ctr {} failed: {}", args.join(" "), problem.trim());
+        bail!(
+            "{} failed: {}",
+            ShellCommand::from_argv("ctr", args),
+            problem.trim()
+        );
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

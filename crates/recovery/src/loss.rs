@@ -5,13 +5,13 @@ use super::console::{Console, Shown};
 use super::node::Node;
 use crate::error::Result;
 use backup_plan::restore::diagnosis::DiskState;
-use backup_plan::restore::instructions::quoted;
 use backup_plan::restore::revision::MARGIN;
 use backup_store::change_log::taken_at;
 use backup_store::restore::{Source, in_both_zones, temporary_snapshot};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::loss_text;
+use shell_command::ShellCommand;
 use std::path::{Path, PathBuf};
 
 /// The database in a data directory.
@@ -134,7 +134,6 @@ fn worst_text(changes: &Changes, command: &str) -> String {
 
 /// Shows all changes.
 fn command(old: &Path, wal: Option<&Path>, source: &Source) -> String {
-    let text = |path: &Path| quoted(&path.display().to_string());
     let backup = match &source.record {
         // The directory of a backup, which `diff` can follow with the change log.
         Some(_) => source
@@ -143,12 +142,13 @@ fn command(old: &Path, wal: Option<&Path>, source: &Source) -> String {
             .map_or_else(PathBuf::new, Path::to_path_buf),
         None => source.path.clone(),
     };
-    let mut command = format!("etcd-lifeboat diff {} {}", text(old), text(&backup));
-    if let Some(wal) = wal {
-        command += &format!(" --wal-dir {}", text(wal));
-    }
-    if let Some(point) = &source.point {
-        command += &format!(" --to-revision {}", point.revision);
-    }
-    command
+    ShellCommand::new("etcd-lifeboat diff")
+        .arg(old.display())
+        .arg(backup.display())
+        .options("--wal-dir", wal.map(Path::display))
+        .options(
+            "--to-revision",
+            source.point.as_ref().map(|point| point.revision),
+        )
+        .into()
 }

@@ -7,6 +7,7 @@ use backup_plan::platform::control_plane::MANIFESTS;
 use backup_plan::printable::one_line;
 use backup_plan::restore::instructions::{kubeadm, numbered, ours};
 use backup_store::restore::{Source, choose, cluster_uid};
+use shell_command::ShellCommand;
 use std::path::Path;
 
 /// Where packages and people put the program.
@@ -47,11 +48,16 @@ fn lost_files(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
         return Ok(Vec::new());
     };
     let archive = path.join(archive);
-    let unpack = format!(
-        "   tar -xzpf {} -C / --exclude '{STATE_DIR}/*.json' --transform 's,^{}/,{STATE_DIR}/manifests/,'",
-        archive.display(),
-        MANIFESTS.trim_start_matches('/')
-    );
+    let manifests = MANIFESTS.trim_start_matches('/');
+    let unpack = ShellCommand::new("tar")
+        .option("-xzpf", archive.display())
+        .flag("-C /")
+        .option("--exclude", format!("{STATE_DIR}/*.json"))
+        .option(
+            "--transform",
+            format!("s,^{manifests}/,{STATE_DIR}/manifests/,"),
+        );
+    let unpack = format!("   {unpack}");
     let commands = match record.platform.as_str() {
         "kubeadm" => [unpack, "   systemctl restart kubelet".into()],
         "kubespray" | "systemd" => [unpack, "   systemctl daemon-reload".into()],

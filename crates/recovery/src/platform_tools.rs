@@ -10,14 +10,13 @@ use crate::error::{HasOwnTools, Result};
 use backup_plan::platform::control_plane::MANIFESTS;
 use backup_plan::platform::rancher::{Server, bootstrap_key, server};
 use backup_plan::platform::{FoundEtcd, Platform};
-use backup_plan::restore::instructions::{
-    Instruction, kops, numbered, openshift, ours, quoted, rancher,
-};
+use backup_plan::restore::instructions::{Instruction, kops, numbered, openshift, ours, rancher};
 use backup_store::disk::local_file::read_small;
 use backup_store::member::{Connection, MemberClient};
 use backup_store::node::host_root::HostRoot;
 use backup_store::repository::DEFAULT_ROOT;
 use backup_store::restore::{OldMember, Source, Wanted, choose, cluster_uid, is_locked, value_in};
+use shell_command::ShellCommand;
 use std::path::{Path, PathBuf};
 
 /// The backup of a moment between two others.
@@ -147,10 +146,14 @@ fn instructions(
         lines.push("Only if all of the data is wrong: make a backup of what is there now, choose an older one, and name it. Then its commands are printed:".into());
         lines.extend([
             format!(
-                "   etcd-lifeboat cluster-backup --backup-dir {}",
-                backups.display()
+                "   {}",
+                ShellCommand::new("etcd-lifeboat cluster-backup")
+                    .option("--backup-dir", backups.display())
             ),
-            format!("   etcd-lifeboat list --backup-path {}", backups.display()),
+            format!(
+                "   {}",
+                ShellCommand::new("etcd-lifeboat list").option("--backup-path", backups.display())
+            ),
             "   etcd-lifeboat cluster-restore NAME-OF-THE-BACKUP".into(),
         ]);
         return Ok(lines.join("\n"));
@@ -182,7 +185,7 @@ fn instructions(
     let mut steps = Vec::new();
     if let Some(moment) = moment {
         let restored = wanted.unwrap_or("latest");
-        steps.push(best.to_moment(restored, &moment.flag(), backups));
+        steps.push(best.to_moment(restored, moment.flag(), backups));
         best.path = THEN.into();
     }
     let of_platform = match (server, found.platform) {
@@ -215,9 +218,8 @@ fn instructions(
         );
         if let (Some(_), Some(name)) = (best.revision, best.path.file_name()) {
             lines.push(format!(
-                "For the steps with the backup instead: {} {}",
-                ours::COMMAND,
-                name.display()
+                "For the steps with the backup instead: {}",
+                ShellCommand::new(ours::COMMAND).arg(name.display())
             ));
         }
     }
@@ -278,23 +280,23 @@ impl Best {
     }
 
     /// Makes a backup of a later moment, with the archive of this one.
-    fn to_moment(&self, restored: &str, moment: &str, backups: &Path) -> Instruction {
-        let mut restore = format!(
-            "etcd-lifeboat restore {} {moment} --to-snapshot {THEN}/snapshot_then.db",
-            quoted(restored)
-        );
-        if backups != Path::new(DEFAULT_ROOT) {
-            restore += &format!(" --backup-path {}", quoted(&backups.display().to_string()));
-        }
+    fn to_moment(&self, restored: &str, moment: ShellCommand, backups: &Path) -> Instruction {
+        let other_path = (backups != Path::new(DEFAULT_ROOT)).then(|| backups.display());
+        let restore = ShellCommand::new("etcd-lifeboat restore")
+            .arg(restored)
+            .append(moment)
+            .option("--to-snapshot", format!("{THEN}/snapshot_then.db"))
+            .options("--backup-path", other_path);
         Instruction {
             text: "On this node, make a backup of that moment:".into(),
             commands: vec![
                 format!("install -d -m 0700 {THEN}"),
-                restore,
-                format!(
-                    "cp {}/static_kuberesources_*.tar.gz {THEN}/",
-                    quoted(&self.path.display().to_string())
-                ),
+                restore.into(),
+                ShellCommand::new("cp")
+                    .arg(self.path.display())
+                    .suffix("/static_kuberesources_*.tar.gz")
+                    .arg(format!("{THEN}/"))
+                    .into(),
             ],
         }
     }
@@ -358,9 +360,11 @@ fn token(server: &Server, best: &Best) -> String {
     let token = read_small(Path::new(&file), MAX_TOKEN_BYTES).ok();
     let key = token.map(|token| bootstrap_key(&String::from_utf8_lossy(&token)));
     let from_backup = format!(
-        "Take the token from the backup: tar -xzOf {}/static_kuberesources_*.tar.gz {}",
-        best.path.display(),
-        file.trim_start_matches('/')
+        "Take the token from the backup: {}",
+        ShellCommand::new("tar")
+            .option("-xzOf", best.path.display())
+            .suffix("/static_kuberesources_*.tar.gz")
+            .arg(file.trim_start_matches('/'))
     );
     match key {
         _ if best.revision.is_none() => {

@@ -17,6 +17,7 @@ use backup_store::restore::{
     OldMember, Source, StoredMember, Survivor, is_locked, restore, restored_cluster,
 };
 use jiff::Timestamp;
+use shell_command::ShellCommand;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -532,9 +533,15 @@ fn not_started(
 ) -> RecoveryError {
     let name = part.map_or("it", |part| part.component.name());
     let look = match part.map(|part| &part.started_by) {
-        Some(StartedBy::Unit(unit)) => format!("Look at its log: journalctl -u {unit}"),
+        Some(StartedBy::Unit(unit)) => format!(
+            "Look at its log: {}",
+            ShellCommand::new("journalctl").option("-u", unit)
+        ),
         _ if processes::kubelet_runs() => {
-            format!("Look at its log: crictl logs $(crictl ps -a --name {name} -q | head -1)")
+            let logs = ShellCommand::new("crictl logs $(crictl ps -a")
+                .option("--name", name)
+                .flag("-q | head -1)");
+            format!("Look at its log: {logs}")
         }
         _ => "No kubelet runs on this node: systemctl start kubelet".into(),
     };

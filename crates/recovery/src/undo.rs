@@ -16,6 +16,7 @@ use backup_plan::restore::way_back::WayBack;
 use backup_store::member::MemberClient;
 use backup_store::restore::{OldMember, random_id};
 use jiff::Timestamp;
+use shell_command::ShellCommand;
 
 /// Undoes what was begun on this node.
 ///
@@ -129,9 +130,10 @@ async fn start_old_member(
     // The others of the old cluster could be a quorum with the old member of this node, beside the restored cluster.
     if !unknown.is_empty() {
         bail!(
-            "nothing was changed: {} cannot be asked, so whether the cluster was restored there is unknown. Make sure that it was not, then name all that do not answer: etcd-lifeboat cluster-restore --rollback --without {}. If it was restored there, {}",
+            "nothing was changed: {} cannot be asked, so whether the cluster was restored there is unknown. Make sure that it was not, then name all that do not answer: {}. If it was restored there, {}",
             unknown.join(", "),
-            unknown.join(","),
+            ShellCommand::new("etcd-lifeboat cluster-restore --rollback")
+                .option("--without", unknown.join(",")),
             if_restored(&journal)
         );
     }

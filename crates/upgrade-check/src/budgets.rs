@@ -1,11 +1,12 @@
 //! Disruption budgets that keep a node from being drained.
 
-use crate::finding::{Breaks, Certainty, DISRUPTION_BUDGETS, Finding, commands};
+use crate::finding::{Breaks, Certainty, DISRUPTION_BUDGETS, Finding};
 use crate::seen::{Seen, short};
 use crate::selector::selects;
 use crate::upgrade::{Distribution, Upgrade};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
+use shell_command::ShellCommand;
 use std::collections::BTreeMap;
 
 /// A cluster with more of them has a rule that makes them.
@@ -224,10 +225,12 @@ fn several_budgets(
             names.join(", ")
         ),
         advice: "Keep one of them, or change their selectors. This shows them.".into(),
-        commands: commands(
-            &[namespace],
-            [format!("kubectl -n {namespace} get pdb -o wide")],
-        ),
+        commands: vec![
+            ShellCommand::new("kubectl")
+                .option("-n", namespace)
+                .literal("get pdb -o wide")
+                .into(),
+        ],
     }
 }
 
@@ -262,7 +265,8 @@ impl Budget {
                 lasted.unwrap_or_default().as_hours()
             ),
         };
-        let describe = format!("kubectl -n {namespace} describe pdb {name}");
+        let kubectl = |program| ShellCommand::new(program).arg(name).option("-n", namespace);
+        let describe = kubectl("kubectl describe pdb");
         let (then, advice, command) = match (is_of_operator, is_permanent) {
             (true, _) => (
                 "`kubectl drain` waits until the operator that made it releases the pod",
@@ -272,9 +276,9 @@ impl Budget {
             (false, true) => (
                 WAITS,
                 "Let it allow one pod to be away. With a single pod, this interrupts its service: ask its owner, or start a second pod first.",
-                format!(
-                    "kubectl -n {namespace} patch pdb {name} --type=merge -p '{{\"spec\":{{\"minAvailable\":null,\"maxUnavailable\":1}}}}'"
-                ),
+                kubectl("kubectl patch pdb")
+                    .flag("--type=merge")
+                    .option("-p", r#"{"spec":{"minAvailable":null,"maxUnavailable":1}}"#),
             ),
             (false, false) => (
                 WAITS,
@@ -296,7 +300,7 @@ impl Budget {
                 "The PodDisruptionBudget {namespace}/{name} allows no pod to be evicted, because {reason}. {then}."
             ),
             advice: advice.into(),
-            commands: commands(&[namespace, name], [command]),
+            commands: vec![command.into()],
         })
     }
 }

@@ -3,10 +3,11 @@
 
 use crate::finding::{
     Breaks, Certainty, ETCD_DOWNGRADE, ETCD_LEARNERS, ETCD_PATCH_RELEASE, ETCD_REMOVED_MEMBERS,
-    ETCD_V2_DATA, Few, Finding, commands,
+    ETCD_V2_DATA, Few, Finding,
 };
 use crate::upgrade::{Brings, Distribution, Upgrade};
 use crate::version::EtcdVersion;
+use shell_command::ShellCommand;
 
 /// It corrects the list of members in the database when it starts.
 const CORRECTS: &str = "3.5.26";
@@ -72,7 +73,7 @@ impl Etcd {
                     "Members run etcd {version}. Its documentation requires {FIRST_BEFORE_3_7} or newer on all members before the first one gets etcd 3.7."
                 ),
                 advice: update(upgrade, "3.6", &FIRST_BEFORE_3_7.to_string()),
-                commands: new_image(upgrade, "3\\.6", IMAGE_3_6),
+                commands: new_image(upgrade, "3[.]6", IMAGE_3_6),
             });
         }
     }
@@ -89,20 +90,22 @@ fn downgrade(version: &str, upgrade: &Upgrade, node: &str) -> Finding {
             "etcd is allowed to go back to version {version}. A newer etcd does not start meanwhile."
         ),
         advice: "Cancel the downgrade.".into(),
-        commands: etcdctl(upgrade, node, "downgrade cancel"),
+        commands: vec![etcdctl(upgrade, node).literal("downgrade cancel").into()],
     }
 }
 
 /// A command of etcdctl, in the pod of etcd if kubeadm has set it up.
-pub(crate) fn etcdctl(upgrade: &Upgrade, node: &str, command: &str) -> Vec<String> {
+pub(crate) fn etcdctl(upgrade: &Upgrade, node: &str) -> ShellCommand {
     match upgrade.distribution {
-        Distribution::Kubeadm { has_etcd: true } => commands(
-            &[node],
-            [format!(
-                "kubectl -n kube-system exec etcd-{node} -- etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/kubernetes/pki/etcd/ca.crt --cert=/etc/kubernetes/pki/etcd/server.crt --key=/etc/kubernetes/pki/etcd/server.key {command}"
-            )],
-        ),
-        _ => vec![format!("etcdctl {command}")],
+        Distribution::Kubeadm { has_etcd: true } => {
+            ShellCommand::new("kubectl -n kube-system exec")
+                .arg(format!("etcd-{node}"))
+                .literal("-- etcdctl --endpoints=https://127.0.0.1:2379")
+                .literal("--cacert=/etc/kubernetes/pki/etcd/ca.crt")
+                .literal("--cert=/etc/kubernetes/pki/etcd/server.crt")
+                .literal("--key=/etc/kubernetes/pki/etcd/server.key")
+        }
+        _ => ShellCommand::new("etcdctl"),
     }
 }
 
@@ -168,7 +171,7 @@ fn removed(
             removed.of("was", "were"),
         ),
         advice: update(upgrade, "3.5", CORRECTS),
-        commands: new_image(upgrade, "3\\.5", IMAGE_3_5),
+        commands: new_image(upgrade, "3[.]5", IMAGE_3_5),
     })
 }
 
@@ -197,7 +200,7 @@ fn learners(
             "The database has {wrong} as learners, although they are voters. etcd 3.6 does not start with more than one learner: \"too many learner members in cluster\".{unknown}"
         ),
         advice: update(upgrade, "3.5", CORRECTS),
-        commands: new_image(upgrade, "3\\.5", IMAGE_3_5),
+        commands: new_image(upgrade, "3[.]5", IMAGE_3_5),
     })
 }
 
@@ -225,9 +228,12 @@ fn update(upgrade: &Upgrade, minor: &str, version: &str) -> String {
 
 fn new_image(upgrade: &Upgrade, minor: &str, tag: &str) -> Vec<String> {
     match upgrade.distribution {
-        Distribution::Kubeadm { has_etcd: true } => vec![format!(
-            "sudo sed -i 's#/etcd:{minor}\\.[0-9]*-[0-9]*#/etcd:{tag}#' /etc/kubernetes/manifests/etcd.yaml"
-        )],
+        Distribution::Kubeadm { has_etcd: true } => vec![
+            ShellCommand::new("sudo sed -i")
+                .arg(format!("s#/etcd:{minor}[.][0-9]*-[0-9]*#/etcd:{tag}#"))
+                .literal("/etc/kubernetes/manifests/etcd.yaml")
+                .into(),
+        ],
         _ => Vec::new(),
     }
 }

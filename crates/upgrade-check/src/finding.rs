@@ -167,30 +167,9 @@ impl Display for Few {
     }
 }
 
-/// These commands, if all names in them are as Kubernetes allows them. Other names could be anything to a shell.
-pub(crate) fn commands<const N: usize>(names: &[&str], commands: [String; N]) -> Vec<String> {
-    let is_plain = |name: &&str| {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:/".contains(&byte);
-        !name.is_empty() && !name.starts_with('-') && name.bytes().all(is_allowed)
-    };
-    match names.iter().all(is_plain) {
-        true => commands.into(),
-        false => Vec::new(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_command_never_has_a_name_that_a_shell_could_run() {
-        let command = |name: &str| commands(&["web", name], [format!("kubectl get x {name}")]);
-        assert_eq!(command("a.b-c:d/e"), ["kubectl get x a.b-c:d/e"]);
-        for name in ["", "a b", "$(x)", "a;b", "-o", "a'b", "ä"] {
-            assert_eq!(command(name), Vec::<String>::new(), "{name}");
-        }
-    }
 
     #[test]
     fn a_word_of_a_later_version_is_read() {

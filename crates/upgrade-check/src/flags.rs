@@ -9,6 +9,7 @@ use crate::seen::Seen;
 use crate::upgrade::{Brings, Distribution, Upgrade};
 use crate::version::{EtcdVersion, Version};
 use serde_json::Value;
+use shell_command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// kubeadm removes it itself (kubernetes/kubernetes: `cmd/kubeadm/app/cmd/phases/upgrade/postupgrade.go` of 1.35).
@@ -135,7 +136,9 @@ impl Flags {
         ];
         let in_config_map = |name: String, map: &str| Place {
             name: format!("{name} in the ConfigMap {map}"),
-            command: format!("kubectl -n kube-system edit configmap {map}"),
+            command: ShellCommand::new("kubectl -n kube-system edit configmap")
+                .arg(map)
+                .into(),
             is_file: false,
         };
         let mut all = Vec::new();
@@ -223,7 +226,7 @@ fn extra_arguments(arguments: &Value) -> Vec<(String, String)> {
 fn on_node(path: &str, node: &str) -> Place {
     Place {
         name: format!("/{path} on {node}"),
-        command: format!("sudo vi /{path}"),
+        command: ShellCommand::new("sudo vi").arg(format!("/{path}")).into(),
         is_file: true,
     }
 }

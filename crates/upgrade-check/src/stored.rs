@@ -7,13 +7,14 @@ use crate::backends::{Backends, Service, problem};
 use crate::etcd::etcdctl;
 use crate::finding::{
     Breaks, CONVERSION_WEBHOOKS, Certainty, Few, Finding, OLD_CUSTOM_VERSIONS,
-    UNREADABLE_CUSTOM_RESOURCES, UNREADABLE_OBJECTS, commands,
+    UNREADABLE_CUSTOM_RESOURCES, UNREADABLE_OBJECTS,
 };
 use crate::releases::{Unreadable, releases};
 use crate::seen::{Seen, short};
 use crate::upgrade::{Distribution, Upgrade};
 use kubernetes_objects::built_in;
-use serde_json::Value;
+use serde_json::{Value, json};
+use shell_command::ShellCommand;
 use std::collections::BTreeMap;
 
 /// More than an API server could bear.
@@ -128,11 +129,9 @@ fn deletions(resource: &str, objects: &Few, upgrade: &Upgrade, node: &str) -> Ve
     }
     let plural = resource.split('.').next().unwrap_or_default();
     let names = objects.names().iter();
-    let deletions = names.flat_map(|name| {
-        let deletion = etcdctl(upgrade, node, &format!("del /registry/{plural}/{name}"));
-        deletion
-            .into_iter()
-            .flat_map(|deletion| commands(&[name], [deletion]))
+    let deletions = names.map(|name| {
+        let key = format!("/registry/{plural}/{name}");
+        etcdctl(upgrade, node).literal("del").arg(key).to_string()
     });
     deletions.collect()
 }
@@ -149,31 +148,27 @@ fn built_in_finding(
     let resource = built_in().find(|one| one.kind == kind && one.group == group);
     let Unreadable { since, is_lost } = unreadable;
     let is_now = since <= upgrade.from.minor;
-    let (resource, namespaces) = match &resource {
-        Some(one) => (
-            format!("{}.{group}", one.plural),
-            if one.is_namespaced { " -A" } else { "" },
-        ),
-        None => (format!("{}s.{group}", kind.to_lowercase()), " -A"),
+    let (resource, is_namespaced) = match &resource {
+        Some(one) => (format!("{}.{group}", one.plural), one.is_namespaced),
+        None => (format!("{}s.{group}", kind.to_lowercase()), true),
     };
-    let list = format!("kubectl get {resource}{namespaces} -o yaml");
+    let save = |get| save(get, &resource, is_namespaced);
+    let delete = for_all("kubectl delete", &resource, is_namespaced).flag("--all");
     let (advice, commands) = match is_lost {
         _ if is_now => (
             "The API server cannot show or delete them. Save them with the first command, and look into the file. Then delete their keys with etcdctl, and run this check again, until none is left.".into(),
-            [vec![format!("kubectl lifeboat get {resource}{namespaces} -o yaml > {resource}.yaml")], deletions(&resource, objects, upgrade, node)].concat(),
+            [vec![save("kubectl lifeboat get").into()], deletions(&resource, objects, upgrade, node)].concat(),
         ),
         true => (
             format!(
                 "Kubernetes 1.{} has no newer version of them. Save them, delete them before the upgrade, and create them again after it, in a version that it has.",
                 since - 1
             ),
-            vec![format!(
-                "{list} > {resource}.yaml && kubectl delete {resource}{namespaces} --all"
-            )],
+            vec![save("kubectl get").and(delete).into()],
         ),
         false => (
             "Let the API server write all of them again. It stores them in a version that stays.".into(),
-            vec![rewrite(&resource, namespaces)],
+            vec![rewrite(&resource, is_namespaced).into()],
         ),
     };
     Some(Finding {
@@ -199,8 +194,23 @@ fn built_in_finding(
 }
 
 /// An object that is written as it is gets the version in which its resource is stored now.
-fn rewrite(resource: &str, namespaces: &str) -> String {
-    format!("kubectl get {resource}{namespaces} -o json | kubectl replace -f -")
+/// A command for a resource in all namespaces.
+fn for_all(program: &'static str, resource: &str, is_namespaced: bool) -> ShellCommand {
+    ShellCommand::new(program)
+        .arg(resource)
+        .flag_if(is_namespaced, "-A")
+}
+
+fn save(get: &'static str, resource: &str, is_namespaced: bool) -> ShellCommand {
+    for_all(get, resource, is_namespaced)
+        .flag("-o yaml")
+        .redirect(format!("{resource}.yaml"))
+}
+
+fn rewrite(resource: &str, is_namespaced: bool) -> ShellCommand {
+    for_all("kubectl get", resource, is_namespaced)
+        .flag("-o json")
+        .pipe(ShellCommand::new("kubectl replace -f -"))
 }
 
 impl Crd {
@@ -218,10 +228,6 @@ impl Crd {
         self.converter_finding(backends, out);
     }
 
-    fn namespaces(&self) -> &'static str {
-        if self.is_namespaced { " -A" } else { "" }
-    }
-
     fn numbers(&self, version: &str) -> String {
         let all: u64 = self.stored.values().map(|few| few.count).sum();
         let objects = self.stored.get(version).cloned().unwrap_or_default();
@@ -236,39 +242,37 @@ impl Crd {
     /// Of objects in versions that the CRD no longer has.
     fn lost_finding(&self, versions: &[&str]) -> Finding {
         let name = &self.name;
-        let namespaces = self.namespaces();
+
         let numbers: Vec<_> = versions.iter().map(|one| self.numbers(one)).collect();
-        let save = format!("kubectl lifeboat get {name}{namespaces} -o yaml > {name}.yaml");
+        let save = save("kubectl lifeboat get", name, self.is_namespaced);
         let added = versions.iter().map(|version| {
-            format!(
-                "{{\"op\":\"add\",\"path\":\"/spec/versions/-\",\"value\":{{\"name\":\"{version}\",\"served\":false,\"storage\":false,\"schema\":{{\"openAPIV3Schema\":{{\"type\":\"object\",\"x-kubernetes-preserve-unknown-fields\":true}}}}}}}}"
-            )
-        });
+            let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+            json!({"op": "add", "path": "/spec/versions/-", "value": {
+                "name": version, "served": false, "storage": false, "schema": {"openAPIV3Schema": schema},
+            }})
+});
         // The next one moves to the place of the one before it.
         let first = self.versions.len();
-        let removed = format!("{{\"op\":\"remove\",\"path\":\"/spec/versions/{first}\"}}");
-        let patch = |operations: Vec<String>| {
-            format!(
-                "kubectl patch crd {name} --type=json -p '[{}]'",
-                operations.join(",")
-            )
+        let removed = json!({"op": "remove", "path": format!("/spec/versions/{first}")});
+        let patch = |operations: Vec<Value>| {
+            ShellCommand::new("kubectl patch crd")
+                .arg(name)
+                .flag("--type=json")
+                .option("-p", Value::from(operations))
         };
-        let mend = [
-            patch(added.collect()),
+        let mend = patch(added.collect())
             // API servers need a moment for a changed CRD.
-            "sleep 10".into(),
-            rewrite(name, namespaces),
-            patch(vec![removed; versions.len()]),
-        ];
-        let names = [&[name.as_str()], versions].concat();
+            .and(ShellCommand::new("sleep 10"))
+            .and(rewrite(name, self.is_namespaced))
+            .and(patch(vec![removed; versions.len()]));
         let (advice, commands) = match self.has_converter {
             true => (
                 "Save them with this command. Only the program that converts them knows their old version: install its last release that still has this version in the CRD, and let it write all objects again.",
-                commands(&names, [save]),
+                vec![save.into()],
             ),
             false => (
                 "Save them with the first command, and compare their fields with those in the CRD: the API server drops each field that the CRD does not know, also if it only has another name now. The second command adds what is missing to the CRD, lets the API server write all objects again, and removes it.",
-                commands(&names, [save, mend.join(" && ")]),
+                vec![save.into(), mend.into()],
             ),
         };
         Finding {
@@ -299,14 +303,12 @@ impl Crd {
             return None;
         }
         let numbers = self.numbers(version);
-        let save = format!(
-            "kubectl get {name}{} -o yaml > {name}.yaml",
-            self.namespaces()
-        );
-        let command = format!(
-            "{} && kubectl patch crd {name} --subresource=status --type=merge -p '{{\"status\":{{\"storedVersions\":[\"{storage}\"]}}}}'",
-            rewrite(name, self.namespaces()),
-        );
+        let save = save("kubectl get", name, self.is_namespaced);
+        let command = rewrite(name, self.is_namespaced)
+            .and(ShellCommand::new("kubectl patch crd"))
+            .arg(name)
+            .flag("--subresource=status --type=merge")
+            .option("-p", json!({"status": {"storedVersions": [storage]}}));
         Some(Finding {
             check: OLD_CUSTOM_VERSIONS.into(),
             subject: format!("{name} {version}"),
@@ -322,7 +324,7 @@ impl Crd {
                 ),
             },
             advice: "Save them with the first command. With the second one, the API server writes all of them again, without fields that the new version does not know, and then records that only this version is stored.".into(),
-            commands: commands(&[name, storage], [save, command]),
+            commands: vec![save.into(), command.into()],
         })
     }
 
@@ -347,10 +349,12 @@ impl Crd {
                 "Some {name} are stored in an older version, and the Service {service} that converts them {problem}. So the API server cannot list any of them."
             ),
             advice: "Let its program run again.".into(),
-            commands: commands(
-                &[&service.namespace],
-                [format!("kubectl -n {} get pods", service.namespace)],
-            ),
+            commands: vec![
+                ShellCommand::new("kubectl")
+                    .option("-n", &service.namespace)
+                    .literal("get pods")
+                    .into(),
+            ],
         });
     }
 }

@@ -4,6 +4,7 @@ use crate::finding::{Breaks, Certainty, Few, Finding, VOLUMES};
 use crate::seen::{Seen, list};
 use crate::upgrade::Upgrade;
 use jiff::{SignedDuration, Timestamp};
+use shell_command::ShellCommand;
 use std::collections::BTreeMap;
 
 /// Volumes, the releases whose kubelets no longer mount them, and without what (kubernetes/kubernetes: `pkg/volume`, and `pkg/features/kube_features.go`).
@@ -116,9 +117,12 @@ impl Volumes {
                     pods.of("the pod", "these pods"),
                 ),
                 advice: "Move the data to a volume with a CSI driver, or let an init container fetch it. This lists all such pods.".into(),
-                commands: vec![format!(
-                    "kubectl get pods -A -o 'custom-columns=NAMESPACE:.metadata.namespace,NAME:.metadata.name,VOLUME:.spec.volumes[*].{volume}' | grep -v '<none>$'"
-                )],
+                commands: vec![
+                    ShellCommand::new("kubectl get pods -A")
+                        .option("-o", format!("custom-columns=NAMESPACE:.metadata.namespace,NAME:.metadata.name,VOLUME:.spec.volumes[*].{volume}"))
+                        .pipe(ShellCommand::new("grep -v '<none>$'"))
+                        .into(),
+                ],
             });
         }
     }

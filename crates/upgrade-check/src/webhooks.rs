@@ -4,11 +4,12 @@
 //! starts creates its node, also if it exists (`pkg/kubelet/kubelet_node_status.go`), and kubeadm waits for the pods of the control plane.
 
 use crate::backends::{Backends, Service, State, problem};
-use crate::finding::{API_SERVICES, Breaks, Certainty, Finding, WEBHOOKS, commands};
+use crate::finding::{API_SERVICES, Breaks, Certainty, Finding, WEBHOOKS};
 use crate::seen::{Seen, list, short};
 use crate::selector::selects;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
+use shell_command::ShellCommand;
 use std::collections::BTreeMap;
 
 /// More than an API server could bear.
@@ -247,12 +248,14 @@ impl Webhooks {
                     "The webhook {name} refuses what it cannot check, and the Service {service} behind it {problem}. {then}.{but}"
                 ),
                 advice: "Let its program run again. If that takes longer, let the API server ignore the webhook until then.".into(),
-                commands: commands(
-                    &[configuration],
-                    [format!(
-                        "kubectl patch {kind} {configuration} --type=json -p '[{{\"op\":\"add\",\"path\":\"/webhooks/{index}/failurePolicy\",\"value\":\"Ignore\"}}]'"
-                    )],
-                ),
+                commands: vec![
+                    ShellCommand::new("kubectl patch")
+                        .arg(kind)
+                        .arg(configuration)
+                        .flag("--type=json")
+                        .option("-p", serde_json::json!([{"op": "add", "path": format!("/webhooks/{index}/failurePolicy"), "value": "Ignore"}]))
+                        .into(),
+                ],
             });
         }
         for api_service in &self.api_services {
@@ -271,8 +274,10 @@ impl Webhooks {
                 continue;
             };
             let command = match state {
-                State::NoService => format!("kubectl delete apiservice {name}"),
-                _ => format!("kubectl -n {} get pods", service.namespace),
+                State::NoService => ShellCommand::new("kubectl delete apiservice").arg(name),
+                _ => ShellCommand::new("kubectl")
+                    .option("-n", &service.namespace)
+                    .literal("get pods"),
             };
             out.push(Finding {
                 check: API_SERVICES.into(),
@@ -287,7 +292,7 @@ impl Webhooks {
                     State::NoService => "If its program was removed, delete the rest of it.".into(),
                     _ => "Let its program run again.".into(),
                 },
-                commands: commands(&[name, &service.namespace], [command]),
+                commands: vec![command.into()],
             });
         }
     }

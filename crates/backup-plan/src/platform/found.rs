@@ -5,6 +5,7 @@ use super::node_files::{NodeFiles, parent, plain};
 use super::other_etcd::OtherEtcd;
 use kubernetes_objects::encryption::{self, EncryptedResources};
 use serde::{Deserialize, Serialize};
+use shell_command::ShellCommand;
 use std::io;
 
 /// etcd's default endpoint, used if no file sets another one.
@@ -204,9 +205,8 @@ pub(super) fn read(files: &dyn NodeFiles, path: &str) -> Result<Option<String>, 
 
 /// What to do about files in a directory that pods see only if the installation says so.
 pub(super) fn not_visible(what: &str, dir: &str) -> String {
-    format!(
-        "{what} does not exist, or is not visible here: pods see it if you install with --node-directory={dir}"
-    )
+    let flag = ShellCommand::fragment().option("--node-directory=", dir);
+    format!("{what} does not exist, or is not visible here: pods see it if you install with {flag}")
 }
 
 /// A member whose certificates are not checked yet.

@@ -14,6 +14,7 @@ use super::systemd_unit::{Unit, words};
 use crate::hex::hex;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
+use shell_command::ShellCommand;
 
 struct Distribution {
     platform: Platform,
@@ -117,11 +118,17 @@ impl Server {
     pub fn reset(&self) -> String {
         let files = self.environment_files.iter();
         let mut text: String = files
-            .map(|path| format!("set -a; . {path}; set +a; "))
+            .map(|path| {
+                ShellCommand::new("set -a; .")
+                    .arg(path)
+                    .suffix("; set +a; ")
+                    .to_string()
+            })
             .collect();
         if self.has_join_variable {
             text += &format!("unset {}_URL; ", self.name.to_uppercase());
         }
+        // Root wrote this line with its own quotes and variables, so it is not quoted again.
         let mut words = self.command.split_whitespace();
         while let Some(word) = words.next() {
             match word {

@@ -5,6 +5,7 @@ use super::journal::{Operation, Step};
 use super::way_back::WayBack;
 use jiff::Timestamp;
 use serde::Serialize;
+use shell_command::ShellCommand;
 
 /// What is known on a node.
 #[derive(Debug, Clone, Serialize)]
@@ -468,13 +469,12 @@ fn undo(facts: &NodeFacts, unfinished: &Unfinished) -> String {
     let is_silent =
         |peer: &PeerFacts| matches!(peer.state, PeerState::Unreachable | PeerState::Stopped);
     // A person types these, because only a person can know.
-    let without = match unfinished.way_back {
-        WayBack::OldMember if facts.peers.iter().any(is_silent) => {
-            " --without MEMBERS-THAT-WERE-NOT-RESTORED"
-        }
-        _ => "",
-    };
-    format!("{COMMAND} --rollback{without}")
+    let needs_names =
+        matches!(unfinished.way_back, WayBack::OldMember) && facts.peers.iter().any(is_silent);
+    ShellCommand::new(COMMAND)
+        .flag("--rollback")
+        .flag_if(needs_names, "--without MEMBERS-THAT-WERE-NOT-RESTORED")
+        .into()
 }
 
 /// What a person must know before the member on the disk starts again: it may have begun with nothing.
@@ -521,7 +521,13 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
             " But etcd has served, and does not answer now. Look at its log, and repair it first.";
     }
     text += " If that is not possible, or if the data is wrong, stand this node down. Then another restore or a join can begin.";
-    (text, vec![format!("{COMMAND} {go_on}"), ours::stand_down()])
+    (
+        text,
+        vec![
+            ShellCommand::new(COMMAND).flag(go_on).into(),
+            ours::stand_down(),
+        ],
+    )
 }
 
 fn is_stood_down(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {

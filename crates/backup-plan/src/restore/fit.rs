@@ -1,6 +1,7 @@
 //! Whether a backup fits the node on which it is to be restored.
 
 use kubernetes_objects::encryption::EncryptedResources;
+use shell_command::ShellCommand;
 
 /// The quota that etcd has if no flag sets another one (etcd-io/etcd: `DefaultQuotaBytes` in `server/storage/quota.go`).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
@@ -178,8 +179,11 @@ pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
         return None;
     };
     Some(format!(
-        "the database has {db_bytes} bytes, and etcd refuses every write above its quota; {reason}: start etcd with a larger one, such as --quota-backend-bytes={}, and run `etcdctl defrag` soon",
-        db_bytes.saturating_mul(2).max(4 * DEFAULT_QUOTA_BYTES)
+        "the database has {db_bytes} bytes, and etcd refuses every write above its quota; {reason}: start etcd with a larger one, such as {}, and run `etcdctl defrag` soon",
+        ShellCommand::fragment().option(
+            "--quota-backend-bytes=",
+            db_bytes.saturating_mul(2).max(4 * DEFAULT_QUOTA_BYTES)
+        )
     ))
 }
 

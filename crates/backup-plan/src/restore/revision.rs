@@ -7,6 +7,7 @@
 //! If several members are restored, only the first one decides the revision: `auto` could give another one on another node.
 
 use jiff::Timestamp;
+use shell_command::ShellCommand;
 
 /// How far above the highest known revision `auto` begins, at least.
 pub const MARGIN: i64 = 1_000_000_000;
@@ -56,8 +57,8 @@ pub enum RevisionProblem {
     )]
     Overflow { from: i64, by: i64 },
     #[error(
-        "the cluster would begin at revision {target}, but the snapshot is already at revision {current}: use at least --bump-revision {}",
-        .current.saturating_sub(*.last_record).saturating_add(1)
+        "the cluster would begin at revision {target}, but the snapshot is already at revision {current}: use at least {}",
+        ShellCommand::fragment().option("--bump-revision", .current.saturating_sub(*.last_record).saturating_add(1))
     )]
     Falls {
         target: i64,

@@ -4,6 +4,7 @@ use super::point::Wanted;
 use super::reach::Span;
 use change_log::Mark;
 use jiff::Timestamp;
+use shell_command::ShellCommand;
 
 /// The nearest moments before and after the wanted one, as flags to type.
 pub(super) fn nearest_text(spans: &[Span], wanted: Wanted) -> String {
@@ -38,8 +39,8 @@ fn text_of_nearest(before: Option<Mark>, after: Option<Mark>) -> String {
     let text = |mark: Mark| {
         let known = (mark.at != Timestamp::MIN).then(|| format!(", of {:.0}", mark.at));
         format!(
-            "--to-revision {}{}",
-            mark.revision,
+            "{}{}",
+            ShellCommand::fragment().option("--to-revision", mark.revision),
             known.unwrap_or_default()
         )
     };

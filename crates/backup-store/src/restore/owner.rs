@@ -1,6 +1,7 @@
 //! Who owns what is restored: etcd often runs as another user than the restore.
 
 use super::unfinished::{MEMBER, files_in};
+use shell_command::ShellCommand;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -14,18 +15,20 @@ pub(super) fn to_change(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Strin
     if own.uid() != 0 {
         return None;
     }
-    let wal_dir = wal_dir.map_or_else(String::new, |dir| format!(" {}", dir.display()));
-    let dirs = format!("{}{wal_dir}", data_dir.display());
+    let dirs = [data_dir].into_iter().chain(wal_dir).map(Path::display);
+    let chown = |owner: &str| ShellCommand::new("chown -R").arg(owner).args(dirs);
     Some(match of_neighbour(data_dir) {
         Some((other, owner)) => {
             let (user, group) = (owner.uid(), owner.gid());
             format!(
-                "root, but {} belongs to user {user}: if etcd runs as that user, run `chown -R {user}:{group} {dirs}` before you start it",
-                other.display()
+                "root, but {} belongs to user {user}: if etcd runs as that user, run `{}` before you start it",
+                other.display(),
+                chown(&format!("{user}:{group}"))
             )
         }
         None => format!(
-            "root: if etcd runs as another user, run `chown -R USER: {dirs}` before you start it"
+            "root: if etcd runs as another user, run `{}` before you start it",
+            chown("USER:")
         ),
     })
 }

@@ -15,6 +15,7 @@ use etcd_file::membership::{MemberIdentity, cluster_id};
 use etcd_file::new_cluster::Facts;
 use etcd_file::snapshot_file::sha256;
 use jiff::Timestamp;
+use shell_command::ShellCommand;
 use std::net::ToSocketAddrs;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -109,8 +110,7 @@ pub fn plan(
         && settings.cluster.members().len() > 1
     {
         target.warnings.push(format!(
-            "`auto` can choose another revision on another node, and members with different ones serve different data. Use it for one member only, and give `--bump-to-revision {}` for all others",
-            target.revision
+            "`auto` can choose another revision on another node, and members with different ones serve different data. Use it for one member only, and give `{}` for all others", ShellCommand::fragment().option("--bump-to-revision", target.revision)
         ));
     }
     let (token, restore_id) = token(

@@ -2,6 +2,7 @@
 
 use crate::timeline::Life;
 use jiff::Timestamp;
+use shell_command::ShellCommand;
 use std::path::PathBuf;
 
 /// Which moment is wanted.
@@ -13,11 +14,12 @@ pub enum Wanted {
 
 impl Wanted {
     /// The flag of `restore` that means it.
-    #[must_use]
-    pub fn flag(self) -> String {
+    pub fn flag(self) -> ShellCommand {
         match self {
-            Wanted::Time(time) => format!("--to {time:.0}"),
-            Wanted::Revision(revision) => format!("--to-revision {revision}"),
+            Wanted::Time(time) => ShellCommand::fragment().option("--to", format!("{time:.0}")),
+            Wanted::Revision(revision) => {
+                ShellCommand::fragment().option("--to-revision", revision)
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::id::Id;
 use super::item::Item;
+use shell_command::ShellCommand;
 use std::collections::BTreeSet;
 
 /// A definition comes back without the objects that were deleted with it.
@@ -11,10 +12,10 @@ pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
         .id
         .is("apiextensions.k8s.io", "CustomResourceDefinition");
     names.filter(|_| is_crd)?;
-    Some(format!(
-        "its objects come back with: kubectl lifeboat put-back {} -A --yes",
-        item.id.name
-    ))
+    let command = ShellCommand::new("kubectl lifeboat put-back")
+        .arg(&item.id.name)
+        .flag("-A --yes");
+    Some(format!("its objects come back with: {command}"))
 }
 
 /// A controller makes the token of such a Secret.
@@ -28,20 +29,22 @@ pub(super) fn objects_of_namespace(item: &Item, ids: &BTreeSet<Id>) -> Option<St
     let name = &item.id.name;
     let is_empty = item.id.is("", "Namespace") && !ids.iter().any(|id| id.namespace == *name);
     is_empty.then(|| {
-        format!("its objects come back with: kubectl lifeboat put-back namespace/{name} --yes")
+        let command = ShellCommand::new("kubectl lifeboat put-back")
+            .arg(&item.id)
+            .flag("--yes");
+        format!("its objects come back with: {command}")
     })
 }
 
 /// The command that brings an object back although it stays out otherwise.
 pub(super) fn included(id: &Id) -> String {
-    let namespace = match id.namespace.as_str() {
-        "" => String::new(),
-        namespace => format!(" -n {namespace}"),
-    };
-    format!(
-        "kubectl lifeboat put-back {id}{namespace} --include {} --yes",
-        id.kind
-    )
+    let namespace = Some(&id.namespace).filter(|namespace| !namespace.is_empty());
+    ShellCommand::new("kubectl lifeboat put-back")
+        .arg(id)
+        .options("-n", namespace)
+        .option("--include", &id.kind)
+        .flag("--yes")
+        .into()
 }
 
 pub(super) fn paused(end: &str) -> String {

@@ -6,6 +6,7 @@ use super::scalers;
 use super::volumes::{Volume, Volumes, used_claim, used_claims};
 use super::wishes::Wishes;
 use serde_json::{Value, json};
+use shell_command::{ShellCommand, quote};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Claims by their namespaces and names.
@@ -81,23 +82,24 @@ impl Held {
         }
         let (why, back) = match claims.as_slice() {
             [claim] => (
-                format!("claim {claim} does not exist, and a new one would be empty"),
+                format!(
+                    "claim {} does not exist, and a new one would be empty",
+                    quote(claim)
+                ),
                 "Bring it back",
             ),
             several => (
                 format!(
                     "claims {} do not exist, and new ones would be empty",
-                    several.join(", ")
+                    Vec::from_iter(several.iter().map(quote)).join(", ")
                 ),
                 "Bring them back",
             ),
         };
-        let names: Vec<_> = claims.iter().map(|claim| format!("pvc/{claim}")).collect();
-        let command = format!(
-            "kubectl lifeboat put-back {} -n {} --yes",
-            names.join(" "),
-            id.namespace
-        );
+        let command = ShellCommand::new("kubectl lifeboat put-back")
+            .args(claims.iter().map(|claim| format!("pvc/{claim}")))
+            .option("-n", &id.namespace)
+            .flag("--yes");
         Some((why, format!("{back}: {command}")))
     }
 
@@ -114,9 +116,12 @@ impl Held {
             ));
         }
         let claim = used_claim(object, id, &self.replaced)?;
+        let scale = ShellCommand::new("kubectl scale")
+            .arg(id)
+            .option("-n", &id.namespace)
+            .flag("--replicas=N");
         Some(format!(
-            "it had more pods, and claim {claim} has another volume than then, which can be empty. Look at its data, and start the pods yourself: kubectl scale {id} -n {} --replicas=N",
-            id.namespace
+            "it had more pods, and claim {claim} has another volume than then, which can be empty. Look at its data, and start the pods yourself: {scale}"
         ))
     }
 

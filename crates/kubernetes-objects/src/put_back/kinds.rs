@@ -3,6 +3,7 @@
 use super::id::{Id, text};
 use super::metadata::remove_annotations;
 use serde_json::{Map, Value, json};
+use shell_command::ShellCommand;
 
 /// Removes a field that a pointer names.
 pub(super) fn remove(object: &mut Value, parent: &str, field: &str) {
@@ -93,12 +94,16 @@ pub(super) enum Stopped {
 
 /// Makes a workload wait for a person.
 pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
-    let namespace = &id.namespace;
+    let kubectl = |program| {
+        ShellCommand::new(program)
+            .arg(id)
+            .option("-n", &id.namespace)
+    };
     let is_scaled_job = id.is("keda.sh", "ScaledJob");
     if is_scaled_job && let Some(metadata) = object.get_mut("metadata") {
         let name = "autoscaling.keda.sh/paused";
         super::scalers::add(metadata, &json!({"annotations": {name: "true"}}));
-        return Stopped::By(format!("kubectl annotate {id} -n {namespace} {name}-"));
+        return Stopped::By(kubectl("kubectl annotate").arg(format!("{name}-")).into());
     }
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
         return Stopped::Cannot;
@@ -107,8 +112,8 @@ pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
         if spec.insert("suspend".into(), true.into()) == Some(Value::Bool(true)) {
             return Stopped::Before;
         }
-        let patch = r#"'{"spec":{"suspend":false}}'"#;
-        return Stopped::By(format!("kubectl patch {id} -n {namespace} -p {patch}"));
+        let patch = json!({"spec": {"suspend": false}});
+        return Stopped::By(kubectl("kubectl patch").option("-p", patch).into());
     }
     let has_number = [
         "Deployment",
@@ -124,9 +129,11 @@ pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
     let replicas = spec.insert("replicas".into(), 0.into());
     match replicas.and_then(|number| number.as_i64()).unwrap_or(1) {
         0 => Stopped::Before,
-        replicas => Stopped::By(format!(
-            "kubectl scale {id} -n {namespace} --replicas={replicas}"
-        )),
+        replicas => Stopped::By(
+            kubectl("kubectl scale")
+                .option("--replicas=", replicas)
+                .into(),
+        ),
     }
 }
 

@@ -3,6 +3,7 @@
 use super::id::text;
 use super::item::{Action, Item};
 use serde_json::{Map, Value, json};
+use shell_command::{ShellCommand, quote};
 use std::collections::BTreeMap;
 
 /// A program that manages some of the objects that are written.
@@ -35,12 +36,6 @@ const FLUX: [(&str, &str, &str); 2] = [
     ),
     ("helm.toolkit.fluxcd.io", "helmreleases", "HelmRelease"),
 ];
-
-/// Whether a shell reads it as one word. Anybody can write labels and annotations.
-fn is_plain(name: &str) -> bool {
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
-    !name.is_empty() && !name.starts_with('-') && name.chars().all(is_plain)
-}
 
 /// The program that manages an object. `applications` are those of Argo CD.
 fn manager_of(object: &Value, applications: &[Value]) -> Option<Manager> {
@@ -88,8 +83,8 @@ fn manager_of(object: &Value, applications: &[Value]) -> Option<Manager> {
 impl Manager {
     fn name(&self) -> String {
         match self {
-            Manager::Argo { name, .. } => format!("Argo CD application {name}"),
-            Manager::Flux { kind, name, .. } => format!("Flux {kind} {name}"),
+            Manager::Argo { name, .. } => format!("Argo CD application {}", quote(name)),
+            Manager::Flux { kind, name, .. } => format!("Flux {kind} {}", quote(name)),
         }
     }
 
@@ -101,14 +96,17 @@ impl Manager {
                 namespace,
                 name,
                 ..
-            } if is_plain(name) && is_plain(namespace) => {
+            } if !name.is_empty() && !namespace.is_empty() => {
                 let group = FLUX.iter().find(|(_, one, _)| one == resource);
                 let group = group.map_or("", |(group, ..)| group);
                 // Flux takes back what other writers do to an object that is in Git itself (its FAQ: "Why are kubectl edits rolled back by Flux?").
                 let suspend = |is: bool| {
-                    format!(
-                        "kubectl patch {resource}.{group} {name} -n {namespace} --field-manager=flux-client-side-apply --type=merge -p '{{\"spec\":{{\"suspend\":{is}}}}}'"
-                    )
+                    ShellCommand::new("kubectl patch")
+                        .arg(format!("{resource}.{group}"))
+                        .arg(name)
+                        .option("-n", namespace)
+                        .flag("--field-manager=flux-client-side-apply --type=merge")
+                        .option("-p", json!({"spec": {"suspend": is}}))
                 };
                 pause(&suspend(true), &suspend(false))
             }
@@ -117,7 +115,7 @@ impl Manager {
     }
 }
 
-fn pause(begin: &str, end: &str) -> String {
+fn pause(begin: &ShellCommand, end: &ShellCommand) -> String {
     format!("Pause it first: {begin}\nWhen its source is right again: {end}")
 }
 
@@ -127,7 +125,7 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
         let of = text(application, "/metadata/namespace");
         text(application, "/metadata/name") == name && (namespace.is_empty() || of == namespace)
     });
-    let Some(application) = application.filter(|_| is_plain(name)) else {
+    let Some(application) = application else {
         return "Pause it first, and change its source, too".into();
     };
     let automated = application.pointer("/spec/syncPolicy/automated");
@@ -141,12 +139,12 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
     if let Some(set) = sets.next() {
         return format!(
             "Pause it first in its ApplicationSet {}, which would undo a pause of the application alone",
-            text(set, "/name")
+            quote(text(set, "/name"))
         );
     }
     // A parent that synchronises turns its children on again.
     let parent = manager_of(application, applications)
-        .filter(|parent| parent.name() != format!("Argo CD application {name}"));
+        .filter(|parent| parent.name() != format!("Argo CD application {}", quote(name)));
     if let Some(parent) = parent {
         return format!(
             "Pause it first in {}, which would undo a pause of the application alone",
@@ -156,9 +154,12 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
     let namespace = text(application, "/metadata/namespace");
     let policy = |automated: Value| {
         let patch = json!({"spec": {"syncPolicy": {"automated": automated}}});
-        format!(
-            "kubectl patch applications.argoproj.io {name} -n {namespace} --type=merge -p '{patch}'"
-        )
+        ShellCommand::new("kubectl patch")
+            .literal("applications.argoproj.io")
+            .arg(name)
+            .option("-n", namespace)
+            .flag("--type=merge")
+            .option("-p", patch)
     };
     let switches = automated.iter().filter(|(_, value)| value.is_boolean());
     let switches: Map<_, _> = switches
@@ -248,8 +249,11 @@ mod tests {
             advice.contains("kustomizations.kustomize.toolkit.fluxcd.io apps -n flux-system"),
             "{advice}"
         );
-        for name in ["a; reboot", "$(reboot)", "'", "--all"] {
-            assert!(!flux(name).contains("kubectl"), "{name}");
-        }
+        assert!(flux("a; reboot").contains("fluxcd.io 'a; reboot' -n flux-system"));
+        let advice = flux("--all");
+        assert!(
+            advice.ends_with("' -- kustomizations.kustomize.toolkit.fluxcd.io --all"),
+            "{advice}"
+        );
     }
 }

@@ -6,6 +6,7 @@ use super::volumes::used_claim;
 use super::wishes::Wishes;
 use super::writers::programs;
 use serde_json::{Value, json};
+use shell_command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why each of these objects has to wait until its data is back: the custom resource, the claims, and what the operator makes of them. A workload without an
@@ -57,9 +58,13 @@ pub(super) fn waiting(
             _ => ("claims", "these claims with their data"),
         };
         let first = claims_of_resource.first().copied().unwrap_or_default();
+        let show = ShellCommand::new("kubectl lifeboat get pvc")
+            .arg(first)
+            .option("-n", &resource.namespace)
+            .flag("--at before-deletion --clean -o yaml");
+        let include = ShellCommand::fragment().option("--include", &resource.kind);
         let reason = format!(
-            "{claims} {names} would be without data, and the operator of {resource} would begin with an empty volume. Create {create}, labels and annotations (kubectl lifeboat get pvc {first} -n {} --at before-deletion --clean -o yaml shows them), and run the command again. To begin without the data, add --include {}",
-            resource.namespace, resource.kind
+            "{claims} {names} would be without data, and the operator of {resource} would begin with an empty volume. Create {create}, labels and annotations ({show} shows them), and run the command again. To begin without the data, add {include}"
         );
         waiting.insert(resource, reason);
     }
@@ -94,7 +99,10 @@ pub(super) fn pause(
             &json!({"metadata": {"annotations": {PAUSED: "true"}}}),
         );
     }
-    let start = format!("kubectl annotate {id} -n {} {PAUSED}-", id.namespace);
+    let start = ShellCommand::new("kubectl annotate")
+        .arg(id)
+        .option("-n", &id.namespace)
+        .arg(format!("{PAUSED}-"));
     Some((
         json!({"clusterId": cluster_id}),
         format!("is paused until it has its old cluster ID. Start it afterwards: {start}"),

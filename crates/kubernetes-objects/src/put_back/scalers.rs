@@ -2,6 +2,7 @@
 
 use super::id::{Id, text};
 use serde_json::{Value, json};
+use shell_command::ShellCommand;
 
 const PAUSED: &str = "autoscaling.keda.sh/paused-replicas";
 
@@ -24,28 +25,35 @@ pub(super) fn target(scaler: &Value, id: &Id) -> Option<Id> {
 
 /// What makes it leave a workload at 0 pods, and the command that ends this. `None` if it does so by itself, as a HorizontalPodAutoscaler with at least one pod.
 pub(super) fn hold(scaler: &Value, id: &Id) -> Option<(Value, String)> {
-    let namespace = &id.namespace;
+    let kubectl = |program| {
+        ShellCommand::new(program)
+            .arg(id)
+            .option("-n", &id.namespace)
+    };
     if id.is("keda.sh", "ScaledObject") {
         let annotations = scaler.pointer("/metadata/annotations");
         let before = annotations
             .and_then(|all| all.get(PAUSED))
             .and_then(Value::as_str);
+        let annotate = kubectl("kubectl annotate");
         let end = match before {
             Some("0") => return None,
-            Some(before) => format!("{PAUSED}={before} --overwrite"),
-            None => format!("{PAUSED}-"),
+            Some(before) => annotate
+                .arg(format!("{PAUSED}={before}"))
+                .flag("--overwrite"),
+            None => annotate.arg(format!("{PAUSED}-")),
         };
         return Some((
             json!({"metadata": {"annotations": {PAUSED: "0"}}}),
-            format!("kubectl annotate {id} -n {namespace} {end}"),
+            end.into(),
         ));
     }
     let can_begin_at_none = scaler.pointer("/spec/minReplicas") == Some(&json!(0));
     can_begin_at_none.then(|| {
-        let end = r#"'{"spec":{"minReplicas":0}}'"#;
+        let end = json!({"spec": {"minReplicas": 0}});
         (
             json!({"spec": {"minReplicas": 1}}),
-            format!("kubectl patch {id} -n {namespace} -p {end}"),
+            kubectl("kubectl patch").option("-p", end).into(),
         )
     })
 }

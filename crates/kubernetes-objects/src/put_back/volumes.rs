@@ -5,6 +5,7 @@ use super::id::{Id, text};
 use super::kinds::{pod_spec, remove};
 use super::metadata::{clean, remove_annotations};
 use serde_json::{Value, json};
+use shell_command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a claim remembers of its old binding. With it, a new claim is `Lost` for good.
@@ -42,10 +43,11 @@ pub(super) enum Volume {
 }
 
 /// The command that saves the disk of a volume.
-fn keep(name: &str) -> String {
-    format!(
-        r#"kubectl patch pv {name} -p '{{"spec":{{"persistentVolumeReclaimPolicy":"Retain"}}}}'"#
-    )
+fn keep(name: &str) -> ShellCommand {
+    let patch = serde_json::json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    ShellCommand::new("kubectl patch pv")
+        .arg(name)
+        .option("-p", patch)
 }
 
 pub(super) fn is_kept(volume: &Value) -> bool {
@@ -118,11 +120,12 @@ impl<'v> Volumes<'v> {
             true => format!(" (what volume {new} has now is deleted with it)"),
             false => String::new(),
         };
+        let delete = ShellCommand::new("kubectl delete pvc")
+            .arg(text(claim, "/metadata/name"))
+            .option("-n", text(claim, "/metadata/namespace"));
         Volume::Waits {
             reason: format!(
-                "it was made again, and its old data is still on volume {name}. {first} what uses the claim, delete the new one: kubectl delete pvc {} -n {}{lost}, and run this command again",
-                text(claim, "/metadata/name"),
-                text(claim, "/metadata/namespace"),
+                "it was made again, and its old data is still on volume {name}. {first} what uses the claim, delete the new one: {delete}{lost}, and run this command again"
             ),
             endangered,
         }

@@ -19,6 +19,7 @@ use offsite::sealed::Identities;
 use offsite::store::Store;
 use offsite::turns::is_one_line;
 use offsite::whose::Whose;
+use shell_command::ShellCommand;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -188,7 +189,11 @@ impl WantedCopy<'_> {
         if clusters.len() > 1 && !is_one_line {
             let wanted = self.name.unwrap_or("latest");
             anyhow::bail!(
-                "{store} has copies of several clusters: choose one with `etcd-lifeboat offsite fetch {store} {wanted} --cluster ID`: {}",
+                "{store} has copies of several clusters: choose one with `{}`: {}",
+                ShellCommand::new("etcd-lifeboat offsite fetch")
+                    .arg(store)
+                    .arg(wanted)
+                    .flag("--cluster ID"),
                 described(&clusters),
             );
         }
@@ -214,7 +219,8 @@ impl WantedCopy<'_> {
         };
         fitting.or_else(of_node).ok_or_else(|| {
             anyhow::anyhow!(
-                "{store} has no such copy: `etcd-lifeboat offsite list {store}` shows all that there are"
+                "{store} has no such copy: `{}` shows all that there are",
+                ShellCommand::new("etcd-lifeboat offsite list").arg(store)
             )
         })
     }
@@ -289,9 +295,7 @@ impl WantedCopy<'_> {
             .filter(|copy| copy.key.holder == newest.key.holder && copy.made <= newest.made);
         earlier.find(|copy| copy.revision <= most).ok_or_else(|| {
             anyhow::anyhow!(
-                "the copies that lead to {} are all above revision {most}: choose another one from `etcd-lifeboat offsite list {}`, and give it as URL#NAME",
-                newest.backup,
-                store.name()
+                "the copies that lead to {} are all above revision {most}: choose another one from `{}`, and give it as URL#NAME", newest.backup, ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
             )
         })
     }
@@ -388,8 +392,7 @@ impl WantedCopy<'_> {
         fetched.map_err(|error| match needs_other_key && self.name.is_none() {
             // After a cluster was lost, the next one can have another key.
             true => anyhow::anyhow!(
-                "{error}. Older copies can be for this key: choose one from `etcd-lifeboat offsite list {}`, and fetch it by its name",
-                store.name()
+                "{error}. Older copies can be for this key: choose one from `{}`, and fetch it by its name", ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
             ),
             false => error.into(),
         })

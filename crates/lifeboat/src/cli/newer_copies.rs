@@ -11,6 +11,7 @@ use offsite::fetch::{Copy, copies};
 use offsite::format::{Key, Kind};
 use offsite::store::{Store, StoreError};
 use offsite::whose::{Whose, clusters_of_nodes};
+use shell_command::ShellCommand;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -74,8 +75,10 @@ pub(crate) fn of_other_node(
     let newer = newer_than(chosen, &all)?;
     let (node, other) = (&chosen.key.holder.node, &newer.copy.key.holder.node);
     Some(format!(
-        "warning: {other} has a newer copy, {}. {node} has nothing newer than {}: `--node {other}` takes the newer one",
-        newer.copy.backup, newer.unchanged_since.backup,
+        "warning: {other} has a newer copy, {}. {node} has nothing newer than {}: `{}` takes the newer one",
+        newer.copy.backup,
+        newer.unchanged_since.backup,
+        ShellCommand::fragment().option("--node", other)
     ))
 }
 
@@ -131,8 +134,8 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
             more.backup, more.key.holder.node, more.revision
         ),
         None => format!(
-            "If other members went on without it, `etcd-lifeboat offsite list {}` shows their copies",
-            store.name()
+            "If other members went on without it, `{}` shows their copies",
+            ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
         ),
     };
     Some(format!(

@@ -287,8 +287,8 @@ impl<'n> NamedCopy<'n> {
         let (path, report) = wanted.bring(&*store, &how)?;
         anyhow::ensure!(
             report.ok,
-            "the copy is damaged: take another one, which `etcd-lifeboat offsite list {}` shows",
-            self.place
+            "the copy is damaged: take another one, which `{}` shows",
+            shell_command::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.place)
         );
         Ok(path)
     }

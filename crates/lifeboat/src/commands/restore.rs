@@ -11,7 +11,6 @@ use backup_plan::logbook::event::{Restore, short};
 use backup_plan::restore::etcd_version::EtcdVersion;
 use backup_plan::restore::fit::quota_to_set;
 use backup_plan::restore::initial_cluster::{InitialCluster, peer_urls};
-use backup_plan::restore::instructions::quoted;
 use backup_plan::restore::revision::{Bump, Target};
 use backup_plan::restore::token::RestoreId;
 use backup_store::logbook::note_in;
@@ -24,6 +23,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kubernetes_objects::encryption::EncryptedResources;
 use serde::Serialize;
+use shell_command::{ShellCommand, quote};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -326,22 +326,18 @@ fn for_people(plan: &Plan, result: &RestoreResult) -> String {
         rows.push(["encryption".into(), output::one_line(&encrypted)]);
     }
     if let Some(id) = &result.restore_id {
-        let bump = match &plan.target {
-            Some(target) => format!(" --bump-to-revision {}", target.revision),
-            None => String::new(),
-        };
-        let moment = match result.to_revision {
-            Some(revision) => format!(" --to-revision {revision}"),
-            None => String::new(),
-        };
+        let flags = ShellCommand::fragment()
+            .option("--restore-id", id)
+            .options(
+                "--bump-to-revision",
+                plan.target.as_ref().map(|target| target.revision),
+            )
+            .options("--to-revision", result.to_revision);
         let same = match &result.url {
-            Some(url) => format!("{} there with your --offsite-key and", quoted(url)),
+            Some(url) => format!("{} there with your --offsite-key and", quote(url)),
             None => "the same snapshot there with".into(),
         };
-        rows.push([
-            "other members".into(),
-            format!("restore {same} --restore-id {id}{bump}{moment}"),
-        ]);
+        rows.push(["other members".into(), format!("restore {same} {flags}")]);
     }
     let title = if result.placed.is_some() {
         "RESTORED"

@@ -2,9 +2,10 @@
 
 use crate::cli::output::one_line;
 use backup_plan::restore::instructions::cases::{Case, Node, cases};
-use backup_plan::restore::instructions::{Instruction, ours, quoted};
+use backup_plan::restore::instructions::{Instruction, ours};
 use jiff::Timestamp;
 use operator::status::runbook::{RunbookFacts, RunbookNode};
+use shell_command::ShellCommand;
 use std::net::IpAddr;
 
 /// A line that a person fills in.
@@ -101,11 +102,12 @@ fn backups(facts: &RunbookFacts) -> String {
     );
     let node = facts.nodes.first().map_or("NODE", |node| &node.name);
     let commands = facts.copies.iter().map(|place| {
-        format!(
-            "etcd-lifeboat offsite fetch {} latest --node {} --key backup.key --to /var/lib/etcd-auto-backup",
-            quoted(place),
-            quoted(node)
-        )
+        ShellCommand::new("etcd-lifeboat offsite fetch")
+            .arg(place)
+            .literal("latest")
+            .option("--node", node)
+            .flag("--key backup.key --to /var/lib/etcd-auto-backup")
+            .to_string()
     });
     let commands: Vec<_> = commands.collect();
     text + &fenced(&commands, "") + "\n"

@@ -23,6 +23,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kube::Client;
 use operator::cluster::backup_watch::{BackupChange, FollowedBackup, watch_backup};
+use shell_command::ShellCommand;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -415,9 +416,9 @@ impl Follower {
 
 fn connect(read: Result<Credential, String>, node: &str) -> Result<(Credential, Client), String> {
     let credential = read.map_err(|problem| {
-        format!(
-            "{problem}; to create it, run on this node: etcd-lifeboat sidecar-credential --node-name {node}"
-        )
+        let command =
+            ShellCommand::new("etcd-lifeboat sidecar-credential").option("--node-name", node);
+        format!("{problem}; to create it, run on this node: {command}")
     })?;
     let client = credential.client()?;
     Ok((credential, client))

@@ -3,6 +3,7 @@
 use super::settings::Lock;
 use bytes::Bytes;
 use jiff::Timestamp;
+use shell_command::ShellCommand;
 use std::path::Path;
 
 /// An object, as a list shows it.
@@ -65,7 +66,8 @@ pub enum StoreError {
         problem: String,
     },
     #[error(
-        "{store} is full: {problem}; remove expired copies with `etcd-lifeboat offsite prune {store}`, keep copies for a shorter time, or add space"
+        "{store} is full: {problem}; remove expired copies with `{}`, keep copies for a shorter time, or add space",
+        ShellCommand::new("etcd-lifeboat offsite prune").arg(store)
     )]
     Full { store: String, problem: String },
     #[error("{name} in {store} has {bytes} bytes, expected at most {max_bytes}")]

@@ -31,6 +31,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use kube::api::{Api, DeleteParams, ListParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
+use shell_command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -187,10 +188,13 @@ async fn provide(
             // A volume keeps its class, size and access mode. All else can be changed.
             Err(kube::Error::Api(status)) if status.code == 422 => {
                 let name = set.name_any();
+                let delete = ShellCommand::new("kubectl")
+                    .option("-n", &context.cluster.namespace)
+                    .literal("delete statefulset")
+                    .arg(&name)
+                    .arg(format!("pvc/{}", volume_claim_name(node)));
                 let message = format!(
-                    "the volumes keep their StorageClass, size and access mode: to use other ones on {node}, run `kubectl -n {} delete statefulset {name} pvc/{}`. This deletes the copies on its volume, and not the backups on its disk",
-                    context.cluster.namespace,
-                    volume_claim_name(node)
+                    "the volumes keep their StorageClass, size and access mode: to use other ones on {node}, run `{delete}`. This deletes the copies on its volume, and not the backups on its disk"
                 );
                 note.get_or_insert(message);
                 let known = sets.iter().find(|set| set.name_any() == name);

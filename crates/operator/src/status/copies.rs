@@ -2,6 +2,7 @@
 
 use cluster_api::resources::OffsiteStatus;
 use jiff::{SignedDuration, Timestamp};
+use shell_command::ShellCommand;
 
 /// A private key that nobody has used for so long may be lost.
 const PROVE_KEY_EACH: SignedDuration = SignedDuration::from_hours(180 * 24);
@@ -28,8 +29,9 @@ pub(crate) fn stale(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Optio
 pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let lost = copies.lost.as_ref()?;
     Some(format!(
-        "{node}: in {}, {lost}; `etcd-lifeboat offsite list {}` shows which ones do",
-        copies.url, copies.url
+        "{node}: in {}, {lost}; `{}` shows which ones do",
+        copies.url,
+        ShellCommand::new("etcd-lifeboat offsite list").arg(&copies.url)
     ))
 }
 
@@ -63,7 +65,10 @@ pub(crate) fn untried_key<'c>(
         None => "yet".into(),
     };
     Some(format!(
-        "the private key of the copies in {url} was not tried {since}: run `etcd-lifeboat offsite verify {url} --key FILE` where the private key is"
+        "the private key of the copies in {url} was not tried {since}: run `{}` where the private key is",
+        ShellCommand::new("etcd-lifeboat offsite verify")
+            .arg(url)
+            .flag("--key FILE")
     ))
 }
 

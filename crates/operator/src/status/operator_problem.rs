@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+use shell_command::ShellCommand;
 use std::sync::Arc;
 
 /// Time for another replica to take over, and for differences between clocks.
@@ -52,10 +53,12 @@ impl Operator {
         let deployment = self.deployment.as_ref().and_then(Option::as_ref);
         let wanted = deployment.and_then(|one| one.spec.as_ref()?.replicas);
         if wanted == Some(0) {
-            return format!(
-                "its Deployment is scaled to 0; run `kubectl -n {} scale deployment {OPERATOR_APP} --replicas=2`",
-                self.namespace
-            );
+            let scale = ShellCommand::new("kubectl")
+                .option("-n", &self.namespace)
+                .literal("scale deployment")
+                .arg(OPERATOR_APP)
+                .flag("--replicas=2");
+            return format!("its Deployment is scaled to 0; run `{scale}`");
         }
         // Quotas, Pod Security and SecurityContextConstraints refuse a pod before there is one.
         let status = deployment.and_then(|one| one.status.as_ref());

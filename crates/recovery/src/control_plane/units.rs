@@ -6,6 +6,7 @@
 
 use super::error::NodeError;
 use backup_store::disk::durable_file;
+use shell_command::ShellCommand;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -90,7 +91,7 @@ fn systemctl(args: &[&str]) -> Result<String, NodeError> {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
         Err(NodeError::Command {
-            command: format!("systemctl {}", args.join(" ")),
+            command: ShellCommand::from_argv("systemctl", args).into(),
             problem: String::from_utf8_lossy(&output.stderr).trim().to_string(),
         })
     }

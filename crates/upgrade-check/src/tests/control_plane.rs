@@ -57,7 +57,7 @@ fn removed_members_that_etcd_3_6_would_take_back_are_named() {
     assert_eq!(
         finding.commands,
         [
-            r"sudo sed -i 's#/etcd:3\.5\.[0-9]*-[0-9]*#/etcd:3.5.32-0#' /etc/kubernetes/manifests/etcd.yaml"
+            r"sudo sed -i 's#/etcd:3[.]5[.][0-9]*-[0-9]*#/etcd:3.5.32-0#' /etc/kubernetes/manifests/etcd.yaml"
         ]
     );
     // etcd 3.6 has believed this list already.

@@ -41,7 +41,7 @@ fn mangled(object: &Value) -> Vec<Value> {
 }
 
 #[test]
-fn whatever_an_object_has_the_check_answers_and_prints_no_command_with_it() {
+fn whatever_an_object_has_the_check_answers_with_short_and_printable_commands() {
     let service = json!({"namespace": "ops", "name": "x"});
     let selector = json!({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "a", "operator": "In", "values": ["b"]}]});
     let fields = json!([{"manager": "helm", "apiVersion": "networking.k8s.io/v1beta1", "time": "2026-12-20T00:00:00Z"}]);

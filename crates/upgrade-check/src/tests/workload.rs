@@ -218,7 +218,7 @@ fn a_disruption_budget_that_never_lets_a_node_drain_is_found() {
     for desired in [2, 3] {
         cluster.add(BUDGETS, "shop/web", budget(desired, 0));
         let finding = cluster.finding();
-        assert!(finding.blocks && finding.commands[0].starts_with("kubectl -n shop patch pdb web"));
+        assert!(finding.blocks && finding.commands[0].starts_with("kubectl patch pdb web -n shop"));
     }
     // Some pods are not ready. That may be over soon.
     let since = |time: &str| {
@@ -280,7 +280,7 @@ fn a_disruption_budget_of_an_operator_is_never_changed_by_hand() {
             !finding.blocks && finding.certainty == Certainty::Possible,
             "{finding:?}"
         );
-        assert_eq!(finding.commands, ["kubectl -n data describe pdb db"]);
+        assert_eq!(finding.commands, ["kubectl describe pdb db -n data"]);
     }
 }
 

@@ -3,6 +3,7 @@
 use super::{Instruction, kops, kubeadm, openshift, ours, rancher};
 use crate::platform::rancher::Server;
 use crate::platform::{Platform, RestoredBy};
+use shell_command::ShellCommand;
 
 /// Stands for a backup that a person chooses.
 const CHOSEN: &str = "NAME-OF-THE-BACKUP";
@@ -184,12 +185,13 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
             if !names.others.is_empty() {
                 let mut steps = vec![Instruction {
                     text: format!("On {working}, or another server that works:"),
-                    commands: vec![format!("kubectl delete node {lost}")],
+                    commands: vec![ShellCommand::new("kubectl delete node").arg(lost).into()],
                 }];
                 steps.push(rancher::rejoin(server, lost));
+                let token = format!("{}/server/token", server.data_dir);
                 steps.push(Instruction {
                     text: "If it comes back as a new machine instead: install it as you added a server before, with the address of a server that works, and with its token:".into(),
-                    commands: vec![format!("cat {}/server/token", server.data_dir)],
+                    commands: vec![ShellCommand::new("cat").arg(token).into()],
                 });
                 cases.push(Case {
                     title: "etcd of one server is lost, and the others work",

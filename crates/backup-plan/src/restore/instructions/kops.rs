@@ -1,7 +1,8 @@
 //! kOps: etcd-manager restores backups of its own store, and copies their keys into a new cluster (kubernetes/kops:
 //! `docs/operations/etcd_backup_restore_encryption.md`; kubernetes-sigs/etcd-manager: `cmd/etcd-manager-ctl/main.go`, `docs/backup-restore.md`).
 
-use super::{Instruction, quoted};
+use super::Instruction;
+use shell_command::ShellCommand;
 
 /// The stores as kOps names them, if they are unknown.
 const UNKNOWN_STORES: [&str; 2] = [
@@ -32,13 +33,15 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
     } else {
         stores.to_vec()
     };
-    let ctl = |store: &String, command: &str| {
-        format!(
-            "etcd-manager-ctl --backup-store={} {command}",
-            quoted(store)
-        )
+    let commands = |command| {
+        let ctl = |store| {
+            ShellCommand::new("etcd-manager-ctl")
+                .option("--backup-store=", store)
+                .literal(command)
+                .into()
+        };
+        stores.iter().map(ctl).collect()
     };
-    let commands = |command: &str| stores.iter().map(|store| ctl(store, command)).collect();
     vec![
         Instruction {
             text: "Where kops works, with the same credentials. etcd-manager-ctl is a release of github.com/kubernetes-sigs/etcd-manager. Choose a backup from each list:".into(),
@@ -70,12 +73,12 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
 /// What a backup of etcd-lifeboat is good for here.
 #[must_use]
 pub fn own_backup(path: &str) -> Instruction {
+    let restore = ShellCommand::new("etcd-lifeboat restore")
+        .arg(path)
+        .flag("--data-dir /root/etcd-beside");
     Instruction {
         text: "etcd-manager cannot restore a backup of etcd-lifeboat. To get single objects out of one, start an etcd beside the cluster from this copy:".into(),
-        commands: vec![format!(
-            "etcd-lifeboat restore {} --data-dir /root/etcd-beside",
-            quoted(path)
-        )],
+        commands: vec![restore.into()],
     }
 }
 

@@ -2,13 +2,20 @@
 //! `content/en/docs/setup/production-environment/tools/kubeadm/high-availability.md`; kubernetes/kubernetes:
 //! `cmd/kubeadm/app/phases/etcd/local.go`).
 
-use super::{Instruction, quoted};
+use super::Instruction;
+use shell_command::ShellCommand;
 
 /// What to do. `node` is the name of the destroyed node, and `working` is one that works.
 #[must_use]
 pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
-    let (node_word, pod) = (quoted(node), quoted(&format!("etcd-{working}")));
-    let pki = "/etc/kubernetes/pki/etcd";
+    let define_etcdctl = ShellCommand::new("etcdctl() { kubectl -n kube-system exec")
+        .arg(format!("etcd-{working}"))
+        .literal("-- etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt")
+        .literal("--cert=/etc/kubernetes/pki/etcd/server.crt")
+        .literal(r#"--key=/etc/kubernetes/pki/etcd/server.key "$@"; }"#);
+    let remove_member = ShellCommand::new("for id in $(etcdctl member list | awk -F ', '")
+        .option("-v name=", node)
+        .literal(r#"'$3 == name { print $1 }'); do etcdctl member remove "$id"; done"#);
     vec![
         Instruction {
             text: format!(
@@ -16,13 +23,9 @@ pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
             ),
             commands: vec![
                 "export KUBECONFIG=/etc/kubernetes/admin.conf".into(),
-                format!("kubectl delete node {node_word}"),
-                format!(
-                    r#"etcdctl() {{ kubectl -n kube-system exec {pod} -- etcdctl --cacert={pki}/ca.crt --cert={pki}/server.crt --key={pki}/server.key "$@"; }}"#
-                ),
-                format!(
-                    r#"for id in $(etcdctl member list | awk -F ', ' -v name={node_word} '$3 == name {{ print $1 }}'); do etcdctl member remove "$id"; done"#
-                ),
+                ShellCommand::new("kubectl delete node").arg(node).into(),
+                define_etcdctl.into(),
+                remove_member.into(),
             ],
         },
         Instruction {

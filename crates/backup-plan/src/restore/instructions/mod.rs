@@ -38,30 +38,3 @@ pub fn numbered(steps: &[Instruction]) -> Vec<String> {
     }
     lines
 }
-
-/// A word of a command line, in quotes if a shell would read it in another way.
-#[must_use]
-pub fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:,=@%+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.into()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_word_with_signs_of_the_shell_stays_one_word() {
-        assert_eq!(
-            quoted("/var/lib/etcd-auto-backup/a"),
-            "/var/lib/etcd-auto-backup/a"
-        );
-        assert_eq!(quoted("a b;$(c)"), "'a b;$(c)'");
-        assert_eq!(quoted("it's"), r"'it'\''s'");
-        assert_eq!(quoted(""), "''");
-    }
-}

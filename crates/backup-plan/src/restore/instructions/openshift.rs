@@ -3,7 +3,8 @@
 //! Compared with openshift/cluster-etcd-operator, `bindata/etcd/{cluster-restore,quorum-restore,disable-etcd}.sh` and `etcd-common-tools` of
 //! the branches `release-4.14` to `release-5.1`, and with "Disaster recovery" in the documentation of 4.17 and 4.22.
 
-use super::{Instruction, quoted};
+use super::Instruction;
+use shell_command::ShellCommand;
 
 /// Where the scripts are.
 pub const SCRIPTS: &str = "/usr/local/bin";
@@ -39,11 +40,15 @@ impl Scripts {
         }
     }
 
-    fn run(self, script: &str) -> String {
+    fn run(self, script: &str) -> ShellCommand {
+        let script = format!("{SCRIPTS}/{script}");
         if self.waits_for_ours {
-            format!("bash <(sed 's/{OUR_CONTAINER}//' {SCRIPTS}/{script})")
+            ShellCommand::new("bash <(sed")
+                .arg(format!("s/{OUR_CONTAINER}//"))
+                .arg(script)
+                .suffix(")")
         } else {
-            format!("{SCRIPTS}/{script}")
+            ShellCommand::from_program(script)
         }
     }
 }
@@ -76,19 +81,14 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
     let (place, command) = match source {
         Source::Backup(directory) => (
             "On the node with the best backup, as root",
-            match scripts.stops_and_keeps {
-                true => format!(
-                    "{} {}",
-                    scripts.run("cluster-restore.sh"),
-                    quoted(directory)
-                ),
+            if scripts.stops_and_keeps {
+                ShellCommand::fragment()
+            } else {
                 // Without this, clients would miss changes.
-                false => format!(
-                    "ETCD_ETCDCTL_RESTORE_ENABLE_BUMP=true {} {}",
-                    scripts.run("cluster-restore.sh"),
-                    quoted(directory)
-                ),
-            },
+                ShellCommand::new("ETCD_ETCDCTL_RESTORE_ENABLE_BUMP=true")
+            }
+            .append(scripts.run("cluster-restore.sh"))
+            .arg(directory),
         ),
         Source::Disk => (
             "On the node with the newest disk, as root",
@@ -97,7 +97,7 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
     };
     steps.push(Instruction {
         text: format!("{place}{why_changed}:"),
-        commands: vec![command],
+        commands: vec![command.into()],
     });
     if !scripts.stops_and_keeps {
         steps.push(Instruction::new(
@@ -125,7 +125,7 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
 fn stop_others(scripts: Scripts) -> Instruction {
     let place = "On each other control-plane node, as root:";
     if scripts.stops_and_keeps {
-        return Instruction::new(place, &[&scripts.run("disable-etcd.sh")]);
+        return Instruction::new(place, &[&scripts.run("disable-etcd.sh").to_string()]);
     }
     Instruction::new(
         place,
@@ -140,14 +140,18 @@ fn stop_others(scripts: Scripts) -> Instruction {
 /// How the etcd operator brings back the other members.
 fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
     let patch = |operator: &str| {
-        format!(
-            r#"oc patch {operator} cluster --type=merge -p '{{"spec": {{"forceRedeploymentReason": "restored-'"$(date +%s)"'"}}}}'"#
-        )
+        ShellCommand::new("oc patch")
+            .arg(operator)
+            .literal("cluster")
+            .flag("--type=merge")
+            .flag(r#"-p '{"spec": {"forceRedeploymentReason": "restored-'"$(date +%s)"'"}}'"#)
+            .to_string()
     };
     let guard = |value: &str| {
-        format!(
-            r#"oc patch etcd cluster --type=merge -p '{{"spec": {{"unsupportedConfigOverrides": {value}}}}}'"#
-        )
+        let patch = format!(r#"{{"spec": {{"unsupportedConfigOverrides": {value}}}}}"#);
+        ShellCommand::new("oc patch etcd cluster --type=merge")
+            .option("-p", patch)
+            .to_string()
     };
     let off = guard(r#"{"useUnsupportedUnsafeNonHANonProductionUnstableEtcd": true}"#);
     let wait = "oc adm wait-for-stable-cluster";

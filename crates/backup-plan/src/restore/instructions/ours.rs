@@ -1,7 +1,8 @@
 //! The commands of `etcd-lifeboat cluster-restore`, on platforms where it restores etcd itself.
 
-use super::{Instruction, quoted};
+use super::Instruction;
 use crate::platform::{Platform, RestoredBy};
+use shell_command::ShellCommand;
 
 /// Says what is the case on a node.
 pub const COMMAND: &str = "etcd-lifeboat cluster-restore";
@@ -24,15 +25,11 @@ pub fn join() -> String {
 /// Begins a new cluster. `source` is a backup, or `--from-this-disk`. `without` are all other members of the old cluster.
 #[must_use]
 pub fn restore(source: &str, without: &[&str]) -> String {
-    if without.is_empty() {
-        format!("{COMMAND} {}", quoted(source))
-    } else {
-        format!(
-            "{COMMAND} {} --without {}",
-            quoted(source),
-            quoted(&without.join(","))
-        )
-    }
+    let without = (!without.is_empty()).then(|| without.join(","));
+    ShellCommand::new(COMMAND)
+        .arg(source)
+        .options("--without", without)
+        .into()
 }
 
 /// Starts what waits on the restored node until a person has looked.
@@ -65,14 +62,19 @@ pub fn get_program(platform: Platform, image: &str) -> Option<Instruction> {
         Platform::OpenShift | Platform::MicroShift | Platform::Talos => return None,
         _ => "ctr -n k8s.io",
     };
-    let image = quoted(image);
+
     let dir = "/run/lifeboat-image";
+    let ctr = |command| ShellCommand::new(ctr).literal(command);
+    let mount = ctr("images mount --rw").arg(image).arg(dir);
+    let install = ShellCommand::new("install -m 0755")
+        .arg(format!("{dir}/etcd-lifeboat"))
+        .literal("/usr/local/bin/");
     Some(Instruction {
         text: "If `etcd-lifeboat` is not on the node, take it from its image. If the shell does not find it then, write `/usr/local/bin/etcd-lifeboat`:".into(),
         commands: vec![
-            format!("mkdir -p {dir} && {ctr} images mount --rw {image} {dir}"),
-            format!("install -m 0755 {dir}/etcd-lifeboat /usr/local/bin/"),
-            format!("{ctr} images unmount --rm {dir}"),
+            ShellCommand::new("mkdir -p").arg(dir).and(mount).into(),
+            install.into(),
+            ctr("images unmount --rm").arg(dir).into(),
         ],
     })
 }
@@ -93,7 +95,11 @@ pub const ONE_AT_A_TIME: &str = "Switch lost machines on one at a time, and stan
 #[must_use]
 pub fn look(platform: Platform) -> Vec<String> {
     let config = platform.admin_kubeconfig();
-    let config = config.map(|path| format!("export KUBECONFIG={path}"));
+    let config = config.map(|path| {
+        ShellCommand::new("export")
+            .option("KUBECONFIG=", path)
+            .to_string()
+    });
     let shows = ["kubectl get nodes", "kubectl get pods -A"].map(String::from);
     config.into_iter().chain(shows).collect()
 }

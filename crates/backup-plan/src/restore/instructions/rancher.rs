@@ -4,8 +4,9 @@
 //! `docs/install/ha.md` (commit 9477b7b), k3s-io/k3s, `pkg/cli/server/server.go` and `pkg/cluster/bootstrap.go`, and rancher/rke2,
 //! `bundle/bin/rke2-killall.sh` (commit 6ce1a80).
 
-use super::{Instruction, quoted};
+use super::Instruction;
 use crate::platform::rancher::Server;
+use shell_command::ShellCommand;
 
 /// Where the data of the restored cluster is from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,13 +26,14 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     let mut place = format!("On {first}");
     if let Source::Backup(backup) = source {
         steps.push(Instruction {
-            text: format!(
-                "On {first}, make a snapshot whose revision is higher than all before:"
-            ),
-            commands: vec![format!(
-                "raised=$(etcd-lifeboat restore {} --bump-revision auto --to-snapshot /root | head -n 1)",
-                quoted(backup)
-            )],
+            text: format!("On {first}, make a snapshot whose revision is higher than all before:"),
+            commands: vec![
+                ShellCommand::new("raised=$(etcd-lifeboat restore")
+                    .arg(backup)
+                    .flag("--bump-revision auto --to-snapshot /root")
+                    .pipe(ShellCommand::new("head -n 1)"))
+                    .into(),
+            ],
         });
         place = "There".into();
         // With a bucket in the configuration, the path would be looked for there.
@@ -48,7 +50,7 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     };
     steps.push(Instruction {
         text: format!("There, when that command has ended by itself:{put_back}"),
-        commands: vec![format!("systemctl start {unit}")],
+        commands: vec![ShellCommand::new("systemctl start").arg(unit).into()],
     });
     steps.push(rejoin(server, &format!("{others}, one after another")));
     steps
@@ -67,7 +69,9 @@ pub fn replace(server: &Server) -> Vec<Instruction> {
     vec![
         Instruction::new(
             "Look at the log of this server, and start it again. Only if that does not help, go on. On a server that works:",
-            &[&format!("{kubectl} delete node NAME-OF-THIS-NODE")],
+            &[&ShellCommand::new(kubectl)
+                .literal("delete node NAME-OF-THIS-NODE")
+                .to_string()],
         ),
         Instruction {
             text: format!("On this server{ends}:"),
@@ -78,18 +82,19 @@ pub fn replace(server: &Server) -> Vec<Instruction> {
 }
 
 fn stop(server: &Server) -> Instruction {
-    let stop = format!("systemctl stop {}", server.unit);
+    let stop = ShellCommand::new("systemctl stop")
+        .arg(server.unit)
+        .to_string();
     if server.name != "rke2" {
         return Instruction::new("On every server:", &[&stop]);
     }
-    let place = if server.has_usual_data_dir() {
-        String::new()
-    } else {
-        format!("RKE2_DATA_DIR={} ", quoted(&server.data_dir))
-    };
+    let data_dir = (!server.has_usual_data_dir()).then_some(&server.data_dir);
+    let kill_all = ShellCommand::fragment()
+        .options("RKE2_DATA_DIR=", data_dir)
+        .literal("rke2-killall.sh");
     Instruction::new(
         "On every server. The second command ends every pod of the server, not only etcd, which would go on without it:",
-        &[&stop, &format!("{place}rke2-killall.sh")],
+        &[&stop, &kill_all.to_string()],
     )
 }
 
@@ -125,20 +130,25 @@ pub fn rejoin(server: &Server, others: &str) -> Instruction {
     let address = server.address.as_deref();
     let address = address.unwrap_or("ADDRESS-OF-THE-RESTORED-SERVER");
     let parts = format!("/etc/rancher/{name}/config.yaml.d");
-    let (db, token) = (
-        quoted(&format!("{data_dir}/server/db")),
-        quoted(&format!("{data_dir}/server/token")),
-    );
+    let db = format!("{data_dir}/server/db");
+    let write_config = ShellCommand::new(r"printf 'server: %s\ntoken-file: %s\n'")
+        .arg(format!("https://{address}:{port}"))
+        .arg(format!("{data_dir}/server/token"))
+        .redirect(format!("{parts}/99-join.yaml"));
+    let move_db = ShellCommand::new("mv")
+        .arg(&db)
+        .arg(&db)
+        .suffix(".$(date +%s)");
     Instruction {
         text: format!(
             "On {others}. The file lets it join a server that works: without `server`, as on the first server of many clusters, it would begin an empty cluster of its own."
         ),
         commands: vec![
-            format!("mkdir -p {parts}"),
-            format!(
-                r"printf 'server: %s\ntoken-file: %s\n' https://{address}:{port} {token} > {parts}/99-join.yaml"
-            ),
-            format!("mv {db} {db}.$(date +%s) && systemctl start {unit}"),
+            ShellCommand::new("mkdir -p").arg(parts).into(),
+            write_config.into(),
+            move_db
+                .and(ShellCommand::new("systemctl start").arg(unit))
+                .into(),
         ],
     }
 }

@@ -1,6 +1,7 @@
 //! The flags for the connection to a member, and the environment variables of etcdctl for the same purpose.
 
 use backup_store::member::{Connection, User};
+use shell_command::ShellCommand;
 use std::path::PathBuf;
 
 /// Flags for the connection to a member.
@@ -71,7 +72,9 @@ impl UserArgs {
             None => (
                 user.as_str(),
                 std::env::var("ETCDCTL_PASSWORD").map_err(|_| {
-                    format!("--user {user} has no password: give --user {user}:PASSWORD or set ETCDCTL_PASSWORD")
+                    let flag =
+                        ShellCommand::fragment().option("--user", format!("{user}:PASSWORD"));
+                    format!("--user {user} has no password: give {flag} or set ETCDCTL_PASSWORD")
                 })?,
             ),
         };

@@ -8,6 +8,7 @@ use backup_store::member::Connection;
 use backup_store::node::host_root::HostRoot;
 use backup_store::node::own_address::is_here;
 use backup_store::run::RunSettings;
+use shell_command::ShellCommand;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -295,7 +296,8 @@ fn own_endpoint(endpoints: &str) -> Result<String, String> {
             .map(|endpoint| (*endpoint).to_string())
             .ok_or_else(|| {
                 format!(
-                    "none of --endpoints {endpoints} is on this node: give only the endpoint of this node's member"
+                    "none of {} is on this node: give only the endpoint of this node's member",
+                    ShellCommand::fragment().option("--endpoints", endpoints)
                 )
             }),
     }

@@ -2,6 +2,7 @@
 
 use backup_plan::retention::Policy;
 use clap::ValueEnum;
+use shell_command::ShellCommand;
 
 /// Number of backups to keep if `RetentionNumber` has no number.
 pub(crate) const DEFAULT_NUMBER: u64 = 15;
@@ -36,7 +37,8 @@ impl RetentionArgs {
     pub(crate) fn policy(&self, kind: Type, default_number: u64) -> Result<Policy, String> {
         let misplaced = |flag: &str, kind: &str| {
             Err(format!(
-                "{flag} needs --type {kind}: leave it out or change --type"
+                "{flag} needs {}: leave it out or change --type",
+                ShellCommand::fragment().option("--type", kind)
             ))
         };
         match kind {

@@ -10,6 +10,7 @@ use backup_store::past::{About, Changes, Counts, Past, When};
 use backup_store::repository::Repository;
 use kubernetes_objects::selection::{ALL, Part, Selection, named};
 use kubernetes_objects::{Resource, built_in, stored};
+use shell_command::ShellCommand;
 use std::cell::{OnceCell, RefCell};
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -100,8 +101,8 @@ impl ObjectSource {
             Err(_) => usual(),
         };
         if let ([root], true) = (roots.as_slice(), is_first) {
-            let prefix = name(root);
-            output::note(&format!("of the API server with --etcd-prefix {prefix}"));
+            let flag = ShellCommand::fragment().option("--etcd-prefix", name(root));
+            output::note(&format!("of the API server with {flag}"));
         }
         *self.roots.borrow_mut() = Some((when, roots.clone()));
         Ok(roots)

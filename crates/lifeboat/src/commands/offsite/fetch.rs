@@ -7,12 +7,12 @@ use crate::cli::output;
 use crate::cli::report;
 use anyhow::Context;
 use backup_plan::moment::moment;
-use backup_plan::restore::instructions::quoted;
 use backup_store::disk::durable_file;
 use backup_store::repository::Repository;
 use backup_store::restore::LATEST;
 use jiff::{Timestamp, Zoned};
 use offsite::sealed::Identities;
+use shell_command::ShellCommand;
 use std::path::{Path, PathBuf};
 
 /// Bring a copy back, as a proven backup
@@ -53,8 +53,10 @@ fn hold(to: &Path, place: &Path) {
     });
     if let Some(name) = held {
         output::note(&format!(
-            "it is held: retention does not remove it. When you do not need it any more: etcd-lifeboat hold --release {name} --backup-path {}",
-            quoted(&to.display().to_string())
+            "it is held: retention does not remove it. When you do not need it any more: {}",
+            ShellCommand::new("etcd-lifeboat hold --release")
+                .arg(name)
+                .option("--backup-path", to.display())
         ));
     }
 }

@@ -5,6 +5,7 @@ use crate::cli::exit_code;
 use crate::cli::output;
 use offsite::fetch::{Copy, copies};
 use offsite::prune::prune;
+use shell_command::ShellCommand;
 use std::collections::BTreeSet;
 
 /// Remove copies whose time has ended
@@ -72,8 +73,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     }
     if pruned.removed + pruned.kept + pruned.refused == 0 {
         output::note(&format!(
-            "warning: there is no such copy: `etcd-lifeboat offsite list {}` shows all nodes and clusters",
-            store.name()
+            "warning: there is no such copy: `{}` shows all nodes and clusters",
+            ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
         ));
     }
     if pruned.refused == 0 {

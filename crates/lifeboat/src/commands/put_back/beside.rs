@@ -13,6 +13,7 @@ use kube::Client;
 use kubernetes_objects::put_back::{Id, uses_claim, volumes_in_question};
 use operator::api_error_message;
 use serde_json::Value;
+use shell_command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What decides how many pods a workload has.
@@ -262,8 +263,11 @@ pub(super) async fn earlier_deletion(
     let mut earlier = marks.filter(|mark| at.duration_since(*mark) > SignedDuration::from_secs(2));
     let before = earlier.next()?;
     let before = before.checked_sub(SignedDuration::from_secs(1)).ok()?;
+    let command = ShellCommand::new("kubectl lifeboat put-back")
+        .arg(format!("namespace/{name}"))
+        .option("--at", before);
     Some(format!(
-        "namespace {name} was deleted before that, too. What it had then comes back with: kubectl lifeboat put-back namespace/{name} --at {before}"
+        "namespace {name} was deleted before that, too. What it had then comes back with: {command}"
     ))
 }
 
@@ -299,9 +303,12 @@ pub(super) async fn emptied_before(
     let deleted: Vec<_> = deleted.collect();
     let kinds: BTreeSet<_> = deleted.iter().cloned().collect();
     let what = Vec::from_iter(kinds).join(",");
+    let command = ShellCommand::new("kubectl lifeboat put-back")
+        .arg(what)
+        .option("-n", name);
     (!deleted.is_empty()).then(|| {
         format!(
-            "{} more were deleted in the hour before that. To bring them back, too: kubectl lifeboat put-back {what} -n {name}",
+            "{} more were deleted in the hour before that. To bring them back, too: {command}",
             deleted.len()
         )
     })

@@ -7,6 +7,7 @@ use kubernetes_objects::put_back::{Action, Id, Plan, needs};
 use kubernetes_objects::{FieldChange, difference};
 use operator::api_error_message;
 use serde_json::{Value, json};
+use shell_command::{ShellCommand, quote};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A `CronJob` that goes on makes up for the last time that it has missed.
@@ -115,11 +116,14 @@ async fn name_missing(api: &mut Api, plan: &mut Plan) {
             }
         }
         if !missing.is_empty() {
+            // The API server accepts any text as a name in a volume source.
+            let names = Vec::from_iter(missing.iter().map(quote)).join(", ");
+            let command = ShellCommand::new("kubectl lifeboat put-back")
+                .args(&missing)
+                .option("-n", &item.id.namespace)
+                .flag("--yes");
             item.notes.push(format!(
-                "its pods do NOT START without {}. Bring it back first: kubectl lifeboat put-back {} -n {} --yes",
-                missing.join(", "),
-                missing.join(" "),
-                item.id.namespace
+                "its pods do NOT START without {names}. Bring it back first: {command}"
             ));
         }
     }

@@ -5,6 +5,7 @@ use crate::cli::output;
 use kubernetes_objects::put_back::{Action, Id, Wishes, plan};
 use operator::api_error_message;
 use serde_json::{Value, json};
+use shell_command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
 
 const CLAIM: &str = "PersistentVolumeClaim";
@@ -69,8 +70,12 @@ pub(super) async fn keep_disks(
         )
     };
     for (volume, patch) in endangered(api, past).await.map_err(failed)? {
-        let name = output::one_line(&Id::of(&volume).name);
-        let command = format!("kubectl patch pv {name} --type=merge -p '{patch}'");
+        let name = Id::of(&volume).name;
+        let command = ShellCommand::new("kubectl patch pv")
+            .arg(&name)
+            .flag("--type=merge")
+            .option("-p", &patch);
+        let name = output::one_line(&name);
         if !is_allowed {
             output::note(&format!(
                 "the disk of volume {name} is about to be deleted. Run this at once, or add --yes: {command}"

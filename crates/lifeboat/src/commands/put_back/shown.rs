@@ -5,6 +5,7 @@ use crate::cli::output;
 use crate::commands::objects::print::local;
 use jiff::Timestamp;
 use kubernetes_objects::put_back::{Action, Item, Plan};
+use shell_command::ShellCommand;
 use std::collections::BTreeMap;
 
 /// The plan for people: what happens, and why the rest stays out.
@@ -31,7 +32,10 @@ pub(super) fn shown(plan: &Plan, at: Option<Timestamp>) -> String {
         let again = "run this command again";
         let notes = item.notes.join("; ");
         let notes = match at {
-            Some(at) => notes.replace(again, &format!("{again} with --at {at}")),
+            Some(at) => {
+                let at = ShellCommand::fragment().option("--at", at);
+                notes.replace(again, &format!("{again} with {at}"))
+            }
             None => notes,
         };
         let notes = output::one_line(&notes);
