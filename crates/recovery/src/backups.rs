@@ -24,7 +24,7 @@ pub(super) fn recorded_member(backup_path: &Path) -> Option<ClusterMember> {
         .filter_map(|entry| Some((entry.record()?, entry)));
     // An imported backup describes this node only if it has made none, as on a new machine.
     let (newest, _) = records
-        .max_by_key(|(record, entry)| (!entry.is_imported(), record.sequence, &entry.name))?;
+        .max_by_key(|(record, entry)| (!entry.is_secondary, record.sequence, &entry.name))?;
     let mut members = newest.members.iter();
     let own = members.find(|member| member.id == newest.member.id)?;
     Some(own.clone()).filter(|own| !own.name.is_empty() && !own.peer_urls.is_empty())

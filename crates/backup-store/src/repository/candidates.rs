@@ -23,20 +23,20 @@ impl Repository {
     }
 
     /// Like [`candidates`](Self::candidates), but imported backups are ordered before the newest
-    /// local one. Retention takes the newest backup to be that of the running cluster.
-    pub(crate) fn retention_candidates(
+    /// local one, whose cluster is then taken to be the running one and is protected as such.
+    pub(crate) fn candidates_local_newest(
         &self,
         entries: &[Entry],
         progress: &dyn Fn(),
     ) -> Vec<Candidate> {
-        let local = entries.iter().filter(|entry| !entry.is_imported());
+        let local = entries.iter().filter(|entry| !entry.is_secondary);
         let local = local
             .filter_map(Entry::candidate)
             .filter(|one| one.verified);
         let newest = local.map(|one| one.sequence).max();
         let candidates = entries.iter().filter_map(|entry| {
             let mut candidate = entry.candidate()?;
-            if let Some(newest) = newest.filter(|_| entry.is_imported()) {
+            if let Some(newest) = newest.filter(|_| entry.is_secondary) {
                 candidate.sequence = candidate.sequence.min(newest.saturating_sub(1));
             }
             Some(candidate)

@@ -31,8 +31,6 @@ const OWNER_RIGHTS: u32 = 0o700;
 #[derive(Debug, Clone)]
 pub struct Repository {
     root: PathBuf,
-    /// A volume holds nothing but copies, so its backups count as local wherever they were made.
-    is_volume: bool,
 }
 
 /// The right to change a repository, until it is dropped or the process ends. It owns the repository, so that it can go to the
@@ -58,28 +56,14 @@ impl Repository {
         if !root.is_dir() {
             return Err(RepositoryError::NotADirectory { root: root.into() });
         }
-        Ok(Repository::at(root.into()))
-    }
-
-    fn at(root: PathBuf) -> Self {
-        Repository {
-            root,
-            is_volume: false,
-        }
-    }
-
-    /// Treats the repository as a volume that receives copies of a node's backups.
-    pub(crate) fn into_volume(self) -> Self {
-        Repository {
-            is_volume: true,
-            ..self
-        }
+        Ok(Repository { root: root.into() })
     }
 
     /// Whether a run has recorded that it makes backups here.
-    #[must_use]
-    pub fn has_identity(&self) -> bool {
-        self.root.join(provenance::FILE).exists()
+    pub fn has_identity(&self) -> Result<bool, RepositoryError> {
+        let path = self.root.join(provenance::FILE);
+        let identity = Identity::read(&self.root).map_err(RepositoryError::io("read", &path))?;
+        Ok(identity.is_some())
     }
 
     /// Opens the repository of this node, and gives the owner of its directory its own rights back. Changes nothing else.
@@ -199,7 +183,7 @@ impl Repository {
         for name in self.names()? {
             let root = self.root.join(&name);
             if let Some(etcd) = other_etcd(&name, &root) {
-                others.push((etcd.to_string(), Repository::at(root)));
+                others.push((etcd.to_string(), Repository { root }));
             }
         }
         Ok(others)
@@ -231,14 +215,14 @@ impl Repository {
             }
             let kind = Kind::of(&path, &name);
             let provenance = match &kind {
-                Kind::Backup(backup) if self.is_volume && !backup.record.is_brought => {
-                    Some(Provenance::Local)
-                }
                 Kind::Backup(backup) => Some(Provenance::of(&backup.record, identity.as_ref())),
                 _ => None,
             };
+            let is_secondary = provenance == Some(Provenance::Downloaded)
+                || provenance == Some(Provenance::Copied) && identity.is_some();
             entries.push(Entry {
                 provenance,
+                is_secondary,
                 disk_bytes: disk_bytes(&path),
                 held: path.join(HOLD_FILE).symlink_metadata().is_ok(),
                 name,
@@ -263,7 +247,7 @@ impl Repository {
     /// all that is known about the cluster.
     pub fn entries_local_first(&self) -> Result<Vec<Entry>, RepositoryError> {
         let mut entries = self.entries()?;
-        entries.sort_by_key(Entry::is_imported);
+        entries.sort_by_key(|entry| entry.is_secondary);
         Ok(entries)
     }
 

@@ -21,6 +21,10 @@ pub struct Entry {
     pub held: bool,
     /// Where the backup comes from. `None` if the entry is not a readable backup.
     pub provenance: Option<Provenance>,
+    /// Whether it is an imported backup that ranks below the local ones for retention and reading.
+    /// A directory without an ID, such as a volume or a collection of exports, holds nothing but
+    /// copies, so only downloads rank lower there.
+    pub is_secondary: bool,
 }
 
 #[derive(Debug, Clone)]

@@ -42,13 +42,13 @@ impl Provenance {
         }
     }
 
-    /// `identity` is `None` until the first run that records one.
+    /// `identity` is `None` until the first run that records one, and while it is unreadable.
     pub(super) fn of(record: &Record, identity: Option<&Identity>) -> Self {
         if record.is_brought {
             return Provenance::Downloaded;
         }
         let is_local = match (&record.repository_id, identity) {
-            (Some(id), Some(identity)) => *id == identity.id,
+            (Some(id), Some(identity)) => *id == identity.id || identity.previous_ids.contains(id),
             (Some(_), None) => false,
             (None, Some(identity)) => identity.sources.contains(&Source::of(record)),
             // Older versions recorded nothing, and an upgrade must not stop their uploads.
@@ -66,6 +66,9 @@ impl Provenance {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Identity {
     id: String,
+    /// An administrator adds IDs here to adopt the backups of a directory that lost this file.
+    #[serde(default)]
+    previous_ids: Vec<String>,
     /// What has been backed up here. This identifies backups without a repository ID: an older
     /// version does not write it, and drops it when it rewrites metadata.
     #[serde(default)]
@@ -88,10 +91,15 @@ impl Source {
 }
 
 impl Identity {
-    /// Returns `None` if the file is missing or corrupt.
+    /// Returns `None` if the file is missing. A corrupt file is an error, so that it is reported
+    /// and left for repair instead of being replaced by a new ID.
     pub(super) fn read(root: &Path) -> io::Result<Option<Self>> {
         match read_small(&root.join(FILE), MAX_BYTES) {
-            Ok(json) => Ok(serde_json::from_slice(&json).ok()),
+            Ok(json) => serde_json::from_slice(&json).map(Some).map_err(|error| {
+                io::Error::other(format!(
+                    "the file is corrupt ({error}); repair or remove it"
+                ))
+            }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -103,6 +111,7 @@ impl Identity {
         filled.map_err(|_| io::Error::other("cannot get random bytes"))?;
         Ok(Identity {
             id: hex(&bytes),
+            previous_ids: Vec::new(),
             sources: Vec::new(),
         })
     }

@@ -60,7 +60,8 @@ fn plan(
     progress: &dyn Fn(),
 ) -> Result<Decision, RepositoryError> {
     let all = repository.entries()?;
-    let (imported, local): (Vec<_>, Vec<_>) = all.iter().cloned().partition(Entry::is_imported);
+    let (imported, local): (Vec<_>, Vec<_>) =
+        all.iter().cloned().partition(|entry| entry.is_secondary);
     let mut decision = plan_among(repository, &local, keep, origin, progress)?;
     if !imported.is_empty() {
         let is_imported = |name: &String| imported.iter().any(|entry| entry.name == *name);
@@ -85,7 +86,7 @@ fn plan_among(
     origin: Option<&str>,
     progress: &dyn Fn(),
 ) -> Result<Decision, RepositoryError> {
-    let candidates = repository.retention_candidates(entries, progress);
+    let candidates = repository.candidates(entries, progress);
     let removals = removals(
         repository,
         entries,
@@ -191,7 +192,7 @@ pub fn planned_forgetting(
     repository: &Repository,
     name: &str,
 ) -> Result<Result<Vec<Removal>, NotForgotten>, RepositoryError> {
-    let candidates = repository.retention_candidates(&repository.entries()?, &|| ());
+    let candidates = repository.candidates_local_newest(&repository.entries()?, &|| ());
     Ok(forgotten(&candidates, name))
 }
 

@@ -188,7 +188,7 @@ impl Room<'_> {
         let progress = || {
             let _ = self.monitor.advance(0);
         };
-        let reading = || self.repository.retention_candidates(&entries, &progress);
+        let reading = || self.repository.candidates_local_newest(&entries, &progress);
         let known = self.candidates.get_or_init(reading);
         let left = entries.iter().filter_map(|entry| {
             let known = known.iter().find(|one| one.name == entry.name)?;

@@ -41,7 +41,7 @@ fn known_of(repository: &Repository, entries: &[Entry]) -> Vec<KnownBackup> {
             at: taken_at(record),
             cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap_or_default(),
             order: record.sequence,
-            is_imported: entry.is_imported(),
+            is_secondary: entry.is_secondary,
             cluster: record.cluster.clone(),
             keys: record.snapshot.total_keys,
         })
@@ -182,7 +182,7 @@ impl Timeline {
         let backup = self
             .backups
             .iter()
-            .max_by_key(|one| (!one.is_imported, one.order));
+            .max_by_key(|one| (!one.is_secondary, one.order));
         let has_backup = |life| self.backups.iter().any(|one| one.life == life);
         let since = self.segments.last().filter(|(name, life)| {
             !has_backup(*life) && backup.is_none_or(|backup| backup.at <= name.until)

@@ -26,7 +26,7 @@ pub struct KnownBackup {
     pub(super) cluster_id: u64,
     /// Counts the backups of the repository.
     pub(super) order: u64,
-    pub(super) is_imported: bool,
+    pub(super) is_secondary: bool,
     /// What people know the cluster by.
     pub(super) cluster: Option<ClusterRecord>,
     pub(super) keys: u64,

@@ -29,7 +29,7 @@ pub enum TransferError {
     },
     /// The only verified backups in the repository were made elsewhere.
     #[error(
-        "{root} has no verified backup that this node made, only imported ones: {imported}; make a backup first"
+        "{root} has no verified backup that this node made, only imported ones: {imported}; make a backup first, or restore .repository.json if the directory was moved without it"
     )]
     OnlyImported {
         /// The repository.

@@ -28,12 +28,8 @@ pub fn send(
     name: Option<&str>,
     out: impl Write,
 ) -> Result<(), TransferError> {
-    // A volume has no identity, because no backups are made there.
-    let backup = if repository.has_identity() {
-        chosen(repository, name)?
-    } else {
-        chosen(&repository.clone().into_volume(), name)?
-    };
+    // Unlike `chosen`, this also accepts the copies that make up a volume.
+    let backup = choose(repository, name, |entry| entry.is_secondary)?;
     let send_error = |source| TransferError::Send {
         name: backup.name().into(),
         source,
@@ -62,10 +58,18 @@ pub fn send(
 /// # Errors
 /// There is no such backup, or the repository cannot be read.
 pub fn chosen(repository: &Repository, name: Option<&str>) -> Result<Backup, TransferError> {
+    choose(repository, name, Entry::is_imported)
+}
+
+fn choose(
+    repository: &Repository,
+    name: Option<&str>,
+    is_skipped: fn(&Entry) -> bool,
+) -> Result<Backup, TransferError> {
     let entries = repository.entries()?;
     let wanted = |entry: &&Entry| match (name, entry.candidate()) {
         (Some(name), Some(candidate)) => candidate.name == name,
-        (None, Some(candidate)) => candidate.verified && !entry.is_imported(),
+        (None, Some(candidate)) => candidate.verified && !is_skipped(entry),
         (_, None) => false,
     };
     let found = entries.iter().find(wanted);
@@ -74,6 +78,8 @@ pub fn chosen(repository: &Repository, name: Option<&str>) -> Result<Backup, Tra
     }
     let root = repository.root().to_path_buf();
     let Some(name) = name else {
+        // If the ID is unreadable, that is why the backups appear to be imported.
+        repository.has_identity()?;
         return Err(match describe_imported(&entries) {
             Some(imported) => TransferError::OnlyImported { root, imported },
             None => TransferError::NoneProven { root },

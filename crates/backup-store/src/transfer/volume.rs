@@ -74,7 +74,7 @@ pub fn copy_new(
     policy: Policy,
     monitor: &dyn Monitor,
 ) -> Result<Copied, VolumeError> {
-    let locked = Arc::new(Repository::create(volume)?.into_volume().lock()?);
+    let locked = Arc::new(Repository::create(volume)?.lock()?);
     let mut done = Copied::default();
     for (name, error) in locked.sweep()?.stuck {
         done.warnings.push(format!("cannot remove {name}: {error}"));

@@ -32,10 +32,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return Ok(exit_code::USAGE);
     }
     let repository = Repository::open_own(&args.backup_path)?;
-    if args.name.is_none()
-        && repository.has_identity()
-        && let Some(imported) = describe_imported(&repository.entries()?)
-    {
+    let mut skipped = repository.entries()?;
+    skipped.retain(|entry| entry.is_secondary && args.name.is_none());
+    if let Some(imported) = describe_imported(&skipped) {
         output::note(&format!(
             "skipped backups that this node did not make: {imported}; give a name to send one of them"
         ));

@@ -228,3 +228,52 @@ fn backups_of_an_older_version_remain_local_after_an_upgrade_and_a_new_node_name
     assert!(said.contains(&format!("{SKIPPED}: {foreign}")), "{said}");
     assert_eq!(uploaded(&stage), [newest, lost], "{said}");
 }
+
+#[test]
+fn a_collection_of_exports_keeps_its_newest_and_a_lost_id_can_be_restored() {
+    let Some(stage) = Stage::set() else {
+        return;
+    };
+    let (backups, exports) = (stage.path("backups"), stage.path("exports"));
+    stage.write(3);
+    let (old, new) = (stage.back_up(), stage.back_up());
+    for name in [&old, &new] {
+        copy_by_hand(&backups.join(name), &exports);
+    }
+    remove_repository_id(&exports.join(&old));
+    let keep_one = ["--type", "RetentionNumber", "--max-number-of-backups", "1"];
+    stage.run(
+        &[
+            &["prune-backups", "--backup-path", text(&exports)],
+            &keep_one[..],
+        ]
+        .concat(),
+    );
+    assert_eq!(names(&exports, "backup"), [new.as_str()]);
+
+    let file = backups.join(".repository.json");
+    let read = || serde_json::from_slice::<Value>(&std::fs::read(&file).unwrap()).unwrap();
+    let lost = read()["id"].clone();
+    std::fs::write(&file, "{").unwrap();
+    for command in [
+        stage.copy_command(),
+        backup_command(&stage.server, &backups, &[]),
+    ] {
+        let said = told(&stage.output_of(command));
+        assert!(
+            said.contains(".repository.json: the file is corrupt"),
+            "{said}"
+        );
+    }
+    std::fs::remove_file(&file).unwrap();
+    stage.back_up();
+    assert_eq!(provenance(&backups, &new), "copied");
+    let mut identity = read();
+    identity["previous_ids"] = vec![lost].into();
+    std::fs::write(&file, identity.to_string()).unwrap();
+    assert!(
+        list(&backups)
+            .iter()
+            .all(|line| line["provenance"] == "local")
+    );
+}

@@ -169,8 +169,9 @@ pub async fn nodes(client: &Client) -> Result<Vec<String>, String> {
         })?,
     };
     let newest = |node: &NodeBackup| {
-        let backups = node.status.iter().flat_map(|status| &status.backups);
-        std::cmp::Reverse(backups.map(|backup| backup.name.clone()).max())
+        // The first entry is the newest backup that the node made. Imported ones may follow.
+        let mut backups = node.status.iter().flat_map(|status| &status.backups);
+        std::cmp::Reverse(backups.next().map(|backup| backup.name.clone()))
     };
     all.sort_by_key(newest);
     Ok(all.iter().map(ResourceExt::name_any).collect())
