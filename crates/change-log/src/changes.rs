@@ -11,7 +11,7 @@ use etcd_file::finding::printable;
 use etcd_file::mvcc::{RecordKey, Revision};
 use etcd_file::sorter::{Sorted, Sorter};
 use etcd_file::{Progress, ScratchSource};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// So many records that are the same in the database show that the log is of its life of the cluster.
@@ -226,11 +226,25 @@ impl History<'_> {
         })
     }
 
-    /// How many seconds a lease lives. `None` if it had ended when the log was read.
-    #[must_use]
-    pub fn ttl_s(&self, lease: i64) -> Option<i64> {
-        let mut heads = self.opened().map(|(_, segment)| segment.head());
-        heads.find_map(|head| head.leases.get(&lease).copied())
+    /// The TTLs of leases in seconds, by ID. Those that had ended when the log was read are
+    /// missing.
+    ///
+    /// # Errors
+    /// A segment cannot be read.
+    pub fn ttls_s(&self, leases: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, InSegment> {
+        let mut found = BTreeMap::new();
+        for (index, (_, segment)) in self.opened().enumerate() {
+            if found.len() == leases.len() {
+                break;
+            }
+            let known = segment.read_leases();
+            for (lease, ttl_s) in known.map_err(|error| InSegment { index, error })? {
+                if leases.contains(&lease) {
+                    found.entry(lease).or_insert(ttl_s);
+                }
+            }
+        }
+        Ok(found)
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the log knows about keys: every version, every deletion, and the state at a revision.
 
+use crate::marks::Marks;
 use crate::merged::{InSegment, Merged};
 use crate::record::{Kind, Record};
 use crate::{Mark, Position, Segment, SegmentName};
@@ -46,24 +47,41 @@ pub struct Around {
 /// The log of one life of a cluster.
 pub struct History<'f> {
     names: Vec<SegmentName>,
+    /// With trimmed heads.
     segments: Vec<Segment<'f>>,
-    marks: Vec<Mark>,
+    /// For each segment, the index of the last one that follows it without a gap and leaves out the
+    /// same keys.
+    alike_until: Vec<usize>,
+    marks: Marks,
 }
 
 impl<'f> History<'f> {
     /// Takes segments of one life of a cluster. Those that cannot be read are missing, and count as a gap.
+    ///
+    /// A head can be large, so open each segment only when the iterator is asked for it.
     #[must_use]
-    pub fn of(mut segments: Vec<Segment<'f>>) -> Self {
-        segments.retain(|segment| segment.head().name().is_some());
-        segments.sort_by_key(|segment| segment.head().name().map(|name| name.order()));
-        let heads = || segments.iter().map(Segment::head);
-        let mut marks: Vec<_> = heads().flat_map(|head| head.marks.clone()).collect();
-        marks.sort();
-        marks.dedup();
+    pub fn of(segments: impl IntoIterator<Item = Segment<'f>>) -> Self {
+        let mut marks = Vec::new();
+        let named = segments.into_iter().filter_map(|mut segment| {
+            let name = segment.head().name()?;
+            marks.push(Marks::new(segment.trim_head()));
+            Some((name, segment))
+        });
+        let mut named: Vec<_> = named.collect();
+        named.sort_by_key(|(name, _)| name.order());
+        let mut alike_until = Vec::new();
+        for run in named.chunk_by(|(name, one), (next_name, next)| {
+            name.is_followed_by(next_name) && one.head().left_out == next.head().left_out
+        }) {
+            let end = alike_until.len() + run.len();
+            alike_until.resize(end, end - 1);
+        }
+        let (names, segments) = named.into_iter().unzip();
         History {
-            names: heads().filter_map(|head| head.name()).collect(),
-            marks,
+            names,
             segments,
+            alike_until,
+            marks: Marks::union(&marks),
         }
     }
 
@@ -193,14 +211,15 @@ impl<'f> History<'f> {
 
     /// Up to where each change of a key is known, if the segment has it.
     fn known_until(&self, key: &[u8], segment: usize) -> Position {
-        let names = self.names.get(segment..).unwrap_or_default();
-        let follow = names.iter().zip(names.iter().skip(1));
-        let more = follow
-            .zip(segment + 1..)
-            .take_while(|((one, next), index)| {
-                one.is_followed_by(next) && !self.leaves_out(*index, key)
-            });
-        let last = names.get(more.count());
+        let mut last = segment;
+        while let Some([one, next]) = self.names.get(last..last + 2)
+            && one.is_followed_by(next)
+            && !self.leaves_out(last + 1, key)
+            && let Some(end) = self.alike_until.get(last + 1)
+        {
+            last = *end;
+        }
+        let last = self.names.get(last);
         last.map_or(Position::end_of(0), |name| name.to)
     }
 
@@ -256,25 +275,15 @@ impl<'f> History<'f> {
     /// When a revision was made: between two readings of the database.
     #[must_use]
     pub fn time_of(&self, revision: i64) -> Around {
-        let next = self.marks.partition_point(|mark| mark.revision < revision);
-        Around {
-            after: next
-                .checked_sub(1)
-                .and_then(|index| self.marks.get(index))
-                .copied(),
-            until: self.marks.get(next).copied(),
-        }
+        let (after, until) = self.marks.around_revision(revision);
+        Around { after, until }
     }
 
     /// The revisions around a time. If the clock was set back and showed the time twice, the later moment counts.
     #[must_use]
     pub fn revisions_at(&self, time: Timestamp) -> Around {
-        let after = self.marks.iter().rposition(|mark| mark.at <= time);
-        let next = after.map_or(0, |index| index + 1);
-        Around {
-            after: after.and_then(|index| self.marks.get(index)).copied(),
-            until: self.marks.get(next).copied(),
-        }
+        let (after, until) = self.marks.around_time(time);
+        Around { after, until }
     }
 }
 

@@ -18,6 +18,7 @@ mod error;
 mod head;
 mod history;
 mod limits;
+mod marks;
 mod merged;
 mod name;
 pub mod places;
@@ -28,6 +29,7 @@ mod record;
 mod same_past;
 mod segment;
 mod taking;
+mod window;
 mod writer;
 
 pub use batch::Writing;

@@ -3,10 +3,16 @@
 use crate::error::SegmentError;
 use crate::head::{Head, Mark};
 use crate::record::Record;
-use crate::segment::{Records, Segment};
+use crate::segment::Segment;
+use crate::window::{Shared, Window, window_bytes};
 use crate::writer::SegmentWriter;
-use std::collections::BTreeMap;
+use etcd_file::mvcc::Revision;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::io::{self, Write};
+
+/// Memory for the records of all segments that are read at once.
+const BUDGET_BYTES: usize = 16 << 20;
 
 /// One of several segments cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -24,13 +30,23 @@ fn in_segment(index: usize) -> impl Fn(SegmentError) -> InSegment {
 /// Goes through the records of several segments of one life of a cluster, ordered by key and then by revision. Each record comes once.
 pub struct Merged<'s, 'f> {
     /// In the order of the segments.
-    sources: Vec<Records<'s, 'f>>,
-    /// The sources that have the current record.
-    current: Vec<usize>,
+    windows: Vec<Window<'s, 'f>>,
+    shared: Shared,
+    /// The next record of each segment that has one, except the segment of `current`.
+    waiting: BinaryHeap<Reverse<Next>>,
+    current: Option<Next>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Next {
+    key: Vec<u8>,
+    revision: Revision,
+    segment: usize,
 }
 
 impl<'s, 'f> Merged<'s, 'f> {
-    /// The records whose key begins with `prefix`. Needs one block of each segment in memory.
+    /// The records whose key begins with `prefix`. Needs 16 MiB of memory and one block at most,
+    /// for any number of segments.
     ///
     /// # Errors
     /// A segment cannot be read, or is damaged.
@@ -41,13 +57,46 @@ impl<'s, 'f> Merged<'s, 'f> {
     where
         'f: 's,
     {
-        let sources = segments.enumerate();
-        let sources =
-            sources.map(|(index, segment)| segment.records(prefix).map_err(in_segment(index)));
-        Ok(Merged {
-            sources: sources.collect::<Result<_, _>>()?,
-            current: Vec::new(),
-        })
+        Self::with_budget(segments.collect(), prefix, BUDGET_BYTES)
+    }
+
+    fn with_budget(
+        segments: Vec<&'s Segment<'f>>,
+        prefix: &[u8],
+        budget_bytes: usize,
+    ) -> Result<Self, InSegment> {
+        let shared = Shared::new(prefix, window_bytes(&segments, budget_bytes));
+        let windows = segments.into_iter().enumerate();
+        let windows = windows.map(|(index, segment)| Window::new(segment, index, &shared));
+        let mut merged = Merged {
+            windows: windows.collect(),
+            shared,
+            waiting: BinaryHeap::new(),
+            current: None,
+        };
+        for segment in 0..merged.windows.len() {
+            merged.advance(segment, Vec::new())?;
+        }
+        Ok(merged)
+    }
+
+    /// Queues the next record of a segment. `key` is a buffer to reuse.
+    fn advance(&mut self, segment: usize, mut key: Vec<u8>) -> Result<(), InSegment> {
+        let Some(window) = self.windows.get_mut(segment) else {
+            return Ok(());
+        };
+        let failed = in_segment(segment);
+        window.advance(&mut self.shared).map_err(&failed)?;
+        if let Some(record) = window.current(&mut self.shared).map_err(&failed)? {
+            let (next_key, revision) = record.order();
+            next_key.clone_into(&mut key);
+            self.waiting.push(Reverse(Next {
+                key,
+                revision,
+                segment,
+            }));
+        }
+        Ok(())
     }
 
     /// The next record, and the index of the newest segment that has it.
@@ -57,26 +106,29 @@ impl<'s, 'f> Merged<'s, 'f> {
     // Not an iterator: the record is in a block that the next call may replace.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<(Record<'_>, usize)>, InSegment> {
-        for index in self.current.drain(..) {
-            if let Some(source) = self.sources.get_mut(index) {
-                source.advance().map_err(in_segment(index))?;
+        loop {
+            if let Some(Next { segment, key, .. }) = self.current.take() {
+                self.advance(segment, key)?;
+            }
+            self.current = self.waiting.pop().map(|Reverse(next)| next);
+            let pair = self.current.as_ref().zip(self.waiting.peek());
+            let is_in_newer = pair.is_some_and(|(current, Reverse(next))| {
+                current.revision == next.revision && current.key == next.key
+            });
+            if !is_in_newer {
+                break;
             }
         }
-        let mut first: Option<Record<'_>> = None;
-        for (index, source) in self.sources.iter().enumerate() {
-            let Some(record) = source.current() else {
-                continue;
-            };
-            let order = first.map(|first| record.order().cmp(&first.order()));
-            if order.is_none_or(std::cmp::Ordering::is_lt) {
-                self.current.clear();
-            }
-            if order.is_none_or(std::cmp::Ordering::is_le) {
-                first = Some(record);
-                self.current.push(index);
-            }
-        }
-        Ok(first.zip(self.current.last().copied()))
+        let Some(segment) = self.current.as_ref().map(|current| current.segment) else {
+            return Ok(None);
+        };
+        let Some(window) = self.windows.get(segment) else {
+            return Ok(None);
+        };
+        let record = window.current(&mut self.shared);
+        Ok(record
+            .map_err(in_segment(segment))?
+            .map(|record| (record, segment)))
     }
 }
 
@@ -155,4 +207,81 @@ fn joined(segments: &[Segment<'_>]) -> Option<Head> {
         leases,
         ..last.clone()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::head::{LastRecord, Progress, VERSION};
+    use proptest::prelude::*;
+    use test_support::etcd_content::key_value;
+
+    type Records = BTreeMap<(String, i64), usize>;
+
+    /// A segment with values of the given lengths.
+    fn segment(records: &Records) -> Segment<'static> {
+        let mut file = Vec::new();
+        let mut writer = SegmentWriter::new(&mut file, 1).unwrap();
+        for ((key, main), bytes) in records {
+            let stored = key_value(key.as_bytes(), 1, *main, 1, &vec![7; *bytes], 0);
+            let revision = Revision {
+                main: *main,
+                sub: 0,
+            };
+            writer
+                .push(&Record::of(revision, false, &stored).unwrap())
+                .unwrap();
+        }
+        let mut head = Head {
+            version: VERSION,
+            life: 1,
+            cluster_id: "7".into(),
+            after: "0".into(),
+            to: "9".into(),
+            marks: vec![Mark::new(9, jiff::Timestamp::UNIX_EPOCH)],
+            last: LastRecord {
+                revision: 9,
+                sub: 0,
+                crc32c: 0,
+            },
+            progress: Progress::default(),
+            records: 0,
+            without_base: 0,
+            left_out: Vec::new(),
+            leases: BTreeMap::new(),
+        };
+        writer.finish(&mut head).unwrap();
+        Segment::open(&head.name().unwrap(), Box::new(file)).unwrap()
+    }
+
+    fn records() -> impl Strategy<Value = Records> {
+        let bytes = prop_oneof![8 => 0..50usize, 1 => Just(300_000)];
+        prop::collection::btree_map(("[abc]{1,3}", 1..4i64), bytes, 0..40)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn each_record_comes_once_in_order_with_any_budget(
+            all in prop::collection::vec(records(), 0..5),
+            prefix in "[abc]{0,2}",
+            budget_bytes in prop_oneof![0..2000usize, Just(1 << 20), Just(BUDGET_BYTES)],
+        ) {
+            let mut wanted = BTreeMap::new();
+            for (index, records) in all.iter().enumerate() {
+                let selected = records.iter().filter(|((key, _), _)| key.starts_with(&prefix));
+                wanted.extend(selected.map(|(order, bytes)| (order.clone(), (*bytes, index))));
+            }
+            let segments: Vec<_> = all.iter().map(segment).collect();
+            let segments = segments.iter().collect();
+            let mut merged = Merged::with_budget(segments, prefix.as_bytes(), budget_bytes).unwrap();
+            let mut found = Vec::new();
+            while let Some((record, index)) = merged.next().unwrap() {
+                let key = String::from_utf8(record.key.to_vec()).unwrap();
+                found.push(((key, record.revision.main), (record.value().unwrap().len(), index)));
+            }
+            prop_assert_eq!(found, Vec::from_iter(wanted));
+        }
+    }
 }

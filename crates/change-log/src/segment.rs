@@ -2,15 +2,17 @@
 
 use crate::SegmentName;
 use crate::error::SegmentError;
-use crate::head::{Head, VERSION};
+use crate::head::{Head, Mark, VERSION};
 use crate::record::{MAX_RECORD_BYTES, Record, RecordPlace};
 use crate::writer::{FOOTER_BYTES, FOOTER_HEAD, MAGIC};
 use etcd_file::ReadAt;
 use etcd_file::wire::{length_prefixed, varint};
+use std::collections::BTreeMap;
 
 /// Limits the memory that a damaged or hostile segment can ask for.
 const MAX_INDEX_BYTES: usize = 32 << 20;
 const MAX_BLOCK_BYTES: u64 = MAX_RECORD_BYTES as u64 + (4 << 20);
+pub(crate) const UNREADABLE_RECORD: SegmentError = SegmentError::Damaged("a record cannot be read");
 
 /// A frame of a segment.
 #[derive(Debug, Clone)]
@@ -41,7 +43,12 @@ fn unpack(
     if crc32c::crc32c(&packed) != crc32c {
         return Err(SegmentError::Damaged("a checksum is wrong"));
     }
-    let unpacked = zstd::bulk::decompress(&packed, max_bytes);
+    // The whole capacity counts against a limit on the data segment, even if it is never touched.
+    let declared = zstd::zstd_safe::get_frame_content_size(&packed)
+        .ok()
+        .flatten();
+    let capacity = declared.map_or(max_bytes, |bytes| bytes.min(max_bytes as u64) as usize);
+    let unpacked = zstd::bulk::decompress(&packed, capacity);
     unpacked.map_err(|_| SegmentError::Damaged("a block cannot be unpacked"))
 }
 
@@ -51,6 +58,14 @@ impl<'f> Segment<'f> {
     /// # Errors
     /// It cannot be read, is damaged, or has another name.
     pub fn open(name: &SegmentName, file: Box<dyn ReadAt + 'f>) -> Result<Self, SegmentError> {
+        let (head, blocks) = Self::read_index(&*file)?;
+        if head.name().as_ref() != Some(name) {
+            return Err(SegmentError::Damaged("it has the name of another segment"));
+        }
+        Ok(Segment { file, head, blocks })
+    }
+
+    fn read_index(file: &dyn ReadAt) -> Result<(Head, Vec<Block>), SegmentError> {
         let damaged = |problem| move || SegmentError::Damaged(problem);
         let size_bytes = file.size_bytes()?;
         let footer_at = size_bytes.checked_sub(FOOTER_BYTES as u64);
@@ -74,16 +89,13 @@ impl<'f> Segment<'f> {
             .filter(|_| packed_bytes <= MAX_INDEX_BYTES as u64);
         let index_at = index_at.ok_or_else(damaged("its index is too long"))?;
         let crc32c = u32::from_le_bytes([c0, c1, c2, c3]);
-        let index = unpack(&*file, index_at, packed_bytes, MAX_INDEX_BYTES, crc32c)?;
+        let index = unpack(file, index_at, packed_bytes, MAX_INDEX_BYTES, crc32c)?;
         let end = index.iter().position(|byte| *byte == b'\n');
         let (head, blocks) = index.split_at(end.ok_or_else(damaged("it has no head"))?);
         let head = read_head(head)?;
-        if head.name().as_ref() != Some(name) {
-            return Err(SegmentError::Damaged("it has the name of another segment"));
-        }
         let blocks = read_blocks(blocks.get(1..).unwrap_or_default(), index_at)
             .ok_or_else(damaged("its table of blocks is wrong"))?;
-        Ok(Segment { file, head, blocks })
+        Ok((head, blocks))
     }
 
     #[must_use]
@@ -91,19 +103,55 @@ impl<'f> Segment<'f> {
         &self.head
     }
 
+    /// Reduces the head to a constant size, and returns all its marks. It keeps the first and the
+    /// last one, which are part of its name, and no leases.
+    pub(crate) fn trim_head(&mut self) -> Vec<Mark> {
+        let marks = &mut self.head.marks;
+        let ends = marks.first().into_iter().chain(marks.last()).copied();
+        let ends = ends.collect();
+        self.head.leases.clear();
+        std::mem::replace(marks, ends)
+    }
+
+    /// Reads the leases of the head from the file.
+    pub(crate) fn read_leases(&self) -> Result<BTreeMap<i64, i64>, SegmentError> {
+        Ok(Self::read_index(&*self.file)?.0.leases)
+    }
+
+    pub(crate) fn block_count(&self) -> usize {
+        self.blocks.len()
+    }
+
+    pub(crate) fn max_block_bytes(&self) -> usize {
+        let sizes = self.blocks.iter().map(|block| block.bytes as usize);
+        sizes.max().unwrap_or_default()
+    }
+
+    /// The first block that can have a key with this prefix: the one before the first block that
+    /// begins with such a key.
+    pub(crate) fn first_block_of(&self, prefix: &[u8]) -> usize {
+        let is_before = |block: &Block| &*block.first_key < prefix;
+        self.blocks.partition_point(is_before).saturating_sub(1)
+    }
+
+    /// Decompresses a block. It is empty after the last one.
+    pub(crate) fn read_block(&self, index: usize) -> Result<Vec<u8>, SegmentError> {
+        let Some(block) = self.blocks.get(index) else {
+            return Ok(Vec::new());
+        };
+        let (offset, bytes) = (block.offset, block.bytes as usize);
+        unpack(&*self.file, offset, block.packed_bytes, bytes, block.crc32c)
+    }
+
     /// The records whose key begins with `prefix`.
     ///
     /// # Errors
     /// The segment cannot be read, or is damaged.
     pub fn records(&self, prefix: &[u8]) -> Result<Records<'_, 'f>, SegmentError> {
-        // The first of them can be in the block before the first one that begins with it.
-        let first = self
-            .blocks
-            .partition_point(|block| &*block.first_key < prefix);
         let mut records = Records {
             segment: self,
             prefix: prefix.into(),
-            next_block: first.saturating_sub(1),
+            next_block: self.first_block_of(prefix),
             block: Vec::new(),
             place: None,
         };
@@ -156,6 +204,7 @@ fn read_blocks(mut table: &[u8], end: u64) -> Option<Vec<Block>> {
         });
         offset += packed_bytes;
     }
+    blocks.shrink_to_fit();
     (offset == end).then_some(blocks)
 }
 
@@ -207,21 +256,15 @@ impl Records<'_, '_> {
         while at >= self.block.len() {
             // First, so that two blocks are never in memory.
             self.block = Vec::new();
-            let Some(block) = self.segment.blocks.get(self.next_block) else {
+            if self.next_block >= self.segment.block_count() {
                 return Ok(());
-            };
+            }
             self.next_block += 1;
-            self.block = unpack(
-                &*self.segment.file,
-                block.offset,
-                block.packed_bytes,
-                block.bytes as usize,
-                block.crc32c,
-            )?;
+            self.block = self.segment.read_block(self.next_block - 1)?;
             at = 0;
         }
         let place = RecordPlace::at(&self.block, at);
-        self.place = Some(place.ok_or(SegmentError::Damaged("a record cannot be read"))?);
+        self.place = Some(place.ok_or(UNREADABLE_RECORD)?);
         Ok(())
     }
 }

@@ -11,6 +11,9 @@ use std::ops::Range;
 
 /// Records in memory, in bytes.
 const RUN_BYTES: usize = 6 << 20;
+/// Up to this many bytes of records need no scratch file, so small inputs can be sorted on a full
+/// or read-only disk.
+const MAX_UNSPILLED_BYTES: usize = 1 << 20;
 /// Runs that are merged at once. Each needs a buffer, and its next key in memory.
 const MAX_RUNS: usize = 128;
 const BUFFER_BYTES: usize = 16 << 10;
@@ -86,6 +89,11 @@ impl<'s> Sorter<'s> {
             self.end_run()?;
         }
         let start = self.bytes.len();
+        // Doubling must not go beyond the size of a run.
+        if start + bytes > self.bytes.capacity() {
+            let doubled = (2 * start).min(self.limits.run_bytes);
+            self.bytes.reserve_exact(doubled.max(start + bytes) - start);
+        }
         self.bytes.extend(head_of(key, value)?);
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
@@ -146,6 +154,11 @@ impl<'s> Sorter<'s> {
     /// # Errors
     /// The scratch file cannot be written or read.
     pub fn finish(mut self) -> io::Result<Sorted> {
+        if self.levels.is_empty() && self.bytes.len() <= MAX_UNSPILLED_BYTES {
+            let file = Box::new(Vec::<u8>::new());
+            let runs = Vec::new();
+            self.levels.insert(0, Level { file, runs });
+        }
         if !self.records.is_empty() {
             self.end_run()?;
         }
@@ -162,6 +175,18 @@ impl<'s> Sorter<'s> {
         let older_first = self.levels.into_values().rev();
         Sorted::of(older_first, self.only_newest, self.longest)
     }
+}
+
+/// A sort key that puts higher numbers first.
+#[must_use]
+pub fn descending(number: i64) -> [u8; 8] {
+    (number ^ i64::MAX).to_be_bytes()
+}
+
+/// The inverse of [`descending`].
+#[must_use]
+pub fn from_descending(key: [u8; 8]) -> i64 {
+    i64::from_be_bytes(key) ^ i64::MAX
 }
 
 fn head_of(key: &[u8], value: &[u8]) -> io::Result<[u8; HEAD_BYTES]> {

@@ -183,13 +183,9 @@ impl ChangeLog {
         &self,
         names: impl Iterator<Item = &'n SegmentName>,
     ) -> (History<'static>, Vec<ChangeLogError>) {
-        let (mut segments, mut problems) = (Vec::new(), Vec::new());
-        for name in names {
-            match self.segment(name) {
-                Ok(segment) => segments.push(segment),
-                Err(problem) => problems.push(problem),
-            }
-        }
+        let mut problems = Vec::new();
+        let opened = names.map(|name| self.segment(name));
+        let segments = opened.filter_map(|one| one.map_err(|problem| problems.push(problem)).ok());
         (History::of(segments), problems)
     }
 

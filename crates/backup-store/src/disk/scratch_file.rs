@@ -1,6 +1,6 @@
 //! Temporary files without a name. They are removed when they are closed, also after a crash.
 
-use etcd_file::{ReadAt, Scratch};
+use etcd_file::{ReadAt, Scratch, ScratchSource};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -10,6 +10,23 @@ use std::path::{Path, PathBuf};
 const DEFAULT_DIR: &str = "/var/tmp";
 
 struct ScratchFile(File);
+
+/// Creates temporary files in `$TMPDIR`, or else in a directory.
+#[derive(Debug, Clone)]
+pub struct ScratchDir(PathBuf);
+
+impl ScratchDir {
+    #[must_use]
+    pub fn new(dir: &Path) -> Self {
+        ScratchDir(dir.into())
+    }
+}
+
+impl ScratchSource for ScratchDir {
+    fn create(&self) -> io::Result<Box<dyn Scratch>> {
+        create_beside(&self.0)
+    }
+}
 
 /// Creates a temporary file in `$TMPDIR`, or else in `/var/tmp`.
 pub(crate) fn create() -> io::Result<Box<dyn Scratch>> {

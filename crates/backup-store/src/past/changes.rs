@@ -1,13 +1,15 @@
 //! How single keys have changed, out of the change log.
 
 use super::error::PastError;
+use super::key_set::{KeySet, KeySetBuilder};
 use super::moment::When;
+use crate::disk::scratch_file::ScratchDir;
 use crate::repository::Repository;
 use crate::timeline::{self, AtTime, Timeline};
 use change_log::{History, Kind, Life, Mark};
 use jiff::Timestamp;
 use kubernetes_objects::{is_terminating, written_at};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 
@@ -67,6 +69,7 @@ pub struct Changes {
     /// In their order.
     parts: Vec<Part>,
     timeline: Timeline,
+    scratch: ScratchDir,
 }
 
 /// Where changes are missing.
@@ -94,7 +97,14 @@ impl Changes {
         Ok(Changes {
             parts: parts.filter(|part| part.reach().is_some()).collect(),
             timeline,
+            scratch: ScratchDir::new(repository.root()),
         })
+    }
+
+    /// Where to put results that do not fit in memory.
+    #[must_use]
+    pub fn scratch(&self) -> &ScratchDir {
+        &self.scratch
     }
 
     /// From when to when changes are known. `None` if there is no log.
@@ -157,7 +167,6 @@ impl Changes {
             let Some((began, ended)) = part.reach() else {
                 continue;
             };
-            let begun_with = self.begun_with(index, prefix)?;
             if ended < since || began > until {
                 continue;
             }
@@ -169,14 +178,23 @@ impl Changes {
                 true => self.revision_at(part, since, prefix)?,
                 false => 0,
             };
+            let mut begun_with = self.begun_with(index, prefix)?;
+            let mut failure = Ok(());
             part.each(prefix, (after, to), &mut |change| {
-                let is_repeated = begun_with.contains(&digest(&change));
+                let is_repeated = match begun_with.contains(&identity(&change)) {
+                    Ok(is_repeated) => is_repeated,
+                    Err(error) => {
+                        failure = Err(error);
+                        return ControlFlow::Break(());
+                    }
+                };
                 each(Change {
                     life: index,
                     is_before: change.is_before || is_repeated,
                     ..change
                 })
             })?;
+            failure?;
         }
         Ok(())
     }
@@ -193,19 +211,18 @@ impl Changes {
     }
 
     /// The changes that a part of the log has from the time before it: etcd was restored with them, and earlier parts have them, too.
-    fn begun_with(&self, index: usize, prefix: &[u8]) -> Result<HashSet<u64>, PastError> {
-        let mut found = HashSet::new();
+    fn begun_with(&self, index: usize, prefix: &[u8]) -> Result<KeySet, PastError> {
+        let mut found = KeySetBuilder::new(&self.scratch);
         let (earlier, later) = self.parts.split_at(index);
-        let Some(range) = later.first().and_then(Part::begun_with) else {
-            return Ok(found);
-        };
-        for part in earlier {
-            part.each(prefix, range, &mut |change| {
-                found.insert(digest(&change));
-                ControlFlow::Continue(())
-            })?;
+        if let Some(range) = later.first().and_then(Part::begun_with) {
+            for part in earlier {
+                part.each(prefix, range, &mut |change| {
+                    found.insert(&identity(&change));
+                    ControlFlow::Continue(())
+                })?;
+            }
         }
-        Ok(found)
+        Ok(found.finish()?)
     }
 
     /// The parts of the log, the newest one first.
@@ -214,11 +231,25 @@ impl Changes {
     }
 }
 
-/// Tells changes apart, whatever life they are of.
-fn digest(change: &Change<'_>) -> u64 {
+/// Tells changes apart, whatever life they are of. Identities sort by key and then by revision, as
+/// a part passes its changes.
+fn identity(change: &Change<'_>) -> Vec<u8> {
+    let mut identity = Vec::with_capacity(change.key.len() + 18);
+    // Zero bytes are escaped, so that the terminator sorts before every longer key.
+    for byte in change.key {
+        identity.push(*byte);
+        if *byte == 0 {
+            identity.push(u8::MAX);
+        }
+    }
+    identity.extend([0, 0]);
+    identity.extend(change.revision.to_be_bytes());
+    // etcd refuses a transaction that changes a key twice, so the digest never decides the order
+    // within a part.
     let mut hasher = DefaultHasher::new();
-    (change.key, change.revision, change.value).hash(&mut hasher);
-    hasher.finish()
+    change.value.hash(&mut hasher);
+    identity.extend(hasher.finish().to_be_bytes());
+    identity
 }
 
 impl Part {

@@ -2,8 +2,10 @@
 
 use super::changes::{Change, Changes, Part};
 use super::error::PastError;
+use super::key_set::KeySetBuilder;
 use super::moment::When;
 use super::state::Found;
+use etcd_file::sorter::{descending, from_descending};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -104,6 +106,22 @@ fn is_together(one: Option<Timestamp>, other: Option<Timestamp>) -> bool {
     apart.is_some_and(|apart| apart <= TOGETHER)
 }
 
+/// A sort key of the revision before a deletion, its time, and whether it counts by itself.
+fn newest_first(deletion: &Deletion, is_sure: bool) -> Vec<u8> {
+    let at = deletion.at.map_or(i64::MIN, Timestamp::as_microsecond);
+    [deletion.before, at, is_sure.into()]
+        .map(descending)
+        .concat()
+}
+
+fn from_sort_key(key: Vec<u8>) -> Option<(i64, Option<Timestamp>, bool)> {
+    let ([before, at, is_sure], _) = key.as_chunks() else {
+        return None;
+    };
+    let at = Timestamp::from_microsecond(from_descending(*at)).ok();
+    Some((from_descending(*before), at, from_descending(*is_sure) != 0))
+}
+
 fn each_deletion(
     part: &Part,
     prefix: &[u8],
@@ -201,7 +219,7 @@ impl Changes {
         also_back: bool,
     ) -> Result<Option<When>, PastError> {
         for part in self.newest_first() {
-            let mut gone = Vec::new();
+            let mut gone = KeySetBuilder::new(self.scratch());
             for prefix in prefixes {
                 each_deletion(part, prefix, &mut |seen, deletion| {
                     if !deletion.is_gone && !also_back {
@@ -212,26 +230,31 @@ impl Changes {
                         let is_together =
                             |earlier: &&Deletion| is_together(earlier.at, deletion.at);
                         let earlier = seen.earlier.iter().filter(is_together);
-                        let all = earlier.chain([&deletion]);
-                        gone.extend(all.map(|one| (one.before, one.at, counts == Counts::Yes)));
+                        for one in earlier.chain([&deletion]) {
+                            gone.insert(&newest_first(one, counts == Counts::Yes));
+                        }
                     }
                     ControlFlow::Continue(())
                 })?;
             }
-            gone.sort_unstable_by(|one, other| other.cmp(one));
-            let mut gone = gone.into_iter().skip_while(|(_, _, is_sure)| !is_sure);
-            let Some((mut first, mut since, _)) = gone.next() else {
-                continue;
-            };
-            for (before, at, _) in gone {
+            let mut gone = gone.finish()?;
+            let mut found = None;
+            while let Some((before, at, is_sure)) = gone.pop_first()?.and_then(from_sort_key) {
+                let Some((first, since)) = found else {
+                    found = is_sure.then_some((before, at));
+                    continue;
+                };
                 // A large cluster writes more in this time.
-                let most = CHANGES_BETWEEN.max(part.in_a_minute(first));
-                if !is_together(at, since) || first - before > most {
+                let between = first - before;
+                let is_far = between > CHANGES_BETWEEN && between > part.in_a_minute(first);
+                if !is_together(at, since) || is_far {
                     break;
                 }
-                (first, since) = (before, at);
+                found = Some((before, at));
             }
-            return Ok(Some(part.when(first)));
+            if let Some((first, _)) = found {
+                return Ok(Some(part.when(first)));
+            }
         }
         Ok(None)
     }

@@ -27,6 +27,8 @@ pub enum PastError {
         path: PathBuf,
         source: KeyspaceError,
     },
+    #[error("cannot use a temporary file: {0}")]
+    Scratch(#[from] std::io::Error),
     #[error(transparent)]
     Timeline(#[from] TimelineError),
     #[error(

@@ -3,6 +3,7 @@
 //! - `moment`: which revision a time has, and which backup is read for it.
 //! - `state`: the keys at that revision.
 //! - `changes`: what has changed since. `deletions`: the moment before something was deleted.
+//! - `key_set`: sets that can be larger than memory.
 //!
 //! A record in a backup whose revision is not after the moment has not changed since then. So a backup that is newer than the moment answers for all that
 //! stayed as it was, and the change log for all that has changed.
@@ -10,11 +11,15 @@
 mod changes;
 mod deletions;
 mod error;
+mod key_set;
 mod moment;
 mod state;
 
+pub use crate::disk::scratch_file::ScratchDir;
 pub use changes::{Change, Changes, Gap};
 pub use deletions::{Counts, LastDeletion, Selects};
 pub use error::PastError;
+pub use etcd_file::sorter;
+pub use key_set::{KeySet, KeySetBuilder};
 pub use moment::{About, When};
 pub use state::{Found, Past, Unsure};

@@ -112,7 +112,9 @@ fn add_changes(
             return Err(RestoreError::Stopped);
         }
     }
-    let ttl_s = |lease: &i64| (*lease, history.ttl_s(*lease).unwrap_or(ENDED_LEASE_TTL_S));
+    let known = history.ttls_s(changes.leases());
+    let known = known.map_err(|error| failed(&error))?;
+    let ttl_s = |lease: &i64| (*lease, *known.get(lease).unwrap_or(&ENDED_LEASE_TTL_S));
     let leases: BTreeMap<_, _> = changes.leases().iter().map(ttl_s).collect();
     let finished = later.finish(point.revision, &leases);
     let rewritten = finished.and_then(|()| rewrite.finish());

@@ -46,7 +46,7 @@ pub(super) fn last_until(
     time: Timestamp,
     prefixes: &[Vec<u8>],
 ) -> Result<Option<Mark>, InSegment> {
-    let (mut last, mut first_later) = (Vec::new(), i64::MAX);
+    let (mut last, mut first_later) = (None::<Mark>, i64::MAX);
     let mut look = |prefix: &[u8]| {
         let mut before: Option<(Vec<u8>, Vec<u8>)> = None;
         history.versions(prefix, after, until, &mut |version| {
@@ -64,8 +64,10 @@ pub(super) fn last_until(
             let at = at.filter(|_| is_new);
             match at.filter(|_| revision > after) {
                 Some(at) if at > time => first_later = first_later.min(revision),
-                Some(at) => last.push((revision, at)),
-                None => {}
+                Some(at) if last.is_none_or(|last| last.revision <= revision) => {
+                    last = Some(Mark { revision, at });
+                }
+                _ => {}
             }
             ControlFlow::Continue(())
         })
@@ -78,9 +80,10 @@ pub(super) fn last_until(
     for prefix in prefixes {
         look(prefix)?;
     }
-    let before = last
-        .into_iter()
-        .filter(|(revision, _)| *revision < first_later);
-    let last = before.max_by_key(|(revision, _)| *revision);
-    Ok(last.map(|(revision, at)| Mark { revision, at }))
+    if last.is_some_and(|last| last.revision >= first_later) {
+        // Changes come by key. A second pass, which ends before the first later one, saves
+        // remembering all of them.
+        return last_until(history, (after, first_later - 1), time, prefixes);
+    }
+    Ok(last)
 }

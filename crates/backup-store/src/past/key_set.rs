@@ -1,0 +1,66 @@
+//! A set of any size, in temporary files, for lookups in ascending order.
+
+use etcd_file::ScratchSource;
+use etcd_file::sorter::{Sorted, Sorter};
+use std::io;
+
+/// Collects the members in any order. An error is kept for the end, because members come from
+/// callbacks that cannot fail.
+pub struct KeySetBuilder<'s>(io::Result<Sorter<'s>>);
+
+impl<'s> KeySetBuilder<'s> {
+    #[must_use]
+    pub fn new(scratch: &'s dyn ScratchSource) -> Self {
+        KeySetBuilder(Ok(Sorter::of_newest(scratch)))
+    }
+
+    pub fn insert(&mut self, key: &[u8]) {
+        if let Ok(sorter) = &mut self.0
+            && let Err(error) = sorter.push(key, b"")
+        {
+            self.0 = Err(error);
+        }
+    }
+
+    /// # Errors
+    /// A temporary file cannot be written or read.
+    pub fn finish(self) -> io::Result<KeySet> {
+        let mut set = KeySet {
+            sorted: self.0?.finish()?,
+            next: None,
+        };
+        set.advance()?;
+        Ok(set)
+    }
+}
+
+pub struct KeySet {
+    sorted: Sorted,
+    /// The smallest member that has not been passed.
+    next: Option<Vec<u8>>,
+}
+
+impl KeySet {
+    /// `key` must not be less than the key of the previous call.
+    ///
+    /// # Errors
+    /// A temporary file cannot be read.
+    pub fn contains(&mut self, key: &[u8]) -> io::Result<bool> {
+        while self.next.as_deref().is_some_and(|next| next < key) {
+            self.advance()?;
+        }
+        Ok(self.next.as_deref() == Some(key))
+    }
+
+    /// Removes and returns the smallest member.
+    pub(super) fn pop_first(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let first = self.next.take();
+        self.advance()?;
+        Ok(first)
+    }
+
+    fn advance(&mut self) -> io::Result<()> {
+        self.next = self.sorted.next()?.map(|(key, _)| key.to_vec());
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! Reads many segments at once within a fixed memory budget.
+//!
+//! A block has 512 KiB, and a burst of changes leaves hundreds of segments, so there is no room for
+//! a block of each. Each segment gets a window of the budget instead, and its block is decompressed
+//! again when the window is used up. That costs CPU time only when there are many segments, and
+//! needs no temporary file on the disk that etcd uses.
+
+use crate::error::SegmentError;
+use crate::record::{Record, RecordPlace};
+use crate::segment::{Segment, UNREADABLE_RECORD};
+
+/// The largest window size at which the windows of all segments fit in a budget. Small segments
+/// leave more to the others.
+pub(crate) fn window_bytes(segments: &[&Segment<'_>], mut budget_bytes: usize) -> usize {
+    let mut needs: Vec<_> = segments.iter().map(|one| one.max_block_bytes()).collect();
+    needs.sort_unstable();
+    for (index, need) in needs.iter().enumerate() {
+        let share = budget_bytes / (needs.len() - index);
+        if *need > share {
+            return share;
+        }
+        budget_bytes -= need;
+    }
+    usize::MAX
+}
+
+/// What the windows of all segments have in common.
+pub(crate) struct Shared {
+    prefix: Box<[u8]>,
+    window_bytes: usize,
+    /// The block that was decompressed last, and the indexes of its segment and of itself.
+    block: Vec<u8>,
+    block_of: Option<(usize, usize)>,
+}
+
+impl Shared {
+    pub(crate) fn new(prefix: &[u8], window_bytes: usize) -> Self {
+        Shared {
+            prefix: prefix.into(),
+            window_bytes,
+            block: Vec::new(),
+            block_of: None,
+        }
+    }
+
+    fn load(&mut self, window: &Window<'_, '_>, block: usize) -> Result<(), SegmentError> {
+        let wanted = Some((window.index, block));
+        if self.block_of != wanted {
+            // Freed first, so that two blocks are never in memory.
+            (self.block, self.block_of) = (Vec::new(), None);
+            self.block = window.segment.read_block(block)?;
+            self.block_of = wanted;
+        }
+        Ok(())
+    }
+}
+
+/// Where the current record is.
+enum Current {
+    InWindow(RecordPlace),
+    /// In the block with this index, because it is larger than the window.
+    InBlock(usize, RecordPlace),
+}
+
+/// A cursor over the records of one segment that have the prefix.
+pub(crate) struct Window<'s, 'f> {
+    segment: &'s Segment<'f>,
+    index: usize,
+    /// Whole records, copied from a block.
+    bytes: Vec<u8>,
+    current: Option<Current>,
+    /// The block, and the offset in it, of the first record after the window. `None` if there is
+    /// none with the prefix.
+    rest: Option<(usize, usize)>,
+}
+
+impl<'s, 'f> Window<'s, 'f> {
+    /// A cursor before the first record. `index` is unique among the segments that use `shared`.
+    pub(crate) fn new(segment: &'s Segment<'f>, index: usize, shared: &Shared) -> Self {
+        Window {
+            segment,
+            index,
+            bytes: Vec::new(),
+            current: None,
+            rest: Some((segment.first_block_of(&shared.prefix), 0)),
+        }
+    }
+
+    /// The current record. `None` at the end.
+    pub(crate) fn current<'r>(
+        &'r self,
+        shared: &'r mut Shared,
+    ) -> Result<Option<Record<'r>>, SegmentError> {
+        Ok(match &self.current {
+            None => None,
+            Some(Current::InWindow(place)) => place.record(&self.bytes),
+            Some(Current::InBlock(block, place)) => {
+                shared.load(self, *block)?;
+                place.record(&shared.block)
+            }
+        })
+    }
+
+    pub(crate) fn advance(&mut self, shared: &mut Shared) -> Result<(), SegmentError> {
+        if let Some(Current::InWindow(place)) = self.current.take() {
+            self.current = RecordPlace::at(&self.bytes, place.end()).map(Current::InWindow);
+        }
+        while self.current.is_none() {
+            let has_block = |(block, _): &(usize, usize)| *block < self.segment.block_count();
+            let Some((block, offset)) = self.rest.filter(has_block) else {
+                self.bytes = Vec::new();
+                break;
+            };
+            shared.load(self, block)?;
+            self.fill(shared, block, offset)?;
+        }
+        Ok(())
+    }
+
+    /// Takes as many records of the loaded block as fit.
+    fn fill(&mut self, shared: &Shared, block: usize, offset: usize) -> Result<(), SegmentError> {
+        let bytes = shared.block.as_slice();
+        let (mut start, mut end, mut is_last) = (offset, offset, false);
+        while end < bytes.len() {
+            let place = RecordPlace::at(bytes, end).ok_or(UNREADABLE_RECORD)?;
+            let key = place.record(bytes).ok_or(UNREADABLE_RECORD)?.key;
+            if !key.starts_with(&shared.prefix) {
+                is_last = key > &*shared.prefix;
+                if is_last || start < end {
+                    break;
+                }
+                start = place.end();
+            } else if place.end() - start > shared.window_bytes {
+                if start == end {
+                    (start, end) = (place.end(), place.end());
+                    self.current = Some(Current::InBlock(block, place));
+                }
+                break;
+            }
+            end = place.end();
+        }
+        self.rest = if is_last {
+            None
+        } else if end < bytes.len() {
+            Some((block, end))
+        } else {
+            Some((block + 1, 0))
+        };
+        if let Some(records) = bytes.get(start..end).filter(|records| !records.is_empty()) {
+            self.bytes.clear();
+            self.bytes.reserve_exact(records.len());
+            self.bytes.extend_from_slice(records);
+            self.current = RecordPlace::at(&self.bytes, 0).map(Current::InWindow);
+        }
+        Ok(())
+    }
+}
