@@ -7,6 +7,7 @@ mod commands;
 #[cfg(feature = "kubernetes")]
 mod document;
 mod http;
+mod memory;
 mod sandbox;
 mod server;
 #[cfg(feature = "kubernetes")]
@@ -26,6 +27,8 @@ use commands::{
     export, gather, hold_on_node, manifests, move_resources, operator, request_backup, runbook,
     sidecar, sidecar_credential, status, volume_server,
 };
+use memory::Weight;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use std::process::ExitCode;
 
 #[cfg(target_env = "musl")]
@@ -93,6 +96,23 @@ enum Command {
 }
 
 impl Command {
+    /// How much memory the command needs beside a server. `None` for servers, and for commands that
+    /// do not work on a node's backups.
+    fn weight(&self) -> Option<Weight> {
+        match self {
+            Command::BackupServer(_) => None,
+            #[cfg(feature = "kubernetes")]
+            Command::VolumeServer(_) => None,
+            // `space` is needed in an emergency, so it waits only to find out what fills etcd.
+            Command::Hold(_)
+            | Command::List(_)
+            | Command::Logbook(_)
+            | Command::SendBackup(_)
+            | Command::Space(_) => Some(Weight::Light),
+            _ => self.is_for_a_node().then_some(Weight::Heavy),
+        }
+    }
+
     /// Whether the command works on a node's files and never starts another program. Other commands may start one: a
     /// kubeconfig can name a credentials plugin.
     fn is_for_a_node(&self) -> bool {
@@ -211,6 +231,11 @@ fn main() -> ExitCode {
             "cannot restrict the system calls of this process: {problem}; continuing without this restriction"
         ));
     }
+    raise_open_files_limit();
+    let _turn = match command.weight().map(memory::enter).transpose() {
+        Ok(turn) => turn,
+        Err(error) => return ended(Err(error)),
+    };
     ended(match command {
         Command::BackupServer(args) => backup_server::run(*args),
         Command::ClusterBackup(args) => cluster_backup::run(args),
@@ -255,6 +280,15 @@ fn main() -> ExitCode {
         Command::Completions(args) => completions::run(args, Cli::command()),
         Command::ManPages(args) => man_pages::run(args, Cli::command()),
     })
+}
+
+/// A reader keeps every segment of the change log open, so that a merge cannot remove it. After a
+/// burst of changes, there can be more segments than the usual soft limit of 1,024 files.
+fn raise_open_files_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    // If this fails, a segment that cannot be opened is reported as a gap.
+    let _ = setrlimit(Resource::Nofile, limit);
 }
 
 fn ended(result: anyhow::Result<u8>) -> ExitCode {

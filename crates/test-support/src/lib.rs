@@ -24,6 +24,7 @@ pub mod lying_member;
 mod node_texts;
 pub mod node_trees;
 pub mod object_stores;
+pub mod peak_memory;
 pub mod pki;
 pub mod private_network;
 #[cfg(feature = "kubernetes")]

@@ -1,6 +1,7 @@
 //! What has changed between two moments, object by object.
 
 use super::line::{Event, Line};
+use super::log_table::LogPrinter;
 use super::versions::{State, Versions, event};
 use super::which::{PlaceArgs, WhichArgs};
 use backup_plan::moment::moment;
@@ -65,13 +66,14 @@ impl Between {
     }
 }
 
-/// The differences of all objects, in the order of their keys.
+/// Prints the differences of all objects, in the order of their keys.
 pub(super) fn read(
     which: &WhichArgs,
     from: Option<&str>,
     to: Option<&str>,
     place: &PlaceArgs,
-) -> anyhow::Result<Vec<Line>> {
+    printer: &mut LogPrinter,
+) -> anyhow::Result<()> {
     let now = Zoned::now();
     let since = match from {
         Some(from) => moment(from, &now)?,
@@ -82,7 +84,8 @@ pub(super) fn read(
         None => Timestamp::MAX,
     };
     let log = Versions::open(which, place)?.of_life_at(until);
-    let (mut lines, mut reach) = log.known(since);
+    let (gaps, mut reach) = log.known(since);
+    printer.extend(gaps)?;
     let mut current: Option<Between> = None;
     log.each((since, until), &mut |object, change, state| {
         if current
@@ -90,7 +93,7 @@ pub(super) fn read(
             .is_none_or(|current| current.key != change.key)
         {
             let before = current.take().and_then(|before| before.event(&log));
-            lines.extend(before);
+            printer.extend(before)?;
         }
         let between = current.get_or_insert_with(|| Between {
             object: object.clone(),
@@ -102,7 +105,7 @@ pub(super) fn read(
         });
         if change.is_before {
             between.first = state.and_then(Result::ok);
-            return;
+            return Ok(());
         }
         if between.last.is_none() && change.version == 1 {
             between.begin = event(object, change, None, state.as_ref(), false);
@@ -115,11 +118,11 @@ pub(super) fn read(
             is_exact: change.is_exact,
             state,
         });
+        Ok(())
     })?;
-    lines.extend(current.and_then(|last| last.event(&log)));
+    printer.extend(current.and_then(|last| last.event(&log)))?;
     if let Line::Reach { until: known, .. } = &mut reach {
         *known = until.min(*known);
     }
-    lines.push(reach);
-    Ok(lines)
+    printer.extend([reach])
 }

@@ -1,9 +1,10 @@
 //! Asks the backup servers of the cluster what they know about the past. They run the same command as on the node, so who can run commands in their
 //! pods can read the past, and the audit log of the cluster shows it.
 
-use super::line::Line;
+use super::line::{DID_NOT_EXIST, Line};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
+use crate::memory::PROGRESS_PREFIX;
 use crate::server_pod::{self, ANSWER_WITHIN, CHUNK_BYTES};
 use anyhow::{Context, bail, ensure};
 use futures::future::join_all;
@@ -17,6 +18,7 @@ use tokio::io::AsyncReadExt;
 const SILENT_AT_MOST: Duration = Duration::from_secs(120);
 /// An object has at most 1.5 MiB, and some more as JSON.
 const MAX_LINE_BYTES: usize = 64 << 20;
+const MAX_COMPLAINT_BYTES: usize = 4096;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodesArgs {
@@ -111,24 +113,34 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
     let mut stdout = process
         .stdout()
         .context("the API server opened no output stream")?;
+    let mut stderr = process
+        .stderr()
+        .context("the API server opened no error stream")?;
     let ending = server_pod::ending(&mut process);
     let mut status = None;
     let (mut lines, mut rest) = (Vec::new(), Vec::new());
-    let mut chunk = vec![0; CHUNK_BYTES];
-    loop {
+    let (mut chunk, mut words) = (vec![0; CHUNK_BYTES], vec![0; MAX_COMPLAINT_BYTES]);
+    let mut messages = Messages::default();
+    let (mut has_output, mut has_messages) = (true, true);
+    while has_output || has_messages {
         let count = tokio::select! {
-            count = tokio::time::timeout(SILENT_AT_MOST, stdout.read(&mut chunk)) => count
-                .context("the node does not answer")?
-                .context("the connection was lost")?,
+            count = stdout.read(&mut chunk), if has_output => count.context("the connection was lost")?,
+            count = stderr.read(&mut words), if has_messages => {
+                let count = count.context("the connection was lost")?;
+                has_messages = count > 0;
+                for progress in messages.take(words.get(..count).unwrap_or_default()) {
+                    output::note(&format!("{node}: {progress}"));
+                }
+                continue;
+            }
             ended = ending.clone(), if status.is_none() => {
                 ensure!(ended.is_some(), "the connection to the API server was lost");
                 status = ended;
                 continue;
             }
+            () = tokio::time::sleep(SILENT_AT_MOST) => bail!("the node does not answer"),
         };
-        if count == 0 {
-            break;
-        }
+        has_output = count > 0;
         rest.extend_from_slice(chunk.get(..count).unwrap_or_default());
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<_> = rest.drain(..=end).collect();
@@ -148,13 +160,98 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
             .ok()
             .flatten();
     }
-    match server_pod::complaint(&mut process, status, ANSWER_WITHIN).await {
+    let status = status.context("the connection to the API server was lost")?;
+    let complaint = messages.complaint();
+    let is_answer = is_negative_answer(&lines, complaint.as_deref().unwrap_or_default());
+    if status.status.as_deref() == Some("Success") || is_answer {
+        return Ok(lines);
+    }
+    match complaint {
         Some(complaint) if complaint.contains("unrecognized subcommand") => {
             bail!("its backup server is an older version, which cannot do this: update it")
         }
-        // Some objects are unreadable: the lines say which.
-        Some(_) if !lines.is_empty() => Ok(lines),
         Some(complaint) => bail!(complaint),
-        None => Ok(lines),
+        None => bail!(status.message.unwrap_or_default()),
+    }
+}
+
+/// Whether a command that exited with an error has answered in full: the object did not exist, or
+/// something blocks the upgrade. Any other output of a failed command is only a part of the answer.
+fn is_negative_answer(lines: &[Line], complaint: &str) -> bool {
+    match lines {
+        [Line::AsOf { .. }] => complaint.ends_with(DID_NOT_EXIST),
+        [Line::UpgradeCheck(_)] => true,
+        _ => false,
+    }
+}
+
+/// What a command on a node writes to standard error.
+#[derive(Default)]
+struct Messages {
+    unfinished_line: Vec<u8>,
+    complaint: String,
+}
+
+impl Messages {
+    /// Returns the lines that report progress.
+    fn take(&mut self, bytes: &[u8]) -> Vec<String> {
+        let mut progress = Vec::new();
+        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.unfinished_line.extend_from_slice(piece);
+            if !piece.ends_with(b"\n") && self.unfinished_line.len() < MAX_COMPLAINT_BYTES {
+                continue;
+            }
+            let line = String::from_utf8_lossy(&self.unfinished_line);
+            if line.starts_with(PROGRESS_PREFIX) {
+                progress.push(line.trim_end().into());
+            } else if self.complaint.len() < MAX_COMPLAINT_BYTES {
+                self.complaint += &line;
+            }
+            self.unfinished_line.clear();
+        }
+        progress
+    }
+
+    fn complaint(self) -> Option<String> {
+        let text = self.complaint + &String::from_utf8_lossy(&self.unfinished_line);
+        // Rust's runtime writes this when the limit on allocations refuses one.
+        if text.contains("memory allocation of") {
+            return Some("the command ran out of memory in the pod of the backup server; select fewer objects, or run it on the node".into());
+        }
+        let text = text.trim();
+        let text = text.strip_prefix("error: ").unwrap_or(text);
+        (!text.is_empty()).then(|| text.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_from_a_command_that_failed_are_not_a_full_answer() {
+        let as_of = Line::AsOf {
+            revision: 7,
+            at: None,
+            life: None,
+        };
+        let object = Line::Object {
+            revision: 5,
+            object: serde_json::Value::Null,
+            unknown: Vec::new(),
+        };
+        let no_objects = std::slice::from_ref(&as_of);
+        assert!(is_negative_answer(no_objects, "pod/web did not exist then"));
+        assert!(!is_negative_answer(no_objects, "out of memory"));
+        assert!(!is_negative_answer(&[as_of, object], ""));
+        assert!(!is_negative_answer(&[], ""));
+    }
+
+    #[test]
+    fn progress_is_passed_on_and_is_no_part_of_the_error() {
+        let mut messages = Messages::default();
+        assert!(messages.take(b"still wai").is_empty());
+        assert_eq!(messages.take(b"ting\nerror: no\nbackup"), ["still waiting"]);
+        assert_eq!(messages.complaint().as_deref(), Some("no\nbackup"));
     }
 }

@@ -227,7 +227,7 @@ pub(crate) fn log(args: LogInClusterArgs) -> anyhow::Result<u8> {
         }
         Ok(combined(histories, usize::from(how.limit)))
     })?;
-    log_table::print(&lines, how.output, how.patch)
+    log_table::print(lines, how.output, how.patch)
 }
 
 pub(crate) fn diff(args: DiffArgs) -> anyhow::Result<u8> {
@@ -245,7 +245,7 @@ pub(crate) fn diff(args: DiffArgs) -> anyhow::Result<u8> {
         command.extend(args.which.forwarded(&namespace));
         args.nodes.ask(&client, &command).await
     })?;
-    log_table::print(&lines, args.output, true)
+    log_table::print(lines, args.output, true)
 }
 
 pub(crate) fn top_command() -> [String; 2] {

@@ -9,6 +9,9 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use upgrade_check::Answer;
 
+/// The end of the error of `get` for a named object. `kubectl lifeboat` recognizes it.
+pub(super) const DID_NOT_EXIST: &str = "did not exist then";
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Line {

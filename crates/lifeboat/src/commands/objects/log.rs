@@ -1,10 +1,12 @@
 //! `etcd-lifeboat log`: who has changed objects, and when.
 
 use super::diff;
-use super::line::{Event, Line};
-use super::log_table::{LogFormat, print};
+use super::line::Line;
+use super::log_table::{LogFormat, LogPrinter};
+use super::newest::Newest;
 use super::versions::{Versions, event};
 use super::which::{PlaceArgs, WhichArgs};
+use anyhow::Context;
 use backup_plan::moment::moment;
 use jiff::{Timestamp, Zoned};
 use kubernetes_objects::stored::Stored;
@@ -55,30 +57,30 @@ pub(crate) struct LogArgs {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (which, how) = (&args.which, &args.how);
-    let lines = match how.sum {
-        true => diff::read(
-            which,
-            how.since.as_deref(),
-            how.until.as_deref(),
-            &args.place,
-        )?,
-        false => read(which, how, &args.place)?,
-    };
-    print(&lines, args.how.output, args.how.patch)
+    let mut printer = LogPrinter::new(how.output, how.patch);
+    if how.sum {
+        let (since, until) = (how.since.as_deref(), how.until.as_deref());
+        diff::read(which, since, until, &args.place, &mut printer)?;
+    } else {
+        read(which, how, &args.place, &mut printer)?;
+    }
+    Ok(printer.finish())
 }
 
-/// The newest changes, the newest one first, with the gaps between them.
-fn read(which: &WhichArgs, how: &LogArgs, place: &PlaceArgs) -> anyhow::Result<Vec<Line>> {
+/// Prints the newest changes, the newest one first, with the gaps between them.
+fn read(
+    which: &WhichArgs,
+    how: &LogArgs,
+    place: &PlaceArgs,
+    printer: &mut LogPrinter,
+) -> anyhow::Result<()> {
+    const FAILED: &str = "cannot use a temporary file";
     let since = match &how.since {
         Some(text) => moment(text, &Zoned::now())?,
         None => Timestamp::MIN,
     };
     let log = Versions::open(which, place)?;
-    let mut newest = Newest {
-        limit: usize::from(how.limit),
-        count: 0,
-        events: Vec::new(),
-    };
+    let mut newest = Newest::new(how.limit, log.scratch());
     let mut before: Option<(usize, Vec<u8>, Option<Stored>)> = None;
     log.each((since, Timestamp::MAX), &mut |object, change, now| {
         let is_same = |life, key: &[u8]| life == change.life && key == change.key;
@@ -91,70 +93,18 @@ fn read(which: &WhichArgs, how: &LogArgs, place: &PlaceArgs) -> anyhow::Result<V
             ])
             && let Some(event) = event(object, change, last.as_ref(), now.as_ref(), how.status)
         {
-            newest.add(change.life, event);
+            newest.add(change.life, event).context(FAILED)?;
         }
         before = Some((change.life, change.key.to_vec(), now.and_then(Result::ok)));
+        Ok(())
     })?;
-    let (mut lines, mut reach) = log.known(since);
-    let shown = newest.finish();
+    let (gaps, mut reach) = log.known(since);
     if let Line::Reach { left_out, .. } = &mut reach {
-        *left_out = shown.left_out;
+        *left_out = newest.left_out();
     }
-    lines.extend(shown.events.into_iter().map(Line::Event));
-    lines.sort_by_key(|line| std::cmp::Reverse(line.at()));
-    lines.push(reach);
-    Ok(lines)
-}
-
-/// The newest events, the newest one first.
-struct Shown {
-    events: Vec<Event>,
-    left_out: u64,
-}
-
-/// Keeps the newest events.
-struct Newest {
-    limit: usize,
-    count: u64,
-    /// Each with the life of the cluster that it is from.
-    events: Vec<(usize, Event)>,
-}
-
-impl Newest {
-    fn add(&mut self, life: usize, event: Event) {
-        self.count += 1;
-        self.events.push((life, event));
-        if self.events.len() >= 2 * self.limit {
-            self.shorten();
-        }
+    let mut lines = newest.finish(gaps).context(FAILED)?;
+    while let Some(line) = lines.next().context(FAILED)? {
+        printer.extend([line])?;
     }
-
-    fn shorten(&mut self) {
-        self.events
-            .sort_by_key(|(life, event)| std::cmp::Reverse((*life, event.revision)));
-        self.events.truncate(self.limit);
-    }
-
-    fn finish(mut self) -> Shown {
-        self.shorten();
-        let events = self.events.into_iter();
-        let mut events: Vec<_> = events.map(|(_, event)| event).collect();
-        bound(&mut events);
-        Shown {
-            left_out: self.count - events.len() as u64,
-            events,
-        }
-    }
-}
-
-/// A change was made before all that follow it. Nothing in a deletion says when it was made, so the change after it knows it better than the log.
-fn bound(newest_first: &mut [Event]) {
-    let mut next = Timestamp::MAX;
-    for event in newest_first {
-        match &mut event.at {
-            Some(at) if event.is_exact => next = next.min(*at),
-            Some(at) => *at = next.min(*at),
-            None => {}
-        }
-    }
+    printer.extend([reach])
 }

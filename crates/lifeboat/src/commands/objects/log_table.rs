@@ -6,7 +6,6 @@ use crate::cli::exit_code;
 use crate::cli::output;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum LogFormat {
@@ -22,22 +21,99 @@ pub(crate) enum LogFormat {
 /// A longer value is cut in a table.
 const MAX_SHOWN: usize = 200;
 const MAX_REASONS: usize = 5;
+/// Rows of a table are printed together, so that their columns have one width.
+const MAX_ROWS: usize = 2000;
 
-pub(super) fn print(lines: &[Line], format: LogFormat, with_values: bool) -> anyhow::Result<u8> {
-    let text = match format {
-        LogFormat::Json => output::json(&lines)?,
-        LogFormat::Lines => {
-            let mut text = String::new();
-            for line in lines {
-                writeln!(text, "{}", serde_json::to_string(line)?)?;
-            }
-            text
+#[cfg(feature = "kubernetes")]
+pub(super) fn print(lines: Vec<Line>, format: LogFormat, with_values: bool) -> anyhow::Result<u8> {
+    let mut printer = LogPrinter::new(format, with_values);
+    printer.extend(lines)?;
+    Ok(printer.finish())
+}
+
+/// Prints lines as they come, because all changes of a large cluster do not fit in memory.
+pub(super) struct LogPrinter {
+    format: LogFormat,
+    with_values: bool,
+    has_printed: bool,
+    rows: Vec<[String; 4]>,
+    /// Why changes are unreadable. There are few reasons, such as a key that is missing.
+    reasons: BTreeSet<String>,
+    reach: String,
+}
+
+impl LogPrinter {
+    pub(super) fn new(format: LogFormat, with_values: bool) -> Self {
+        LogPrinter {
+            format,
+            with_values,
+            has_printed: false,
+            rows: Vec::new(),
+            reasons: BTreeSet::new(),
+            reach: String::new(),
         }
-        LogFormat::Table if with_values => with_all_values(lines),
-        LogFormat::Table => table(lines),
-    };
-    output::print(&text);
-    Ok(exit_code::DONE)
+    }
+
+    pub(super) fn extend(&mut self, lines: impl IntoIterator<Item = Line>) -> anyhow::Result<()> {
+        for line in lines {
+            match self.format {
+                LogFormat::Json => {
+                    let before = if self.has_printed { ',' } else { '[' };
+                    let item = output::json(&line)?.trim_end().replace('\n', "\n  ");
+                    output::print(&format!("{before}\n  {item}"));
+                    self.has_printed = true;
+                }
+                LogFormat::Lines => output::print(&(serde_json::to_string(&line)? + "\n")),
+                LogFormat::Table => self.show(&line),
+            }
+        }
+        Ok(())
+    }
+
+    fn show(&mut self, line: &Line) {
+        if let Line::Event(event) = line {
+            self.reasons.extend(event.reason.clone());
+            if self.reasons.len() > MAX_REASONS {
+                self.reasons.pop_last();
+            }
+        }
+        self.reach = reach(line);
+        if self.with_values {
+            output::print(&with_all_values(line));
+            return;
+        }
+        self.rows.extend(row(line));
+        if self.rows.len() >= MAX_ROWS {
+            self.print_rows();
+        }
+    }
+
+    fn print_rows(&mut self) {
+        let rows = std::mem::take(&mut self.rows);
+        output::print(&output::table(["TIME", "BY", "OBJECT", "WHAT"], rows));
+        self.has_printed = true;
+    }
+
+    /// Prints the rest, and returns the exit code.
+    pub(super) fn finish(mut self) -> u8 {
+        match self.format {
+            LogFormat::Json if self.has_printed => output::print("\n]\n"),
+            LogFormat::Json => output::print("[]\n"),
+            LogFormat::Lines => {}
+            LogFormat::Table => {
+                if !self.rows.is_empty() {
+                    self.print_rows();
+                } else if !self.has_printed && !self.with_values {
+                    output::print("No change is known. Is the name right, and the namespace?\n");
+                }
+                for reason in &self.reasons {
+                    output::print(&format!("Unreadable: {}\n", output::one_line(reason)));
+                }
+                output::print(&self.reach);
+            }
+        }
+        exit_code::DONE
+    }
 }
 
 fn time_of(event: &Event) -> String {
@@ -55,8 +131,8 @@ fn by(event: &Event) -> String {
         .map_or_else(|| "-".into(), output::one_line)
 }
 
-fn table(lines: &[Line]) -> String {
-    let rows = lines.iter().filter_map(|line| match line {
+fn row(line: &Line) -> Option<[String; 4]> {
+    match line {
         Line::Event(event) => {
             let fields: Vec<_> = event
                 .fields
@@ -84,29 +160,7 @@ fn table(lines: &[Line]) -> String {
             },
         ]),
         _ => None,
-    });
-    let rows: Vec<_> = rows.collect();
-    let mut text = match rows.is_empty() {
-        true => "No change is known. Is the name right, and the namespace?\n".into(),
-        false => output::table(["TIME", "BY", "OBJECT", "WHAT"], rows),
-    };
-    text += &reasons(lines);
-    text += &reach(lines);
-    text
-}
-
-/// Why changes are unreadable. There are few reasons, such as a key that is missing.
-fn reasons(lines: &[Line]) -> String {
-    let reasons: BTreeSet<_> = lines
-        .iter()
-        .filter_map(|line| match line {
-            Line::Event(event) => event.reason.as_deref(),
-            _ => None,
-        })
-        .collect();
-    let reasons = reasons.into_iter().take(MAX_REASONS);
-    let sentence = |reason| format!("Unreadable: {}\n", output::one_line(reason));
-    reasons.map(sentence).collect()
+    }
 }
 
 /// Why what follows has nothing to do with what was before.
@@ -118,13 +172,13 @@ fn other_life(ended: &str) -> String {
 }
 
 /// From when to when changes are known.
-fn reach(lines: &[Line]) -> String {
-    match lines.last() {
-        Some(Line::Reach {
+fn reach(line: &Line) -> String {
+    match line {
+        Line::Reach {
             since,
             until,
             left_out,
-        }) => {
+        } => {
             let (since, until) = (local(*since), local(*until));
             match left_out {
                 0 => format!("All changes from {since} to {until}\n"),
@@ -137,33 +191,31 @@ fn reach(lines: &[Line]) -> String {
     }
 }
 
-fn with_all_values(lines: &[Line]) -> String {
+fn with_all_values(line: &Line) -> String {
     let mut text = String::new();
-    for line in lines {
-        match line {
-            Line::Event(event) => {
-                let name = output::one_line(&event.name);
-                let what = output::one_line(&event.what);
-                text += &format!("{}  {}  {name}  {what}\n", time_of(event), by(event));
-                for change in &event.fields {
-                    text += &format!("  {}\n", output::one_line(&change.field));
-                    for (sign, value) in [("-", &change.from), ("+", &change.to)] {
-                        text += &shown(sign, value.as_ref());
-                    }
+    match line {
+        Line::Event(event) => {
+            let name = output::one_line(&event.name);
+            let what = output::one_line(&event.what);
+            text += &format!("{}  {}  {name}  {what}\n", time_of(event), by(event));
+            for change in &event.fields {
+                text += &format!("  {}\n", output::one_line(&change.field));
+                for (sign, value) in [("-", &change.from), ("+", &change.to)] {
+                    text += &shown(sign, value.as_ref());
                 }
-                text.push('\n');
             }
-            Line::Gap { from, to, ended } => {
-                let (from, to) = (local(*from), local(*to));
-                text += &match ended {
-                    Some(life) => format!("{to}  {}\n\n", other_life(life)),
-                    None => format!("Changes from {from} to {to} are missing\n\n"),
-                };
-            }
-            _ => {}
+            text.push('\n');
         }
+        Line::Gap { from, to, ended } => {
+            let (from, to) = (local(*from), local(*to));
+            text += &match ended {
+                Some(life) => format!("{to}  {}\n\n", other_life(life)),
+                None => format!("Changes from {from} to {to} are missing\n\n"),
+            };
+        }
+        _ => {}
     }
-    text + &reasons(lines) + &reach(lines)
+    text
 }
 
 /// A value, each line of it with the sign before it.

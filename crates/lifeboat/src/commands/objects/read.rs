@@ -2,19 +2,21 @@
 
 use super::before_deletion::{Before, before_deletion};
 use super::keys::Reader;
-use super::line::Line;
+use super::line::{DID_NOT_EXIST, Line};
 use super::now::catch_up;
 use super::object_source::ObjectSource;
 use super::which::{BEFORE_DELETION, PlaceArgs, WhenArgs, WhichArgs};
 use anyhow::bail;
 use backup_plan::moment::moment;
-use backup_store::past::{About, Changes, Found, Unsure, When};
+use backup_store::past::{
+    About, Changes, Found, KeySetBuilder, PastError, ScratchDir, Unsure, When,
+};
 use jiff::Zoned;
 use kubernetes_objects::selection::{Selection, VOLUMES};
 use kubernetes_objects::{Object, Selector};
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::path::Path;
 
 /// The moment that a person means.
 fn moment_of(place: &ObjectSource, when: &WhenArgs, which: &WhichArgs) -> anyhow::Result<Before> {
@@ -90,7 +92,8 @@ pub(super) fn read(
             each(line)
         }
     };
-    let mut changed_later = BTreeSet::new();
+    let scratch = ScratchDir::new(place.repository().map_or(Path::new(""), |one| one.root()));
+    let mut changed_later = KeySetBuilder::new(&scratch);
     if let Some(repository) = place.repository().filter(|_| is_one_by_one) {
         Changes::of(repository)?.deleted_since(when, &prefixes, &mut |one| {
             // A volume that was released says nothing about the claim that it had.
@@ -98,16 +101,14 @@ pub(super) fn read(
             if selected.is_none_or(|object| object.resource == VOLUMES) {
                 return ControlFlow::Continue(());
             }
-            changed_later.insert(one.key.to_vec());
+            changed_later.insert(one.key);
             take(one)
         })?;
     }
-    let mut take = |one: Found<'_>| match changed_later.contains(one.key) {
-        true => ControlFlow::Continue(()),
-        false => take(one),
-    };
     let mut unsure = Unsure::default();
     match &only_key {
+        // It was found as it was just before its deletion.
+        Some(_) if found.get() > 0 => {}
         Some(keys) => {
             for key in keys {
                 let of_key = past.one(key, &mut take)?;
@@ -122,7 +123,19 @@ pub(super) fn read(
         }
         None => {
             let is_selected = |key: &[u8]| selection.selects(key).is_some();
-            unsure = past.each(&prefixes, &is_selected, &mut take)?;
+            let mut changed_later = changed_later.finish().map_err(PastError::from)?;
+            let mut failure = Ok(());
+            unsure = past.each(&prefixes, &is_selected, &mut |one| match changed_later
+                .contains(one.key)
+            {
+                Ok(true) => ControlFlow::Continue(()),
+                Ok(false) => take(one),
+                Err(error) => {
+                    failure = Err(PastError::from(error));
+                    ControlFlow::Break(())
+                }
+            })?;
+            failure?;
         }
     }
     let is_known = unsure == Unsure::default();
@@ -146,7 +159,7 @@ pub(super) fn read(
         let _ = each_line(as_of);
     }
     if is_known && found.get() == 0 && only_key.is_some() {
-        bail!("{} did not exist then", which.what.join(" "));
+        bail!("{} {DID_NOT_EXIST}", which.what.join(" "));
     }
     Ok(())
 }

@@ -1,26 +1,25 @@
 //! `etcd-lifeboat top`: what fills etcd, and who writes it.
 
 use super::keys::{Archives, Reader};
-use super::line::{Fill, Line, Top, Used};
+use super::line::{Fill, Line, Top};
 use super::log_table::LogFormat;
 use super::print::last_writer;
 use super::roots::{PrefixArgs, name};
+use super::tally::{Counts, Group, OTHERS, Tally};
 use crate::cli::exit_code;
 use crate::cli::output;
-use backup_store::past::{About, Changes, Past, When};
+use anyhow::Context;
+use backup_store::past::{About, Changes, Past, ScratchDir, When};
 use backup_store::repository::{DEFAULT_ROOT, Repository};
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::object_of;
 use kubernetes_objects::selection::{Part, Selection, USUAL_ROOTS, root_of};
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// Rows of the table.
 const SHOWN: usize = 30;
-/// What the names of all writers may use in memory.
-const MAX_WRITERS: usize = 10_000;
 
 /// Show what fills etcd, and which programs write most
 ///
@@ -41,34 +40,24 @@ pub(crate) struct Args {
     prefix: PrefixArgs,
 }
 
-/// The objects of an API server, of one kind, in one namespace. An API server with a usual prefix has no name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Group {
-    etcd_prefix: Option<String>,
-    resource: String,
-    namespace: Option<String>,
-}
-
-impl Group {
-    /// `chosen` has the objects of the API server that a person names.
-    fn of(key: &[u8], chosen: Option<&Selection>) -> Self {
-        let root = match chosen {
-            Some(chosen) => chosen.roots.first().map(String::as_str),
-            None => root_of(key),
-        };
-        let root = root.filter(|root| !USUAL_ROOTS.contains(root));
-        let object = match chosen {
-            Some(chosen) => chosen.selects(key),
-            None => object_of(key, ""),
-        };
-        let (resource, namespace) = object.map_or(("(others)".into(), None), |object| {
-            (object.resource, object.namespace)
-        });
-        Group {
-            etcd_prefix: root.map(name),
-            resource,
-            namespace,
-        }
+/// `chosen` has the objects of the API server that a person names.
+fn group_of(key: &[u8], chosen: Option<&Selection>) -> Group {
+    let root = match chosen {
+        Some(chosen) => chosen.roots.first().map(String::as_str),
+        None => root_of(key),
+    };
+    let root = root.filter(|root| !USUAL_ROOTS.contains(root));
+    let object = match chosen {
+        Some(chosen) => chosen.selects(key),
+        None => object_of(key, ""),
+    };
+    let (resource, namespace) = object.map_or((OTHERS.into(), None), |object| {
+        (object.resource, object.namespace)
+    });
+    Group {
+        etcd_prefix: root.map(name),
+        resource,
+        namespace,
     }
 }
 
@@ -88,7 +77,9 @@ pub(super) fn print(top: Top, format: LogFormat) -> anyhow::Result<u8> {
 
 /// What fills etcd, by the newest backup and the change log. What has most is first.
 pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Result<Top> {
-    let mut all: BTreeMap<Group, Used> = BTreeMap::new();
+    let _turn = crate::memory::take_turn()?;
+    let scratch = ScratchDir::new(repository.root());
+    let mut tally = Tally::new(&scratch);
     let chosen = prefix.root().map(|root| Selection {
         roots: vec![root],
         parts: vec![Part {
@@ -101,9 +92,12 @@ pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Resu
     let everything = chosen.map_or_else(|| vec![Vec::new()], Selection::prefixes);
     let past = Past::open(repository, When::Newest, About::Prefixes(&everything))?;
     past.each(&everything, &|_| true, &mut |one| {
-        let used = all.entry(Group::of(one.key, chosen)).or_default();
-        used.objects += 1;
-        used.bytes += (one.key.len() + one.value.len()) as u64;
+        let counts = Counts {
+            objects: 1,
+            bytes: (one.key.len() + one.value.len()) as u64,
+            ..Counts::default()
+        };
+        tally.add(group_of(one.key, chosen), None, counts);
         ControlFlow::Continue(())
     })?;
     let changes = Changes::of(repository)?;
@@ -111,48 +105,30 @@ pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Resu
     let (first, until) = changes.reach().unwrap_or((at, at));
     let since = until.checked_sub(DAY).unwrap_or(first).max(first);
     let reader = Reader::new(None, Archives::of(repository)?)?;
-    let mut writers: BTreeMap<(Group, String), u64> = BTreeMap::new();
     let root = everything.first().map_or(&[][..], Vec::as_slice);
     changes.each(root, (since, Timestamp::MAX), &mut |change| {
         if change.is_before {
             return ControlFlow::Continue(());
         }
-        let group = Group::of(change.key, chosen);
         let value = change.value.unwrap_or_default();
-        let used = all.entry(group.clone()).or_default();
-        used.changes += 1;
-        used.changed_bytes += (change.key.len() + value.len()) as u64;
+        let counts = Counts {
+            changes: 1,
+            changed_bytes: (change.key.len() + value.len()) as u64,
+            ..Counts::default()
+        };
         let read = reader.read(change.key, value, change.revision).ok();
-        if let Some((by, _)) = read.as_ref().and_then(|read| last_writer(&read.object))
-            && writers.len() < MAX_WRITERS
-        {
-            *writers.entry((group, by.to_string())).or_default() += 1;
-        }
+        let writer = read.as_ref().and_then(|read| last_writer(&read.object));
+        tally.add(
+            group_of(change.key, chosen),
+            writer.map(|(by, _)| by),
+            counts,
+        );
         ControlFlow::Continue(())
     })?;
+    let all = tally.finish().context("cannot use a temporary file")?;
     if let Some(chosen) = chosen.filter(|_| all.is_empty()) {
         prefix.look_elsewhere(&past, &chosen.roots, false)?;
     }
-    let mut most: BTreeMap<Group, u64> = BTreeMap::new();
-    for ((group, by), count) in writers {
-        let most = most.entry(group.clone()).or_default();
-        if count > *most
-            && let Some(used) = all.get_mut(&group)
-        {
-            *most = count;
-            used.writer = Some(by);
-        }
-    }
-    let mut all: Vec<_> = all
-        .into_iter()
-        .map(|(group, used)| Used {
-            etcd_prefix: group.etcd_prefix,
-            resource: group.resource,
-            namespace: group.namespace,
-            ..used
-        })
-        .collect();
-    all.sort_by_key(|used| std::cmp::Reverse(used.bytes + used.changed_bytes));
     Ok(Top {
         since,
         until,

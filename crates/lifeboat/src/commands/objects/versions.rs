@@ -8,7 +8,7 @@ use super::print::last_writer;
 use super::read::name_of;
 use super::which::{PlaceArgs, WhichArgs};
 use anyhow::bail;
-use backup_store::past::{Change, Changes, When};
+use backup_store::past::{Change, Changes, ScratchDir, When};
 use jiff::Timestamp;
 use kubernetes_objects::selection::Selection;
 use kubernetes_objects::stored::Stored;
@@ -18,6 +18,9 @@ use std::ops::ControlFlow;
 
 /// The object after a change, or why it is unreadable.
 pub(super) type State = Result<Stored, String>;
+
+pub(super) type EachVersion<'e> =
+    &'e mut dyn FnMut(&Object, &Change<'_>, Option<State>) -> anyhow::Result<()>;
 
 pub(super) struct Versions {
     changes: Changes,
@@ -61,23 +64,35 @@ impl Versions {
     pub(super) fn each(
         &self,
         between: (Timestamp, Timestamp),
-        each: &mut dyn FnMut(&Object, &Change<'_>, Option<State>),
+        each: EachVersion<'_>,
     ) -> anyhow::Result<()> {
         let mut is_nothing = true;
         for prefix in self.selection.prefixes() {
+            let mut result = Ok(());
             self.changes.each(&prefix, between, &mut |change| {
-                if let Some(object) = self.selection.selects(change.key) {
+                if result.is_ok()
+                    && let Some(object) = self.selection.selects(change.key)
+                {
                     is_nothing = false;
                     let read = |value| self.reader.read(change.key, value, change.revision);
-                    each(&object, &change, change.value.map(read));
+                    result = each(&object, &change, change.value.map(read));
                 }
-                ControlFlow::Continue(())
+                if result.is_ok() {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
             })?;
+            result?;
         }
         match is_nothing {
             true => self.place.look_elsewhere_for_changes(&self.selection),
             false => Ok(()),
         }
+    }
+
+    pub(super) fn scratch(&self) -> &ScratchDir {
+        self.changes.scratch()
     }
 
     /// Whether one of the states has the labels. A deleted object had them before.

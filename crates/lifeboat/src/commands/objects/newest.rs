@@ -1,0 +1,164 @@
+//! Selects the newest events for `log`. Up to 65,535 can be asked for, each with old and new
+//! values, so they are kept in a sorter, which spills to temporary files.
+
+use super::line::{Event, Line};
+use backup_store::past::ScratchDir;
+use backup_store::past::sorter::{Sorted, Sorter, descending};
+use jiff::Timestamp;
+use serde_json::Value;
+
+pub(super) struct Newest<'s> {
+    scratch: &'s ScratchDir,
+    limit: u64,
+    /// By life of the cluster and revision, the newest first. Fewer than twice the limit.
+    kept: Sorter<'s>,
+    kept_count: u64,
+    /// An event needs a sort key below this one to be among the newest.
+    cutoff: Option<Vec<u8>>,
+    seen_count: u64,
+}
+
+impl<'s> Newest<'s> {
+    pub(super) fn new(limit: u16, scratch: &'s ScratchDir) -> Self {
+        Newest {
+            scratch,
+            limit: limit.into(),
+            kept: Sorter::of_all(scratch),
+            kept_count: 0,
+            cutoff: None,
+            seen_count: 0,
+        }
+    }
+
+    pub(super) fn add(&mut self, life: usize, event: Event) -> anyhow::Result<()> {
+        self.seen_count += 1;
+        let key = [life as i64, event.revision].map(descending).concat();
+        if self.cutoff.as_ref().is_some_and(|cutoff| key >= *cutoff) {
+            return Ok(());
+        }
+        self.kept.push(&key, &encode(Line::Event(event))?)?;
+        self.kept_count += 1;
+        if self.kept_count >= 2 * self.limit {
+            let all = std::mem::replace(&mut self.kept, Sorter::of_all(self.scratch));
+            let mut all = all.finish()?;
+            for _ in 0..self.limit {
+                if let Some((key, line)) = all.next()? {
+                    self.kept.push(key, line)?;
+                    self.cutoff = Some(key.to_vec());
+                }
+            }
+            self.kept_count = self.limit;
+        }
+        Ok(())
+    }
+
+    /// The number of events that are older than the newest ones.
+    pub(super) fn left_out(&self) -> u64 {
+        self.seen_count.saturating_sub(self.limit)
+    }
+
+    /// The newest events and the gaps, by time, the newest first.
+    pub(super) fn finish(self, gaps: Vec<Line>) -> anyhow::Result<Lines> {
+        let mut by_time = Sorter::of_all(self.scratch);
+        let mut push = |line: Line| {
+            let (at, revision) = line.at().map_or((i64::MIN, 0), |(at, revision)| {
+                (at.as_microsecond(), revision)
+            });
+            let key = [at, revision].map(descending).concat();
+            anyhow::Ok(by_time.push(&key, &encode(line)?)?)
+        };
+        gaps.into_iter().try_for_each(&mut push)?;
+        let mut by_revision = Lines(self.kept.finish()?);
+        let mut next = Timestamp::MAX;
+        for _ in 0..self.limit {
+            let Some(Line::Event(mut event)) = by_revision.next()? else {
+                break;
+            };
+            // A change was made before all that follow it, so a later exact time bounds an
+            // estimated one.
+            match &mut event.at {
+                Some(at) if event.is_exact => next = next.min(*at),
+                Some(at) => *at = next.min(*at),
+                None => {}
+            }
+            push(Line::Event(event))?;
+        }
+        Ok(Lines(by_time.finish()?))
+    }
+}
+
+pub(super) struct Lines(Sorted);
+
+impl Lines {
+    pub(super) fn next(&mut self) -> anyhow::Result<Option<Line>> {
+        let next = self.0.next()?.map(|(_, line)| decode(line));
+        Ok(next.transpose()?)
+    }
+}
+
+fn values(line: &mut Line) -> impl Iterator<Item = &mut Option<Value>> {
+    let fields = match line {
+        Line::Event(event) => event.fields.as_mut_slice(),
+        _ => &mut [],
+    };
+    fields
+        .iter_mut()
+        .flat_map(|one| [&mut one.from, &mut one.to])
+}
+
+/// Values are encoded as strings. Otherwise `null` would be read back as a missing value, and a
+/// deeply nested one would exceed the parser's recursion limit.
+fn encode(mut line: Line) -> serde_json::Result<Vec<u8>> {
+    for value in values(&mut line).flatten() {
+        *value = value.to_string().into();
+    }
+    serde_json::to_vec(&line)
+}
+
+fn decode(bytes: &[u8]) -> serde_json::Result<Line> {
+    let mut line = serde_json::from_slice(bytes)?;
+    for value in values(&mut line).flatten() {
+        *value = serde_json::from_str(value.as_str().unwrap_or_default())?;
+    }
+    Ok(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kubernetes_objects::FieldChange;
+
+    #[test]
+    fn the_newest_events_are_kept_with_their_exact_values() {
+        let dir = tempfile::tempdir().unwrap();
+        let scratch = ScratchDir::new(dir.path());
+        let nested = (0..126).fold(Value::Null, |inner, _| vec![inner].into());
+        let fields = vec![FieldChange {
+            field: "spec".into(),
+            from: Some(Value::Null),
+            to: Some(nested),
+        }];
+        let mut newest = Newest::new(7, &scratch);
+        for revision in (0..100).map(|number| number * 37 % 100) {
+            let event = Event {
+                name: "web".into(),
+                revision,
+                at: Timestamp::from_second(revision).ok(),
+                is_exact: true,
+                by: None,
+                what: "changed".into(),
+                reason: None,
+                fields: fields.clone(),
+            };
+            newest.add(0, event).unwrap();
+        }
+        assert_eq!(newest.left_out(), 93);
+        let mut lines = newest.finish(Vec::new()).unwrap();
+        let mut revisions = Vec::new();
+        while let Some(Line::Event(event)) = lines.next().unwrap() {
+            assert_eq!(event.fields, fields);
+            revisions.push(event.revision);
+        }
+        assert_eq!(revisions, [99, 98, 97, 96, 95, 94, 93]);
+    }
+}

@@ -1,0 +1,199 @@
+//! Adds up sizes and changes by resource and namespace for `top`, in bounded memory. A cluster with
+//! 10,000 namespaces has hundreds of thousands of such groups.
+
+use super::line::Used;
+use backup_store::past::ScratchDir;
+use backup_store::past::sorter::Sorter;
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// The name for keys that are not objects, and for groups that are too small to be listed.
+pub(super) const OTHERS: &str = "(others)";
+/// This many groups are listed, and this many counters are kept in memory.
+const MAX_GROUPS: usize = 5000;
+
+/// The objects of an API server, of one kind, in one namespace. An API server with a usual prefix
+/// has no name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Group {
+    pub(super) etcd_prefix: Option<String>,
+    pub(super) resource: String,
+    pub(super) namespace: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Counts {
+    pub(super) objects: u64,
+    pub(super) bytes: u64,
+    pub(super) changes: u64,
+    pub(super) changed_bytes: u64,
+}
+
+impl Counts {
+    fn add(&mut self, other: Counts) {
+        self.objects += other.objects;
+        self.bytes += other.bytes;
+        self.changes += other.changes;
+        self.changed_bytes += other.changed_bytes;
+    }
+}
+
+/// A group, and the field manager that made the changes.
+type Key = (Group, Option<String>);
+
+pub(super) struct Tally<'s> {
+    recent: BTreeMap<Key, Counts>,
+    /// An error is kept for the end, because counts come from callbacks that cannot fail.
+    spilled: anyhow::Result<Sorter<'s>>,
+}
+
+impl<'s> Tally<'s> {
+    pub(super) fn new(scratch: &'s ScratchDir) -> Self {
+        Tally {
+            recent: BTreeMap::new(),
+            spilled: Ok(Sorter::of_all(scratch)),
+        }
+    }
+
+    pub(super) fn add(&mut self, group: Group, writer: Option<&str>, counts: Counts) {
+        let key = (group, writer.map(str::to_string));
+        self.recent.entry(key).or_default().add(counts);
+        if self.recent.len() >= MAX_GROUPS {
+            self.spill();
+        }
+    }
+
+    fn spill(&mut self) {
+        let mut recent = std::mem::take(&mut self.recent).into_iter();
+        let Ok(sorter) = &mut self.spilled else {
+            return;
+        };
+        // The keys of a group begin with the same JSON object, so they are adjacent after sorting.
+        let pushed = recent.try_for_each(|(key, counts)| {
+            anyhow::Ok(sorter.push(&serde_json::to_vec(&key)?, &serde_json::to_vec(&counts)?)?)
+        });
+        if let Err(error) = pushed {
+            self.spilled = Err(error);
+        }
+    }
+
+    /// The largest groups, the largest first. The others follow, summed by resource.
+    pub(super) fn finish(mut self) -> anyhow::Result<Vec<Used>> {
+        self.spill();
+        let mut sorted = self.spilled?.finish()?;
+        let mut largest = Largest::default();
+        let mut current: Option<(Group, Sum)> = None;
+        while let Some((key, counts)) = sorted.next()? {
+            let (group, writer): Key = serde_json::from_slice(key)?;
+            largest.extend(current.take_if(|(known, _)| *known != group));
+            let (_, sum) = current.get_or_insert_with(|| (group, Sum::default()));
+            sum.add(writer, serde_json::from_slice(counts)?);
+        }
+        largest.extend(current);
+        Ok(largest.finish())
+    }
+}
+
+/// The sum of one group, whose counts come writer by writer.
+#[derive(Default)]
+struct Sum {
+    counts: Counts,
+    /// A writer, and its number of changes.
+    current: (Option<String>, u64),
+    busiest: (Option<String>, u64),
+}
+
+impl Sum {
+    fn add(&mut self, writer: Option<String>, counts: Counts) {
+        self.counts.add(counts);
+        if self.current.0 != writer {
+            self.current = (writer, 0);
+        }
+        self.current.1 += counts.changes;
+        if self.current.0.is_some() && self.current.1 > self.busiest.1 {
+            self.busiest.clone_from(&self.current);
+        }
+    }
+}
+
+#[derive(Default)]
+struct Largest {
+    listed: BTreeMap<(Reverse<u64>, Group), Sum>,
+    rest: BTreeMap<Group, Sum>,
+}
+
+impl Largest {
+    fn extend(&mut self, group: Option<(Group, Sum)>) {
+        let Some((group, sum)) = group else { return };
+        let size = Reverse(sum.counts.bytes + sum.counts.changed_bytes);
+        self.listed.insert((size, group), sum);
+        if self.listed.len() > MAX_GROUPS
+            && let Some(((_, mut group), smallest)) = self.listed.pop_last()
+        {
+            group.namespace = Some(OTHERS.into());
+            if self.rest.len() >= MAX_GROUPS && !self.rest.contains_key(&group) {
+                (group.etcd_prefix, group.resource) = (None, OTHERS.into());
+            }
+            let rest = self.rest.entry(group).or_default();
+            rest.counts.add(smallest.counts);
+        }
+    }
+
+    fn finish(self) -> Vec<Used> {
+        let listed = self
+            .listed
+            .into_iter()
+            .map(|((_, group), sum)| (group, sum));
+        let all = listed.chain(self.rest);
+        all.map(|(group, sum)| Used {
+            etcd_prefix: group.etcd_prefix,
+            resource: group.resource,
+            namespace: group.namespace,
+            objects: sum.counts.objects,
+            bytes: sum.counts.bytes,
+            changes: sum.counts.changes,
+            changed_bytes: sum.counts.changed_bytes,
+            writer: sum.busiest.0,
+        })
+        .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_groups_and_the_totals_are_exact_with_more_groups_than_are_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let scratch = ScratchDir::new(dir.path());
+        let mut tally = Tally::new(&scratch);
+        let groups = MAX_GROUPS as u64 + 500;
+        for writer in [Some("helm"), None, Some("argo"), None, Some("helm"), None] {
+            for number in 0..groups {
+                let group = Group {
+                    etcd_prefix: None,
+                    resource: "pods".into(),
+                    namespace: Some(number.to_string()),
+                };
+                let counts = Counts {
+                    changes: 1,
+                    changed_bytes: number,
+                    ..Counts::default()
+                };
+                tally.add(group, writer, counts);
+            }
+        }
+        let all = tally.finish().unwrap();
+        assert_eq!(all.len(), MAX_GROUPS + 1);
+        assert_eq!(all[0].namespace, Some((groups - 1).to_string()));
+        assert_eq!(
+            (all[0].changes, all[0].writer.as_deref()),
+            (6, Some("helm"))
+        );
+        assert_eq!(all[MAX_GROUPS].resource, "pods");
+        assert_eq!(all[MAX_GROUPS].changed_bytes, 6 * (0..500).sum::<u64>());
+        assert_eq!(all.iter().map(|used| used.changes).sum::<u64>(), 6 * groups);
+    }
+}

@@ -1,0 +1,208 @@
+//! Keeps commands from getting a server killed whose memory limit they share.
+//!
+//! `kubectl lifeboat` runs commands in the server's container. With cgroup v2, the kubelet sets
+//! `memory.oom.group`, so the kernel kills every process of a container that runs out of memory,
+//! whatever its `oom_score_adj` (kubernetes/kubernetes:
+//! `pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`). Commands therefore have to stay clear
+//! of the limit themselves:
+//!
+//! 1. Commands that read a database run one at a time, and only a few commands can wait.
+//! 2. The largest command exits with an error when the container gets close to its limit.
+//! 3. `RLIMIT_DATA` refuses an allocation that is too sudden for that.
+
+use super::cgroup::{Cgroup, Process};
+use crate::cli::{exit_code, output};
+use anyhow::{Context, bail};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::fs::File;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// How the messages begin that show that a command is alive. `kubectl lifeboat` passes them on.
+pub(crate) const PROGRESS_PREFIX: &str = "still ";
+
+/// Running or waiting. One that waits takes about 1 MiB.
+const MAX_COMMANDS: usize = 8;
+/// Left for the page cache and the kernel, and for what is allocated between two checks.
+const RESERVE_BYTES: u64 = 16 << 20;
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+const RETRY_EVERY: Duration = Duration::from_millis(100);
+const REPORT_EVERY: Duration = Duration::from_secs(30);
+/// The running command may hang on a disk. After this time, `kubectl lifeboat` asks another node.
+const MAX_WAIT: Duration = Duration::from_secs(120);
+/// Commands fit side by side in a larger limit, which is often that of a whole machine.
+const MAX_GUARDED_BYTES: u64 = 512 << 20;
+const WATCHER_STACK_BYTES: usize = 128 << 10;
+
+static HAS_TURN: AtomicBool = AtomicBool::new(false);
+
+/// How much memory a command needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Weight {
+    /// A few MiB. It waits for other commands only where it calls [`take_turn`].
+    Light,
+    /// It reads a database or the change log.
+    Heavy,
+}
+
+/// Lets the next heavy command run when it is dropped.
+pub(crate) struct Turn(Option<File>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if self.0.is_some() {
+            HAS_TURN.store(false, Ordering::Relaxed);
+        }
+    }
+}
+
+fn shared_with_server() -> Option<Cgroup> {
+    let cgroup = Cgroup::own().filter(|cgroup| cgroup.limit_bytes <= MAX_GUARDED_BYTES)?;
+    let has_server = cgroup.others().iter().any(Process::is_server);
+    has_server.then_some(cgroup)
+}
+
+/// Waits until no other command beside the server reads a database or the change log.
+pub(crate) fn take_turn() -> anyhow::Result<Turn> {
+    let cgroup = shared_with_server().filter(|_| !HAS_TURN.load(Ordering::Relaxed));
+    let Some(cgroup) = cgroup else {
+        return Ok(Turn(None));
+    };
+    let lock = wait_for_turn(&cgroup)?;
+    HAS_TURN.store(true, Ordering::Relaxed);
+    Ok(Turn(Some(lock)))
+}
+
+/// Waits for this command's turn and limits its memory, if it shares a memory limit with a server.
+pub(crate) fn enter(weight: Weight) -> anyhow::Result<Turn> {
+    let Some(cgroup) = shared_with_server() else {
+        return Ok(Turn(None));
+    };
+    // Where the kernel kills single processes, it should choose this one. The other measures do not
+    // depend on it.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    let turn = if weight == Weight::Heavy {
+        take_turn()?
+    } else {
+        refuse_if_crowded(&cgroup)?;
+        Turn(None)
+    };
+    limit_allocations(&cgroup).context("cannot limit the memory of this command")?;
+    let watcher = std::thread::Builder::new().stack_size(WATCHER_STACK_BYTES);
+    let watching = watcher.spawn(move || watch(&cgroup));
+    watching.context("cannot watch the memory of this command")?;
+    Ok(turn)
+}
+
+fn refuse_if_crowded(cgroup: &Cgroup) -> anyhow::Result<()> {
+    let commands = cgroup
+        .others()
+        .iter()
+        .filter(|one| one.is_command())
+        .count();
+    if commands >= MAX_COMMANDS {
+        bail!(
+            "{commands} other commands are running in the container of the backup server, and more could exhaust its memory; try again when they have finished"
+        );
+    }
+    Ok(())
+}
+
+/// The lock is on the cgroup's own limit file, which exactly these processes share, and which needs
+/// no writable directory.
+fn wait_for_turn(cgroup: &Cgroup) -> anyhow::Result<File> {
+    let failed = || format!("cannot lock {}", cgroup.limit_file.display());
+    let file = File::open(&cgroup.limit_file).with_context(failed)?;
+    let start = Instant::now();
+    let mut next_report = Duration::ZERO;
+    loop {
+        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => return Ok(file),
+            Err(Errno::WOULDBLOCK) => {}
+            Err(error) => return Err(error).with_context(failed),
+        }
+        if next_report.is_zero() {
+            refuse_if_crowded(cgroup)?;
+        }
+        let waited = start.elapsed();
+        if waited >= MAX_WAIT {
+            bail!(
+                "other commands have been running in the container of the backup server for {} s; try again later, or run this command on the node",
+                waited.as_secs()
+            );
+        }
+        if waited >= next_report {
+            output::note(&format!(
+                "{PROGRESS_PREFIX}waiting for another command in the container of the backup server to finish, because they share its memory"
+            ));
+            next_report = waited + REPORT_EVERY;
+        }
+        std::thread::sleep(RETRY_EVERY);
+    }
+}
+
+fn limit_allocations(cgroup: &Cgroup) -> rustix::io::Result<()> {
+    // Other commands come and go, so they are left to `watch`.
+    let lasting = cgroup.others().into_iter().filter(|one| !one.is_command());
+    let used: u64 = lasting.map(|one| one.anonymous_bytes).sum();
+    let free = cgroup.limit_bytes.saturating_sub(used).max(RESERVE_BYTES);
+    // A refused allocation aborts the process. Its core dump would have secrets, and take memory to
+    // write.
+    for (resource, bytes) in [(Resource::Core, 0), (Resource::Data, free)] {
+        let Rlimit { current, maximum } = getrlimit(resource);
+        let current = Some(current.map_or(bytes, |current| current.min(bytes)));
+        setrlimit(resource, Rlimit { current, maximum })?;
+    }
+    Ok(())
+}
+
+/// Whether this command has to exit: memory is short, and no other command has more of it.
+fn must_exit(own: Process, others: &[Process], limit_bytes: u64) -> bool {
+    let all = others.iter().chain([&own]);
+    let used: u64 = all.map(|one| one.anonymous_bytes).sum();
+    let is_larger =
+        |other: &Process| other.anonymous_bytes > own.anonymous_bytes && other.is_command();
+    used + RESERVE_BYTES > limit_bytes && !others.iter().any(is_larger)
+}
+
+/// Runs until the process ends.
+fn watch(cgroup: &Cgroup) {
+    let pid = std::process::id();
+    let (start, mut next_report) = (Instant::now(), REPORT_EVERY);
+    let mut cpu_ticks = main_thread_cpu_ticks();
+    loop {
+        if let Some(own) = Process::new(pid)
+            && must_exit(own, &cgroup.others(), cgroup.limit_bytes)
+        {
+            output::error(&format!(
+                "out of memory: this command stopped at {} to protect the backup server, with which it shares a limit of {}; select fewer objects, or run it on the node, outside the pod",
+                output::bytes(own.anonymous_bytes),
+                output::bytes(cgroup.limit_bytes)
+            ));
+            std::process::exit(exit_code::FAILED.into());
+        }
+        let elapsed = start.elapsed();
+        if HAS_TURN.load(Ordering::Relaxed) && elapsed >= next_report {
+            next_report = elapsed + REPORT_EVERY;
+            // A command that hangs on a disk stays silent, so that `kubectl lifeboat` asks another
+            // node.
+            let before = std::mem::replace(&mut cpu_ticks, main_thread_cpu_ticks());
+            if cpu_ticks != before {
+                let seconds = elapsed.as_secs();
+                output::note(&format!("{PROGRESS_PREFIX}working after {seconds} s"));
+            }
+        }
+        std::thread::sleep(CHECK_EVERY);
+    }
+}
+
+/// `utime`, field 14 in `proc_pid_stat(5)`. Field 2 is a name in parentheses, which can contain
+/// spaces.
+fn main_thread_cpu_ticks() -> Option<u64> {
+    let path = format!("/proc/self/task/{}/stat", std::process::id());
+    let stat = std::fs::read_to_string(path).ok()?;
+    let (_, fields) = stat.rsplit_once(')')?;
+    fields.split_whitespace().nth(11)?.parse().ok()
+}
