@@ -5,6 +5,7 @@ mod churn;
 mod copies;
 mod cost;
 mod filled;
+mod memory;
 mod mounted;
 mod objects;
 mod programs;
@@ -48,6 +49,9 @@ enum What {
     Churn(churn::Args),
     /// Copy backups off the node while the database changes, beside `restic backup` and whole copies
     Copies(copies::Args),
+    /// Measure the peak memory of a backup server and of the commands in its pod, with a large
+    /// etcd. Fails if a target is missed
+    Memory(memory::Args),
     /// Read one object out of the history of a database, beside a temporary etcd
     Objects(objects::Args),
     /// Restore a snapshot and a backup, beside `etcdutl snapshot restore`, on this filesystem and on XFS with reflinks
@@ -99,6 +103,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         }
         What::Churn(args) => churn::run(args),
         What::Copies(args) => copies::run(args),
+        What::Memory(args) => memory::run(args),
         What::Objects(args) => objects::run(args),
         What::Restore {
             size_mib,
