@@ -6,7 +6,7 @@ use super::mounted::{Mounted, pieces};
 use super::programs::{self, Programs};
 use super::report::{Measured, Puts, Report, machine};
 use anyhow::{Context, Result};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,16 +17,46 @@ use xtask::command::{run as run_command, target_dir};
 
 /// So long the load is looked at alone.
 const IDLE_S: u64 = 15;
-/// How long the load writes before each backup.
-const BETWEEN_S: u64 = 10;
+const THEIRS: &str = "etcdctl save + etcdutl status";
+
+#[derive(clap::Args)]
+pub(super) struct Args {
+    /// Size of the database
+    #[arg(long, default_value = "1024", value_name = "MIB")]
+    size_mib: u64,
+    /// Distinct keys
+    #[arg(long, default_value = "100000")]
+    keys: u64,
+    /// Runs of each, of which the median counts
+    #[arg(long, default_value = "5")]
+    runs: usize,
+    /// On ext4 instead of XFS
+    #[arg(long)]
+    ext4: bool,
+    /// How long the load writes before each backup
+    #[arg(long, default_value = "10", value_name = "SECONDS")]
+    pause: u64,
+    /// Measure only the default source, which needs less than half of the disk space
+    #[arg(long)]
+    default_only: bool,
+    /// The binary to measure, instead of a new build
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+}
 
 /// Proven backups by today's tools and by ours, in turns, while a client writes.
-pub(super) fn run(size_mib: u64, keys: u64, runs: usize, filesystem: Filesystem) -> Result<()> {
+pub(super) fn run(args: &Args) -> Result<()> {
+    let (size_mib, keys, runs) = (args.size_mib, args.keys, args.runs);
+    let filesystem = if args.ext4 {
+        Filesystem::Ext4
+    } else {
+        Filesystem::Xfs
+    };
     let Programs {
         binaries,
         etcdutl,
         lifeboat,
-    } = programs::provide(None)?;
+    } = programs::provide(args.program.as_deref())?;
     let scratch = tempfile::tempdir_in(target_dir())?;
     let mounted = Mounted::new(filesystem, scratch.path(), (size_mib << 20) * 8 + (1 << 30))?;
     let (disk_name, disk) = match (&mounted, filesystem) {
@@ -38,6 +68,9 @@ pub(super) fn run(size_mib: u64, keys: u64, runs: usize, filesystem: Filesystem)
     println!("etcd and backups are on {disk_name}");
     let before = (std::fs::metadata(server.db())?.len(), pieces(&server.db())?);
     let load = Load::start(&server);
+    // etcd is still busy with the last large transactions.
+    std::thread::sleep(Duration::from_secs(IDLE_S));
+    let idle_mib = database_mib(&server)?;
     let idle = ServerCpu::of(&server)?;
     load.latencies();
     std::thread::sleep(Duration::from_secs(IDLE_S));
@@ -49,9 +82,11 @@ pub(super) fn run(size_mib: u64, keys: u64, runs: usize, filesystem: Filesystem)
         idle_puts.p99_ms,
         idle_puts.worst_ms
     );
+    let growth = (database_mib(&server)? - idle_mib) / IDLE_S as f64;
+    println!("the load alone grows the database by {growth:.2} MiB/s");
     let saved = disk.join("saved.db");
     let theirs: Turn<'_> = (
-        "etcdctl save + etcdutl status",
+        THEIRS,
         Box::new(|| {
             let mut save = Command::new(&binaries.etcdctl);
             save.args(["--endpoints", &server.endpoint, "snapshot", "save"])
@@ -71,12 +106,17 @@ pub(super) fn run(size_mib: u64, keys: u64, runs: usize, filesystem: Filesystem)
             Box::new(move || vec![cluster_backup(lifeboat, server, &repository, source)]),
         )
     };
-    let turns = [
-        theirs,
-        ours("cluster-backup, stream", "stream"),
-        ours("cluster-backup, database file", "file"),
-    ];
-    let results = in_turns(&server, &load, load_cpu, &turns, runs)?;
+    let default = ours("cluster-backup (default)", "auto");
+    let turns = if args.default_only {
+        vec![default]
+    } else {
+        vec![
+            theirs,
+            default,
+            ours("cluster-backup --source file", "file"),
+        ]
+    };
+    let results = in_turns(&server, &load, load_cpu, &turns, args)?;
     drop(load);
     println!("{runs} runs each, in turns; CPU of client and server, less that of the load");
     println!(
@@ -128,14 +168,15 @@ fn in_turns<'t>(
     load: &Load,
     load_cpu: f64,
     turns: &'t [Turn<'_>],
-    runs: usize,
+    args: &Args,
 ) -> Result<Vec<Measurements<'t>>> {
     let backup = |(name, commands): &Turn<'_>, note: &str| -> Result<(Cost, Vec<Duration>)> {
-        std::thread::sleep(Duration::from_secs(BETWEEN_S));
+        std::thread::sleep(Duration::from_secs(args.pause));
         // What the other ones have left to write is not of this one.
         run_command(&mut Command::new("sync"))?;
         load.latencies();
         let cpu = ServerCpu::of(server)?;
+        let before_mib = database_mib(server)?;
         let mut all = Vec::new();
         for mut command in commands() {
             all.push(measure(&mut command)?);
@@ -143,9 +184,11 @@ fn in_turns<'t>(
         let puts = load.latencies();
         let sum = |field: fn(&Cost) -> f64| all.iter().map(field).sum::<f64>();
         let wall_s = sum(|cost| cost.wall_s);
+        let etcd_s = cpu.used()? - load_cpu * wall_s;
+        let growth_mib = database_mib(server)? - before_mib;
         let cost = Cost {
             wall_s,
-            cpu_s: sum(|cost| cost.cpu_s) + cpu.used()? - load_cpu * wall_s,
+            cpu_s: sum(|cost| cost.cpu_s) + etcd_s,
             peak_mib: all.iter().map(|cost| cost.peak_mib).fold(0.0, f64::max),
             written_mib: sum(|cost| cost.written_mib),
         };
@@ -154,7 +197,7 @@ fn in_turns<'t>(
             p99_ms, worst_ms, ..
         } = Puts::of(puts.clone());
         println!(
-            "{name}{note}: {wall_s:.1} s, {:.1} s of CPU, {:.0} MiB of memory, {:.0} MiB written; a put meanwhile: p99 {p99_ms:.1} ms, worst {worst_ms:.1} ms; the database is in {} pieces",
+            "{name}{note}: {wall_s:.1} s, {:.1} s of CPU ({etcd_s:.1} s in etcd), {:.0} MiB of memory, {:.0} MiB written; a put meanwhile: p99 {p99_ms:.1} ms, worst {worst_ms:.1} ms; the database grew by {growth_mib:.0} MiB and is in {} pieces",
             cost.cpu_s,
             cost.peak_mib,
             cost.written_mib,
@@ -162,14 +205,14 @@ fn in_turns<'t>(
         );
         Ok((cost, puts))
     };
-    for turn in turns.iter().skip(1) {
+    for turn in turns.iter().filter(|(name, _)| *name != THEIRS) {
         backup(turn, ", the first one of a day")?;
     }
     let mut results: Vec<Measurements<'_>> = turns
         .iter()
         .map(|(name, _)| (*name, Vec::new(), Vec::new()))
         .collect();
-    for _ in 0..runs {
+    for _ in 0..args.runs {
         for (turn, (_, costs, all_puts)) in turns.iter().zip(&mut results) {
             let (cost, puts) = backup(turn, "")?;
             costs.push(cost);
@@ -197,6 +240,15 @@ pub(super) fn cluster_backup(
         .arg("--backup-dir")
         .arg(repository);
     command
+}
+
+/// The size that counts against the quota. The file itself grows in larger steps.
+fn database_mib(server: &Server) -> Result<f64> {
+    let status = server.etcdctl_ok(&["endpoint", "status", "-w", "json"]);
+    let status: serde_json::Value = serde_json::from_str(&status)?;
+    let bytes = status.pointer("/0/Status/dbSize");
+    let bytes = bytes.and_then(serde_json::Value::as_f64);
+    Ok(bytes.context("the status has no database size")? / f64::from(1 << 20))
 }
 
 fn print_latencies(name: &str, puts: Puts) {

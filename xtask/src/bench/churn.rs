@@ -36,12 +36,14 @@ pub(super) struct Args {
     /// On btrfs instead of XFS
     #[arg(long)]
     btrfs: bool,
+    /// The source of the snapshots, as for `cluster-backup`
+    #[arg(long, default_value = "auto")]
+    source: String,
 }
 
 /// What is known after a backup.
 struct After {
     cost: Cost,
-    source: String,
     changed_bytes: u64,
     /// What all backups use together.
     used_bytes: u64,
@@ -70,7 +72,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let mut all = Vec::new();
     let mut changed = 0;
     for number in 1..=args.backups {
-        let mut command = cluster_backup(&lifeboat, &server, &repository, "auto");
+        let mut command = cluster_backup(&lifeboat, &server, &repository, &args.source);
         if let Some(keep) = args.keep {
             command.args(["--type", "RetentionNumber", "--max-number-of-backups"]);
             command.arg(keep.to_string());
@@ -112,16 +114,15 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let listed = output(list.arg("list").arg("--backup-path").arg(&repository))?;
     println!("{}", listed.lines().last().unwrap_or_default());
     println!(
-        "| backups | from the file | wall s | CPU s | peak MiB | all use MiB | pieces of one | pieces of the database |"
+        "| backups | wall s | CPU s | peak MiB | all use MiB | pieces of one | pieces of the database |"
     );
-    println!("|---|---|---|---|---|---|---|---|");
+    println!("|---|---|---|---|---|---|---|");
     let part = all.len().div_ceil(10).max(1);
     for (index, some) in all.chunks(part).enumerate() {
         let from = index * part + 1;
         println!(
-            "| {from} to {} | {} | {:.2} | {:.2} | {:.1} | {:.0} | {:.0} | {:.0} |",
+            "| {from} to {} | {:.2} | {:.2} | {:.1} | {:.0} | {:.0} | {:.0} |",
             from + some.len() - 1,
-            some.iter().filter(|after| after.source == "file").count(),
             median(some, |after| after.cost.wall_s),
             median(some, |after| after.cost.cpu_s),
             median(some, |after| after.cost.peak_mib),
@@ -169,7 +170,6 @@ fn look(server: &Server, repository: &Path, cost: Cost, used_bytes: u64) -> Resu
     let name = newest.file_name().context("a name")?.to_string_lossy();
     Ok(After {
         cost,
-        source: field("source").as_str().unwrap_or_default().into(),
         changed_bytes: field("changed_bytes").as_u64().unwrap_or_default(),
         used_bytes,
         backup_pieces: pieces(&newest.join(format!("snapshot_{name}.db")))?,

@@ -18,7 +18,6 @@ use filled::make_snapshot;
 use programs::Programs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use test_support::faulty_disk::Filesystem;
 use xtask::command::target_dir;
 
 #[derive(clap::Args)]
@@ -31,20 +30,7 @@ pub(crate) struct Args {
 enum What {
     /// Make proven backups of a member under write load, by the stream and from the database file, beside `etcdctl snapshot save` and
     /// `etcdutl snapshot status`
-    Backup {
-        /// Size of the database
-        #[arg(long, default_value = "1024", value_name = "MIB")]
-        size_mib: u64,
-        /// Distinct keys
-        #[arg(long, default_value = "100000")]
-        keys: u64,
-        /// Runs of each, of which the median counts
-        #[arg(long, default_value = "5")]
-        runs: usize,
-        /// On ext4 instead of XFS
-        #[arg(long)]
-        ext4: bool,
-    },
+    Backup(backup::Args),
     /// Make many backups of a database that changes between them, and see what they use of the disk together
     Churn(churn::Args),
     /// Copy backups off the node while the database changes, beside `restic backup` and whole copies
@@ -88,19 +74,7 @@ enum What {
 
 pub(crate) fn run(args: &Args) -> Result<()> {
     match &args.what {
-        What::Backup {
-            size_mib,
-            keys,
-            runs,
-            ext4,
-        } => {
-            let filesystem = if *ext4 {
-                Filesystem::Ext4
-            } else {
-                Filesystem::Xfs
-            };
-            backup::run(*size_mib, *keys, *runs, filesystem)
-        }
+        What::Backup(args) => backup::run(args),
         What::Churn(args) => churn::run(args),
         What::Copies(args) => copies::run(args),
         What::Memory(args) => memory::run(args),
