@@ -7,7 +7,7 @@ use std::time::Instant;
 use test_support::etcd_binaries;
 use test_support::kubernetes::binaries::{HELM, PROVISIONER, STREAMS, VERSIONS, find, tool};
 use test_support::real_nodes::kit::ETCD_OF_NODES;
-use test_support::tools::{KREW, MONITORING_CRDS, OPERATORHUB, REGISTRY, VERSITYGW};
+use test_support::tools::{ETCD_ALERTS, KREW, MONITORING_CRDS, OPERATORHUB, REGISTRY, VERSITYGW};
 use xtask::command::{output, root, run as run_command};
 use xtask::etcd;
 
@@ -87,21 +87,39 @@ pub(crate) fn provide_tools() -> Result<()> {
             run_command(&mut go)?;
         }
     }
-    provide_monitoring_crds()
+    provide_monitoring_crds()?;
+    provide_etcd_alerts()
+}
+
+/// Downloads the Go module that a folder below `xtask` pins, and returns its directory.
+fn download_module(folder: &str, module: &str) -> Result<String> {
+    let mut go = Command::new("go");
+    go.current_dir(root().join("xtask").join(folder));
+    let printed = output(go.args(["mod", "download", "-json", module]))?;
+    let module: serde_json::Value = serde_json::from_str(&printed)?;
+    let dir = module.get("Dir").and_then(serde_json::Value::as_str);
+    Ok(dir.context("the module has no folder")?.into())
+}
+
+/// Renders the alerts of etcd's mixin. Without jsonnet, the tests that need them are skipped.
+fn provide_etcd_alerts() -> Result<()> {
+    const ALERTS: &str =
+        "((import 'config.libsonnet') + (import 'alerts/alerts.libsonnet')).prometheusAlerts";
+    if Command::new("jsonnet").arg("--version").output().is_err() {
+        println!("cannot render etcd's alerts: install Debian's jsonnet");
+        return Ok(());
+    }
+    let dir = download_module("etcd/mixin", "go.etcd.io/etcd/v3")?;
+    let mut jsonnet = Command::new("jsonnet");
+    jsonnet.current_dir(format!("{dir}/contrib/mixin"));
+    std::fs::write(tool(ETCD_ALERTS), output(jsonnet.args(["-e", ALERTS]))?)?;
+    Ok(())
 }
 
 /// Copies them out of the Go module of the Prometheus operator.
 fn provide_monitoring_crds() -> Result<()> {
     const MODULE: &str = "github.com/prometheus-operator/prometheus-operator";
-    let folder = root().join("xtask/kubernetes/prometheus-operator");
-    let mut go = Command::new("go");
-    let printed = output(
-        go.current_dir(folder)
-            .args(["mod", "download", "-json", MODULE]),
-    )?;
-    let module: serde_json::Value = serde_json::from_str(&printed)?;
-    let dir = module.get("Dir").and_then(serde_json::Value::as_str);
-    let dir = dir.context("the module has no folder")?;
+    let dir = download_module("kubernetes/prometheus-operator", MODULE)?;
     let mut crds = String::new();
     for kind in ["podmonitors", "servicemonitors", "prometheusrules"] {
         let path =

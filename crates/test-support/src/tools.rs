@@ -18,6 +18,8 @@ pub const OPERATORHUB: &str = "operator-verify";
 pub const VERSITYGW: &str = "versitygw";
 /// The CRDs of the Prometheus operator that our manifests use.
 pub const MONITORING_CRDS: &str = "prometheus-operator.yaml";
+/// The alerting rules of etcd's monitoring mixin, rendered with its default configuration.
+pub const ETCD_ALERTS: &str = "etcd-alerts.json";
 
 /// Path of a tool. The file may be missing.
 #[must_use]
