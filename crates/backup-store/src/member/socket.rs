@@ -1,7 +1,7 @@
 //! Opens TCP connections that are read through a buffer.
 //!
-//! rustls reads at most 4 KiB at a time (`READ_SIZE` in `msgs/deframer/buffers.rs`). Without a buffer
-//! below it, a snapshot stream takes more than 260,000 system calls for each GiB.
+//! rustls reads about one TLS record at a time (`prepare_read` in `msgs/deframer/buffers.rs`). A
+//! snapshot of 21 MiB took 1,566 reads from the socket that way, and 203 with this buffer.
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
