@@ -63,10 +63,13 @@ impl Source for StreamSource<'_> {
         let (sender, pieces) = mpsc::channel(BATCHES_WAITING);
         let (path, space) = (path.to_path_buf(), space.clone());
         let expected_bytes = self.expected_bytes;
-        let writing = disk.start(WRITING, move || {
-            let writer = SnapshotWriter::create(&path, expected_bytes, base, space)?;
-            write(writer, pieces)
-        })?;
+        // Before the request: once the stream has begun, it has to be read to its end.
+        let creating = move || SnapshotWriter::create(&path, expected_bytes, base, space);
+        let writer = disk.run(WRITING, creating).await??;
+        if monitor.advance(0).is_break() {
+            return Err(RunError::Stopped);
+        }
+        let writing = disk.start(WRITING, move || write(writer, pieces))?;
         let received = tokio::select! {
             received = receive(self.member, sender, self.expected_bytes, monitor) => received,
             // The member would stall until the stream ends, which is worse than a failed request.
