@@ -170,7 +170,10 @@ async fn gather(client: &Client, gathered: &mut Gathered, now: Timestamp) -> any
     }
     gathered.write("version.txt", &about)?;
     match tokio::time::timeout(ANSWER_WITHIN, overview::read_overview(client, now)).await {
-        Ok(Ok(overview)) => gathered.write("status.json", &output::json(&overview)?)?,
+        Ok(Ok(overview)) => {
+            let overview = overview.with_writes(operator::status::writes::observe(client).await);
+            gathered.write("status.json", &output::json(&overview)?)?;
+        }
         Ok(Err(error)) => gathered
             .problems
             .push(format!("the status: {}", api_error_message(&error))),

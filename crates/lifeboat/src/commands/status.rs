@@ -7,8 +7,10 @@ use crate::cli::runtime::runtime;
 use anyhow::{Context, anyhow};
 use cluster_api::resources::OffsiteStatus;
 use jiff::Timestamp;
+use kube::Client;
 use operator::status::overview::{self, NodeOverview, Overview};
 use operator::status::runbook::{self, RunbookStatus};
+use operator::status::writes;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -17,7 +19,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
 /// Show the backups of each node of a cluster, and all problems
 ///
-/// The exit code is 1 if the newest proven backup of a node is stale, or if a Backup has a problem.
+/// The exit code is 1 if the newest verified backup of a node is stale, if a Backup has a problem,
+/// or if etcd does not accept writes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -41,7 +44,18 @@ struct Status<'s> {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let (overview, now, runbook) = look(&args.cluster)?;
+    let now = Timestamp::now();
+    let (overview, runbook) = runtime()?.block_on(async {
+        let client = args.cluster.client().await?;
+        let runbook = async {
+            let reading = tokio::time::timeout(ANSWER_WITHIN, runbook::read_status(&client));
+            Ok(reading.await.ok().flatten())
+        };
+        let writes = async { Ok(writes::observe(&client).await) };
+        let (overview, runbook, writes) =
+            futures::try_join!(read_overview(&client, now), runbook, writes)?;
+        anyhow::Ok((overview.with_writes(writes), runbook))
+    })?;
     let text = match args.output {
         Format::Json => output::json(&Status {
             overview: &overview,
@@ -67,7 +81,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 
 /// `kubectl lifeboat list`: shows the backups of all nodes.
 pub(crate) fn list(args: Args) -> anyhow::Result<u8> {
-    let (overview, _, _) = look(&args.cluster)?;
+    let overview = runtime()?.block_on(async {
+        let client = args.cluster.client().await?;
+        read_overview(&client, Timestamp::now()).await
+    })?;
     let text = match args.output {
         Format::Json => output::json(&overview.nodes)?,
         Format::Table => {
@@ -100,20 +117,15 @@ pub(crate) fn list(args: Args) -> anyhow::Result<u8> {
     Ok(exit_code::DONE)
 }
 
-fn look(cluster: &ClusterArgs) -> anyhow::Result<(Overview, Timestamp, Option<RunbookStatus>)> {
-    let runtime = runtime()?;
-    let now = Timestamp::now();
-    let (overview, runbook) = runtime.block_on(async {
-        let client = cluster.client().await?;
-        let looking = overview::read_overview(&client, now);
-        let looked = tokio::time::timeout(ANSWER_WITHIN, looking).await;
-        let overview = looked
-            .context("the API server does not answer; run `etcd-lifeboat list` on a node to see its backups")?
-            .map_err(|error| anyhow!("cannot read the state of the cluster: {}", operator::api_error_message(&error)))?;
-        let reading = tokio::time::timeout(ANSWER_WITHIN, runbook::read_status(&client));
-        anyhow::Ok((overview, reading.await.ok().flatten()))
-    })?;
-    Ok((overview, now, runbook))
+async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<Overview> {
+    let read = tokio::time::timeout(ANSWER_WITHIN, overview::read_overview(client, now)).await;
+    read.context(
+        "the API server does not answer; on a node, run `etcd-lifeboat list` to see its backups and `etcd-lifeboat space` to check whether etcd is full",
+    )?
+    .map_err(|error| {
+        let problem = operator::api_error_message(&error);
+        anyhow!("cannot read the state of the cluster: {problem}")
+    })
 }
 
 /// Whether the page on the wall is still right.

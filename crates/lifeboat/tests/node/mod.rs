@@ -183,7 +183,8 @@ pub(crate) fn wait_within<T>(
         }
         assert!(Instant::now() < deadline, "never came: {what}");
         // A look is often a kubectl, and would take a processor from what it waits for.
-        std::thread::sleep(look_each.max(look.elapsed() * 4));
+        let pause = (look.elapsed() * 4).min(Duration::from_secs(5));
+        std::thread::sleep(look_each.max(pause));
     }
 }
 

@@ -179,6 +179,17 @@ pub(crate) async fn renewed_at(
     Ok(lease.and_then(|lease| Some(lease.spec?.renew_time?.0)))
 }
 
+/// Like [`renewed_at`], but returns `None` if the lease was released.
+pub(crate) async fn renewed_by_holder_at(
+    client: &Client,
+    namespace: &str,
+) -> Result<Option<Timestamp>, kube::Error> {
+    let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
+    let spec = leases.get_opt(NAME).await?.and_then(|lease| lease.spec);
+    let held = spec.filter(|spec| spec.holder_identity.as_deref().unwrap_or_default() != NO_HOLDER);
+    Ok(held.and_then(|spec| Some(spec.renew_time?.0)))
+}
+
 /// The API group of the `Backup`s that the active operator works with.
 pub(crate) async fn group(client: &Client, namespace: &str) -> Result<Option<String>, kube::Error> {
     let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);

@@ -9,3 +9,4 @@ pub mod overview;
 pub mod runbook;
 pub mod state;
 mod upgrade;
+pub mod writes;

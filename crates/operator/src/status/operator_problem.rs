@@ -10,7 +10,7 @@ use shell_command::ShellCommand;
 use std::sync::Arc;
 
 /// Time for another replica to take over, and for differences between clocks.
-const OPERATOR_RENEWS_WITHIN: SignedDuration = SignedDuration::from_secs(60);
+pub(super) const OPERATOR_RENEWS_WITHIN: SignedDuration = SignedDuration::from_secs(60);
 
 /// What the cluster shows of the operator.
 pub(super) struct Operator {

@@ -14,6 +14,7 @@ use crate::objects::pod::ROLES;
 use crate::status::copies;
 use crate::status::operator_problem::Operator;
 use crate::status::upgrade;
+use crate::status::writes::EtcdWrites;
 use backup_plan::cron::Schedule;
 use cluster_api::conditions::StatusReason;
 use cluster_api::freshness::{NodeView, Verdict, judge};
@@ -48,8 +49,24 @@ pub struct Overview {
     /// What a person should do soon.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Whether etcd accepts writes, if that was checked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd_writes: Option<EtcdWrites>,
     /// The backups per node.
     pub nodes: Vec<NodeOverview>,
+}
+
+impl Overview {
+    /// Adds whether etcd accepts writes. Refused writes are listed first, because they cause other
+    /// problems.
+    #[must_use]
+    pub fn with_writes(mut self, writes: EtcdWrites) -> Self {
+        self.etcd_writes = Some(writes);
+        self.ok &= writes != EtcdWrites::Refused;
+        self.problems.splice(0..0, writes.problem());
+        self.warnings.extend(writes.warning());
+        self
+    }
 }
 
 /// The backups of a node.
@@ -97,6 +114,7 @@ pub async fn read_overview(client: &Client, now: Timestamp) -> Result<Overview, 
             ok: false,
             problems: vec![cluster_info::EXTERNAL_CONTROL_PLANE.into()],
             warnings: Vec::new(),
+            etcd_writes: None,
             nodes: Vec::new(),
         });
     }
@@ -260,6 +278,7 @@ impl Objects {
             ok: problems.is_empty() && nodes.iter().all(|row| row.state != "stale"),
             problems,
             warnings,
+            etcd_writes: None,
             nodes,
         }
     }
