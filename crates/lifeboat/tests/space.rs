@@ -153,6 +153,36 @@ fn an_etcd_that_is_full_of_old_versions_takes_writes_again(
 }
 
 #[test]
+fn a_nearly_full_etcd_is_reported_like_in_the_backups_and_freed_before_the_alarm() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let dir = TempDir::new().unwrap();
+    let client = server.client();
+    while by_itself::size(&server) < (QUOTA_MIB * MIB * 83 / 100) as u64 {
+        for number in 0..KEYS * 4 {
+            client.put(&key(number % KEYS), &vec![0; 32 << 10]);
+        }
+        client.write_batch();
+    }
+    assert!(by_itself::size(&server) < (QUOTA_MIB * MIB * 9 / 10) as u64);
+    let output = space(&server, dir.path(), &[]).output().unwrap();
+    let shown = told(&output);
+    assert!(
+        shown.contains("nearly full") && shown.contains("space --free"),
+        "{shown}"
+    );
+    assert_eq!(output.status.code(), Some(1), "{shown}");
+    let backup = told(&backup_once(&server, &dir.path().join("backups"), &[]));
+    assert!(backup.contains("nearly full"), "{backup}");
+
+    let output = free(&server, dir.path());
+    assert!(output.status.success(), "{}", told(&output));
+    assert!(told(&output).contains("has room"), "{}", told(&output));
+}
+
+#[test]
 fn a_script_reads_only_the_result_from_standard_output() {
     let Some(binaries) = require_usual() else {
         return;

@@ -14,6 +14,8 @@ use operated::node::{command, text, told, wait_until};
 use operated::pages::page;
 use operated::{Operated, Operator, get, kubectl_lifeboat, kubectl_lifeboat_as, small_cluster};
 use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use tokio::net::TcpSocket;
 
 const QUOTA_MIB: usize = 32;
 const REPORT_KB: usize = 300;
@@ -146,6 +148,45 @@ fn prepare(cluster: &Operated) -> Operator {
     operator
 }
 
+/// The kubeconfig of an account that has only the permissions of this `ClusterRole`.
+fn account_with(cluster: &Operated, name: &str, role: &str) -> PathBuf {
+    cluster.apply(role);
+    let _ = cluster.kubectl_ok(&["create", "serviceaccount", name]);
+    let _ = cluster.kubectl_ok(&[
+        "create",
+        "clusterrolebinding",
+        name,
+        &format!("--clusterrole={name}"),
+        &format!("--serviceaccount=default:{name}"),
+    ]);
+    cluster.account_kubeconfig("default", name)
+}
+
+/// Accounts with the documented permissions for `status`, and with only the required ones.
+fn status_accounts(cluster: &Operated) -> [PathBuf; 2] {
+    let page = page("security");
+    let mut blocks = page
+        .split("```yaml\n")
+        .filter_map(|rest| rest.split("```").next());
+    let role = blocks.find(|block| block.contains("name: etcd-lifeboat-status"));
+    let role = role.unwrap();
+    let (required, _) = role.split_once("# Optional").unwrap();
+    let required = required.replace("etcd-lifeboat-status", "required");
+    [
+        account_with(cluster, "etcd-lifeboat-status", role),
+        account_with(cluster, "required", &required),
+    ]
+}
+
+fn status(cluster: &Operated, kubeconfig: &Path) -> (Option<i32>, Value) {
+    let output = kubectl_lifeboat_as(kubeconfig, cluster, &["status", "--output=json"]);
+    let status = serde_json::from_slice(&output.stdout);
+    (
+        output.status.code(),
+        status.unwrap_or_else(|_| told(&output).into()),
+    )
+}
+
 #[test]
 fn a_person_lets_a_full_etcd_take_writes_again_from_their_own_machine() {
     let Some(cluster) = small_cluster(3, QUOTA_MIB) else {
@@ -159,7 +200,31 @@ fn a_person_lets_a_full_etcd_take_writes_again_from_their_own_machine() {
     assert!(log.contains(on_a_node), "{log}");
 
     let _operator = prepare(&cluster);
+    let accounts = status_accounts(&cluster);
+    wait_until("a healthy status", || {
+        (status(&cluster, &accounts[0]).0 == Some(0)).then_some(())
+    });
+    let statuses = || {
+        std::thread::scope(|scope| {
+            let running = accounts
+                .each_ref()
+                .map(|account| scope.spawn(|| status(&cluster, account)));
+            running.map(|thread| thread.join().unwrap())
+        })
+    };
+    let healthy = statuses();
     fill_with_old_versions(&cluster);
+    for (code, status) in statuses() {
+        assert_eq!(code, Some(1), "{status:#}");
+        assert_eq!(status["etcd_writes"], "refused", "{status:#}");
+        let problem = status["problems"][0].as_str().unwrap();
+        assert!(problem.contains("NOSPACE") && problem.contains("kubectl lifeboat space"));
+    }
+    // Without the Lease, a changing revision could also come from deletions in a full etcd.
+    for ((code, status), writes) in healthy.iter().zip(["accepted", "unknown"]) {
+        assert_eq!(*code, Some(0), "{status:#}");
+        assert_eq!(status["etcd_writes"], writes, "{status:#}");
+    }
     let output = kubectl_lifeboat(&cluster, &["space"]);
     let shown = told(&output);
     assert_eq!(output.status.code(), Some(1), "{shown}");
@@ -257,34 +322,52 @@ fn reports_that_do_not_fit_are_deleted_by_those_who_may_and_come_back() {
     let output = kubectl_lifeboat(&cluster, &back);
     assert!(output.status.success(), "{}", told(&output));
     assert_eq!(reports(&cluster).len(), 2);
-    // There is no need any more.
+    // Deleting also works long before etcd is full.
     let output = kubectl_lifeboat(&cluster, &[&DELETE[..], &yes].concat());
-    assert!(
-        told(&output).contains("nothing is deleted"),
-        "{}",
-        told(&output)
+    assert!(output.status.success(), "{}", told(&output));
+    assert_eq!(reports(&cluster), ["policyreport.wgpolicyk8s.io/held"]);
+}
+
+/// Gives the node an `admin.conf` whose address nobody holds, as with kube-vip when etcd is full.
+fn lose_the_shared_address(cluster: &Operated, root: &Path, unused: &TcpSocket) {
+    let admin = std::fs::read_to_string(cluster.cluster.kubeconfig()).unwrap();
+    let (_, rest) = admin.split_once("https://127.0.0.1:").unwrap();
+    let port: String = rest.chars().take_while(char::is_ascii_digit).collect();
+    let shared = unused.local_addr().unwrap().to_string();
+    let admin = admin.replace(&format!("127.0.0.1:{port}"), &shared);
+    std::fs::write(root.join("etc/kubernetes/admin.conf"), admin).unwrap();
+    let path = root.join("etc/kubernetes/manifests/kube-apiserver.yaml");
+    let flags = format!(
+        "    - --advertise-address=127.0.0.1\n    - --secure-port={port}\n    - --client-ca-file"
     );
-    assert_eq!(reports(&cluster).len(), 2);
+    let manifest = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(path, manifest.replace("    - --client-ca-file", &flags)).unwrap();
 }
 
 #[test]
-fn the_command_on_a_node_deletes_reports_as_its_administrator() {
+fn the_command_on_a_node_deletes_reports_as_its_administrator_through_the_local_api_server() {
     let Some((cluster, _operator)) = with_reports() else {
         return;
     };
     fill_with_reports(&cluster);
     let root = &cluster.nodes()[0].root;
-    let admin = std::fs::read(cluster.cluster.kubeconfig()).unwrap();
-    std::fs::write(root.join("etc/kubernetes/admin.conf"), admin).unwrap();
+    let unused = TcpSocket::new_v4().unwrap();
+    unused.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    lose_the_shared_address(&cluster, root, &unused);
     let backups = root.join("var/lib/etcd-auto-backup");
     let place = ["--host-root", text(root), "--backup-path", text(&backups)];
     let yes = ["--yes", "--watch-for=1s", "--min-free=1"];
-    let output = command(&[&DELETE[..], &place, &yes].concat())
-        // It is for another cluster.
-        .env("KUBECONFIG", "/nowhere")
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", told(&output));
-    assert!(reports(&cluster).is_empty());
+    let delete = || {
+        let output = command(&[&DELETE[..], &place, &yes].concat())
+            // It is for another cluster.
+            .env("KUBECONFIG", "/nowhere")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", told(&output));
+        assert!(reports(&cluster).is_empty());
+    };
+    delete();
+    // Deleting also works long before etcd is full.
     assert!(create(&cluster, 0));
+    delete();
 }

@@ -6,6 +6,8 @@
     clippy::indexing_slicing
 )]
 
+#[path = "space/members_on_platforms.rs"]
+mod members_on_platforms;
 mod node;
 #[allow(dead_code)]
 #[path = "node/on_platform.rs"]

@@ -159,6 +159,7 @@ pub struct Options {
 pub struct Prepared {
     place: Place,
     binaries: Binaries,
+    pki: Option<Pki>,
 }
 
 impl Prepared {
@@ -170,6 +171,7 @@ impl Prepared {
         Prepared {
             place: Place::new(options),
             binaries: binaries.clone(),
+            pki: options.pki.clone(),
         }
     }
 
@@ -212,7 +214,7 @@ impl Prepared {
     pub fn start(members: Vec<Prepared>) -> Vec<Server> {
         let mut servers: Vec<_> = members
             .into_iter()
-            .map(|member| member.place.start(&member.binaries, None))
+            .map(|member| member.place.start(&member.binaries, member.pki))
             .collect();
         for server in &mut servers {
             server.wait_until_ready();
@@ -222,7 +224,7 @@ impl Prepared {
 
     /// Starts the member alone, and does not wait for it.
     pub fn start_without_waiting(self) -> Server {
-        self.place.start(&self.binaries, None)
+        self.place.start(&self.binaries, self.pki)
     }
 }
 

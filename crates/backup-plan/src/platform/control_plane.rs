@@ -348,6 +348,15 @@ impl OwnMember {
 }
 
 impl OwnApiServer {
+    /// Reads the static pod that kubeadm writes. `None` if the node has no readable one.
+    #[must_use]
+    pub fn from_manifest(files: &dyn NodeFiles) -> Option<Self> {
+        let text = files.read(super::kubeadm::API_SERVER_MANIFEST).ok()??;
+        let pod = StaticPod::read(&text, Component::KubeApiserver.name()).ok()?;
+        let on_node = |path: &str| pod.on_node(path);
+        Some(Self::of_settings(&pod.settings(), &on_node))
+    }
+
     fn of_settings(settings: &Settings, on_node: &dyn Fn(&str) -> String) -> Self {
         let path = |name: &str| settings.get(name).map(|path| on_node(path));
         let or = |name: &str, default: &str| {

@@ -67,6 +67,9 @@ pub struct FoundEtcd {
     pub found_in: Vec<String>,
     /// Where the node's own member listens.
     pub endpoint: String,
+    /// Where the member serves metrics, as configured. Empty if it does so at `endpoint`.
+    #[serde(skip)]
+    pub metrics_urls: Vec<String>,
     /// The certificate authority of the member's certificate. `None` if the endpoint has no TLS.
     pub cacert: Option<String>,
     /// A client certificate. `None` if the endpoint has no TLS, or if the node's files name no certificate.
@@ -104,6 +107,7 @@ impl FoundEtcd {
             platform: Platform::Plain,
             found_in,
             endpoint,
+            metrics_urls: Vec::new(),
             cacert: None,
             cert: None,
             key: None,

@@ -68,6 +68,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         files,
     };
     let mut found = member.complete()?;
+    found.metrics_urls = settings.metrics_urls();
     found.not_archived.extend(kubelet_missing(files));
     Ok(Some(found))
 }

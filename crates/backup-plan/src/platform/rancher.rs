@@ -303,7 +303,9 @@ fn find(
         api_server,
         files,
     };
-    member.complete().map(Some)
+    let mut found = member.complete()?;
+    found.metrics_urls = settings.metrics_urls();
+    Ok(Some(found))
 }
 
 /// Says why a server has no etcd, or why it cannot be found: a server without one has certificates, and a proxy to the etcd of other nodes at

@@ -37,6 +37,8 @@ pub(super) fn flags(words: &[String]) -> Vec<(String, String)> {
 struct ConfigFile {
     name: Option<String>,
     listen_client_urls: Option<String>,
+    listen_client_http_urls: Option<String>,
+    listen_metrics_urls: Option<String>,
     advertise_client_urls: Option<String>,
     initial_advertise_peer_urls: Option<String>,
     initial_cluster: Option<String>,
@@ -84,6 +86,8 @@ impl Settings {
         };
         set("name", config.name);
         set("listen-client-urls", config.listen_client_urls);
+        set("listen-client-http-urls", config.listen_client_http_urls);
+        set("listen-metrics-urls", config.listen_metrics_urls);
         set("advertise-client-urls", config.advertise_client_urls);
         set(
             "initial-advertise-peer-urls",
@@ -143,6 +147,19 @@ impl Settings {
             .get("listen-client-urls")
             .or_else(|| self.get("advertise-client-urls"))?;
         local_url(urls)
+    }
+
+    /// Where the member serves metrics, if its client port does not: with `listen-client-http-urls`
+    /// that port serves only gRPC (etcd-io/etcd: `server/embed/serve.go`).
+    pub(super) fn metrics_urls(&self) -> Vec<String> {
+        let Some(http) = self.get("listen-client-http-urls") else {
+            return Vec::new();
+        };
+        let urls = self.get("listen-metrics-urls").unwrap_or(http).split(',');
+        urls.map(str::trim)
+            .filter(|url| url.starts_with("http://") || url.starts_with("https://"))
+            .map(String::from)
+            .collect()
     }
 }
 

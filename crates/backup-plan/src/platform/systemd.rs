@@ -203,6 +203,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         files,
     };
     let mut found = member.complete()?;
+    found.metrics_urls = service.settings.metrics_urls();
     if let (false, Some(own)) = (has_ca, &found.cacert) {
         found.missing.push(format!(
             "no file names the certificate authority of etcd's own certificate: only the certificate in {own} is accepted"

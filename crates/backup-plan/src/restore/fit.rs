@@ -159,11 +159,12 @@ pub fn above_quota(db_bytes: u64, flag: Option<&str>) -> Quota {
             "{sizes}: etcd would refuse every write. Raise --quota-backend-bytes first"
         ));
     }
-    match db_bytes >= quota / 10 * 9 {
-        true => Quota::NearlyFull(format!(
+    if crate::space::is_nearly_full(db_bytes, quota) {
+        Quota::NearlyFull(format!(
             "{sizes}: raise --quota-backend-bytes, or defragment etcd soon after the restore"
-        )),
-        false => Quota::Fits,
+        ))
+    } else {
+        Quota::Fits
     }
 }
 

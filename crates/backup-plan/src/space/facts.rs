@@ -5,6 +5,11 @@ use serde::{Deserialize, Serialize};
 
 /// From this part of its quota on, a database counts as full. With less room the next writes would bring the alarm back.
 const FULL_PERCENT: u64 = 90;
+/// From this share of its quota, a database is nearly full: backups warn about it, `space` offers
+/// to free space, and a backup server may defragment its member.
+const NEARLY_FULL_PERCENT: u64 = 80;
+/// The part of the file that must become free at least.
+const MIN_PERCENT_WON: u128 = 10;
 
 /// A cluster, as one look at it has shown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +75,9 @@ pub enum Absence {
     Defragments,
     /// The address that it tells the others does not lead to it from here.
     Elsewhere,
+    /// It is a voting member and connected to the local one, but it accepts clients only on the
+    /// loopback interface of its own node, as on k0s. Space must be freed on that node.
+    LoopbackOnly,
 }
 
 /// What a member says of itself.
@@ -83,6 +91,12 @@ pub struct Serving {
     pub in_use_bytes: u64,
     /// At which size it refuses writes; `None` if it does not say it.
     pub quota_bytes: Option<u64>,
+    /// Whether `quota_bytes` is that of the local member, because this member's own is unknown.
+    #[serde(default)]
+    pub is_quota_assumed: bool,
+    /// Whether it is unknown if a client is reading a snapshot from it.
+    #[serde(default)]
+    pub is_unmonitored: bool,
     /// The free space of its disk; `None` if it is unknown here.
     pub free_disk_bytes: Option<u64>,
     pub is_leader: bool,
@@ -136,15 +150,46 @@ impl Facts {
             })
     }
 
+    /// The members that can be reached only from their own nodes.
+    pub fn loopback_only(&self) -> impl Iterator<Item = &Member> {
+        self.members
+            .iter()
+            .filter(|member| member.is_loopback_only())
+    }
+
+    /// The members whose NOSPACE alarm can be cleared from this node. The alarm of a member that
+    /// cannot be reached remains until space has been freed on its own node.
+    pub fn clearable_alarms(&self) -> impl Iterator<Item = u64> {
+        let full = self.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
+        full.map(|alarm| alarm.member_id)
+            .filter(|id| self.loopback_only().all(|member| member.id != *id))
+    }
+
+    /// Whether any member that answers is nearly full.
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        self.serving().any(|(_, serving)| serving.is_nearly_full())
+    }
+
     /// Whether the objects themselves fill etcd, without any old version.
     #[must_use]
     pub fn is_full_of_objects(&self) -> bool {
+        self.objects_reach(is_full)
+    }
+
+    /// Whether etcd would still be nearly full without any old version.
+    #[must_use]
+    pub fn is_nearly_full_of_objects(&self) -> bool {
+        self.objects_reach(is_nearly_full)
+    }
+
+    fn objects_reach(&self, limit: fn(u64, u64) -> bool) -> bool {
         // Pages that are not full need some more.
         let bytes = self.live.map_or(0, |live| live.bytes + live.bytes / 20);
         let mut quotas = self
             .serving()
             .filter_map(|(_, serving)| serving.quota_bytes);
-        quotas.any(|quota| is_full(bytes, quota))
+        quotas.any(|quota| limit(bytes, quota))
     }
 
     /// The size of a member's database after a compaction and a defragmentation, at most.
@@ -166,9 +211,16 @@ impl Facts {
             let is_small = self
                 .live
                 .is_some_and(|live| member.size_bytes / 3 < live.bytes / 2);
-            is_half_full && !is_small
+            // An assumed quota can be far larger than the real one.
+            (is_half_full || member.is_quota_assumed) && !is_small
         };
         member.is_full() || (self.is_out_of_space() && is_next())
+    }
+
+    /// Whether a member is nearly full, unless a backup shows that too little space can be freed.
+    pub(super) fn is_worth_shrinking(&self, member: &Serving) -> bool {
+        let live = self.live.filter(|live| live.is_current || live.is_limit);
+        member.is_nearly_full() && live.is_none_or(|live| can_win(member.size_bytes, live.bytes))
     }
 
     /// The name of a member for people.
@@ -184,6 +236,10 @@ impl Member {
     fn name(&self) -> &str {
         &self.name
     }
+
+    pub(super) fn is_loopback_only(&self) -> bool {
+        matches!(self.state, State::Away { absence, .. } if absence == Absence::LoopbackOnly)
+    }
 }
 
 impl Serving {
@@ -193,6 +249,23 @@ impl Serving {
         self.quota_bytes
             .is_some_and(|quota| is_full(self.size_bytes, quota))
     }
+
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        self.quota_bytes
+            .is_some_and(|quota| is_nearly_full(self.size_bytes, quota))
+    }
+}
+
+pub(crate) fn is_nearly_full(bytes: u64, quota_bytes: u64) -> bool {
+    u128::from(bytes) * 100 >= u128::from(quota_bytes) * u128::from(NEARLY_FULL_PERCENT)
+}
+
+/// Whether a defragmentation can win a part of a file that counts.
+#[must_use]
+pub fn can_win(size_bytes: u64, in_use_bytes: u64) -> bool {
+    let won = u128::from(size_bytes.saturating_sub(in_use_bytes));
+    won * 100 >= u128::from(size_bytes) * MIN_PERCENT_WON && won > 0
 }
 
 /// Whether so many bytes are too many for this quota.

@@ -1,12 +1,10 @@
 //! What a person reads of the space in etcd, by the record of a backup.
 
 use super::advice::remedy;
+use super::facts::is_nearly_full;
 use crate::printable::{one_line, size};
 use crate::record::{ForecastRecord, SpaceRecord};
 use jiff::Timestamp;
-
-/// From this part of its quota on, a database reaches it at any time: a single large request can do it.
-const NEARLY_FULL_PERCENT: u128 = 95;
 
 /// What to do, if etcd is full or will be. `None` if there is nothing to do.
 #[must_use]
@@ -16,15 +14,18 @@ pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Optio
         return Some("etcd is full and refuses every write: run `etcd-lifeboat space`".into());
     }
     let quota = space.quota_bytes?;
-    let is_nearly_full = u128::from(bytes) * 100 >= u128::from(quota) * NEARLY_FULL_PERCENT;
-    if is_nearly_full {
-        return Some(format!(
+    let nearly_full = is_nearly_full(bytes, quota).then(|| {
+        format!(
             "etcd is nearly full: it has {} of its quota of {}. A full etcd refuses every write. Run `etcd-lifeboat space`",
             size(bytes),
             size(quota)
-        ));
+        )
+    });
+    let forecast = space.forecast.as_ref().map(|one| foretold(one, now));
+    match (nearly_full, forecast) {
+        (Some(nearly_full), Some(forecast)) => Some(format!("{nearly_full}. {forecast}")),
+        (nearly_full, forecast) => nearly_full.or(forecast),
     }
-    Some(foretold(space.forecast.as_ref()?, now))
 }
 
 /// Who fills etcd, until when, and what helps.

@@ -4,6 +4,7 @@
 //! a usual case. `docs/space.md` is for the person who runs it.
 
 mod advice;
+mod caveats;
 mod deletion;
 mod facts;
 mod forecast;
@@ -14,11 +15,13 @@ mod steps;
 mod window;
 
 pub use advice::advice;
+pub use caveats::caveats;
 pub use deletion::{Deletion, Stays, deletion};
-pub use facts::{Absence, Alarm, Facts, Live, Member, Serving, State};
+pub(crate) use facts::is_nearly_full;
+pub use facts::{Absence, Alarm, Facts, Live, Member, Serving, State, can_win};
 pub use forecast::forecast;
 pub use fullness::{days_until, fullness, warning};
-pub use own_turn::{Obstacle, Turn, can_win, is_own_time, own_turn};
+pub use own_turn::{Obstacle, Turn, is_own_time, own_turn};
 pub use refusal::{Limits, Refusal, refusals};
 pub use steps::{Done, Pause, Step, steps};
 pub use window::{NotAWindow, Window};

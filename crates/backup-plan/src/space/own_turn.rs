@@ -3,16 +3,12 @@
 //! The servers of a cluster agree without a message. Each member has minutes of its own, and begins only if it sees that no other one is defragmented. So two at
 //! once would need wrong clocks and a start at the same moment.
 
-use super::facts::{Facts, Serving};
+use super::facts::{Facts, Serving, can_win, is_nearly_full};
 use super::refusal::{Refusal, is_before, of_state};
 use super::steps::{Done, Pause, next_leader};
 use crate::printable::size;
 use jiff::Timestamp;
 
-/// From this part of its quota on, a file is worth a pause.
-const FROM_PERCENT: u128 = 80;
-/// The part of the file that must become free at least.
-const MIN_PERCENT_WON: u128 = 10;
 /// What etcd has if nobody sets a quota.
 const USUAL_QUOTA_BYTES: u64 = 2 << 30;
 /// Controllers exit if their API server does not answer for longer, and kubeadm's knows only its own member.
@@ -37,9 +33,13 @@ pub enum Obstacle {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(
-        "the metrics of etcd cannot be read at its address for clients, so its quota is unknown, and whether a program reads a snapshot"
+        "it is unknown whether a client is reading a snapshot, which would stall the member: its metrics cannot be read, or it runs etcd 3.6.0 to 3.6.5, which does not count all snapshots. Update etcd, or run `etcd-lifeboat space --free`"
     )]
-    NoMetrics,
+    Unmonitored,
+    #[error(
+        "the other members accept clients only on their own nodes, so their state is unknown. Run `etcd-lifeboat space --free` on one node after another"
+    )]
+    LoopbackOnly,
     #[error(
         "it could stand still for {longest_s} s, and a server allows {MAX_PAUSE_S} s. Do it at a quiet moment yourself: etcdctl defrag"
     )]
@@ -58,21 +58,13 @@ impl Obstacle {
     /// Whether it can pass by itself within seconds.
     #[must_use]
     pub fn can_pass(&self) -> bool {
-        matches!(self, Obstacle::Refused(refusal) if refusal.can_pass())
+        matches!(self, Obstacle::Refused(refusal) if refusal.can_pass() && !refusal.is_restart())
     }
-}
-
-/// Whether a defragmentation can win a part of a file that counts.
-#[must_use]
-pub fn can_win(size_bytes: u64, in_use_bytes: u64) -> bool {
-    let won = u128::from(size_bytes.saturating_sub(in_use_bytes));
-    won * 100 >= u128::from(size_bytes) * MIN_PERCENT_WON && won > 0
 }
 
 fn is_worth_it(serving: &Serving) -> bool {
     let quota = serving.quota_bytes.unwrap_or(USUAL_QUOTA_BYTES);
-    u128::from(serving.size_bytes) * 100 >= u128::from(quota) * FROM_PERCENT
-        && can_win(serving.size_bytes, serving.in_use_bytes)
+    is_nearly_full(serving.size_bytes, quota) && can_win(serving.size_bytes, serving.in_use_bytes)
 }
 
 /// What to do for the member of this node. `reserve_bytes` of its disk must stay free.
@@ -92,8 +84,11 @@ pub fn own_turn(facts: &Facts, reserve_bytes: u64) -> Result<Turn, Vec<Obstacle>
         .filter(|refusal| !unknown(refusal))
         .map(Obstacle::Refused)
         .collect();
-    if serving.quota_bytes.is_none() {
-        obstacles.push(Obstacle::NoMetrics);
+    if serving.is_unmonitored {
+        obstacles.push(Obstacle::Unmonitored);
+    }
+    if facts.loopback_only().next().is_some() {
+        obstacles.push(Obstacle::LoopbackOnly);
     }
     let needed_bytes = facts.remaining_bytes(serving);
     let free_bytes = serving.free_disk_bytes.unwrap_or_default();
@@ -113,7 +108,7 @@ pub fn own_turn(facts: &Facts, reserve_bytes: u64) -> Result<Turn, Vec<Obstacle>
         return Err(obstacles);
     }
     Ok(match next_leader(facts, member.id) {
-        Some((next, _)) if serving.is_leader => Turn::MoveLeader {
+        Some(next) if serving.is_leader => Turn::MoveLeader {
             from: member.id,
             to: next.id,
         },

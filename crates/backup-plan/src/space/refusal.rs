@@ -1,9 +1,11 @@
 //! What forbids to free space now, and what to do about it.
 
+use super::caveats::RKE2_PROBES;
 use super::facts::{Absence, Facts, Serving, State, is_full};
 use super::steps::{Done, Pause, Step, steps};
 use crate::platform::Platform;
 use crate::printable::size;
+use shell_command::ShellCommand;
 
 /// What the person allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +30,18 @@ pub enum Refusal {
     Corrupt { member: String },
     #[error("member {member} does not answer: {problem}. Start it, or remove it from the cluster")]
     Away { member: String, problem: String },
+    #[error(
+        "member {member} is not running: {problem}. It is probably restarting, so do not remove it. {RKE2_PROBES}"
+    )]
+    Restarting { member: String, problem: String },
+    #[error(
+        "member {member} is not running: {problem}. Start it, or wait for the kubelet to do so"
+    )]
+    Stopped { member: String, problem: String },
+    #[error(
+        "member {member} has the NOSPACE alarm and accepts clients only on its own node. Run the same command on that node next"
+    )]
+    AlarmElsewhere { member: String },
     #[error(
         "member {member} does not answer: {problem}. It may only be busy, so do not remove it. Look at its disk, its log and its network"
     )]
@@ -73,7 +87,7 @@ pub enum Refusal {
         needed_bytes: u64,
     },
     #[error(
-        "member {member} could stand still for {longest_s} s, and {allowed_s} s are allowed. If your applications can wait for so long, allow it: --max-pause {longest_s}"
+        "member {member} could stand still for {longest_s} s, and {allowed_s} s are allowed. If your applications can wait for so long, allow it: {}", ShellCommand::fragment().option("--max-pause", .longest_s)
     )]
     TooLong {
         member: String,
@@ -106,9 +120,33 @@ impl Refusal {
             self,
             Refusal::NoQuorum
                 | Refusal::Silent { .. }
+                | Refusal::Restarting { .. }
                 | Refusal::Behind { .. }
                 | Refusal::Defragments { .. }
         )
+    }
+
+    /// Whether a member waits for the kubelet to start it again, which can take minutes.
+    #[must_use]
+    pub fn is_restart(&self) -> bool {
+        matches!(self, Refusal::Restarting { .. })
+    }
+
+    /// The refusal for a member that is not running. `may_be_full` is false if etcd is known to
+    /// have no NOSPACE alarm.
+    #[must_use]
+    pub fn member_down(
+        platform: Platform,
+        may_be_full: bool,
+        member: String,
+        problem: String,
+    ) -> Self {
+        match platform {
+            Platform::Rke2 if may_be_full => Refusal::Restarting { member, problem },
+            // It can still be in back-off after an alarm, so its removal is never advised.
+            Platform::Rke2 => Refusal::Stopped { member, problem },
+            _ => Refusal::Away { member, problem },
+        }
     }
 
     /// Whether also nothing may be deleted. A platform that frees space itself needs less in etcd, too.
@@ -119,6 +157,8 @@ impl Refusal {
             Refusal::NoQuorum
                 | Refusal::Corrupt { .. }
                 | Refusal::Away { .. }
+                | Refusal::Stopped { .. }
+                | Refusal::Restarting { .. }
                 | Refusal::Behind { .. }
                 | Refusal::Learner { .. }
                 | Refusal::Defragments { .. }
@@ -137,9 +177,16 @@ impl Refusal {
 #[must_use]
 pub fn refusals(facts: &Facts, done: &Done, limits: Limits) -> Vec<Refusal> {
     let mut all = of_state(facts, done);
+    let steps = steps(facts, done);
+    if steps.is_empty() {
+        let alarms = facts.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
+        all.extend(alarms.map(|alarm| Refusal::AlarmElsewhere {
+            member: facts.name_of(alarm.member_id),
+        }));
+    }
     // Before the backup, how much remains may be unknown.
     if done.is_backed_up || facts.live.is_some_and(|live| live.is_current) {
-        all.extend(steps(facts, done).into_iter().find_map(|step| match step {
+        all.extend(steps.into_iter().find_map(|step| match step {
             Step::Defragment { id, .. } => of_defragmentation(facts, id, limits),
             _ => None,
         }));
@@ -162,13 +209,18 @@ pub(super) fn of_state(facts: &Facts, done: &Done) -> Vec<Refusal> {
     all.extend(corrupt.map(|alarm| Refusal::Corrupt {
         member: facts.name_of(alarm.member_id),
     }));
+    // Alarms are unknown without a quorum.
+    let may_be_full = facts.is_out_of_space() || facts.revision.is_none();
     for member in &facts.members {
         let name = facts.name_of(member.id);
         match &member.state {
             State::Away { problem, absence } => {
                 let (member, problem) = (name, problem.clone());
                 all.push(match absence {
-                    Absence::Down => Refusal::Away { member, problem },
+                    Absence::LoopbackOnly => continue,
+                    Absence::Down => {
+                        Refusal::member_down(facts.platform, may_be_full, member, problem)
+                    }
                     Absence::Silent => Refusal::Silent { member, problem },
                     Absence::Elsewhere => Refusal::Elsewhere { member, problem },
                     Absence::Defragments => Refusal::Defragments { member },
@@ -179,6 +231,10 @@ pub(super) fn of_state(facts: &Facts, done: &Done) -> Vec<Refusal> {
                 all.extend(of_member(name, serving, is_done));
             }
         }
+    }
+    // The quorum returns with the members, so advice to restore the cluster would be harmful.
+    if all.iter().any(Refusal::is_restart) {
+        all.retain(|refusal| *refusal != Refusal::NoQuorum);
     }
     all
 }

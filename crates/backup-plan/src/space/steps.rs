@@ -67,14 +67,18 @@ pub struct Done {
     pub is_compacted: bool,
     /// The members by their ids. None is defragmented twice.
     pub defragmented: BTreeSet<u64>,
+    pub is_alarm_cleared: bool,
 }
 
 /// All steps from here to the end, in their order.
 #[must_use]
 pub fn steps(facts: &Facts, done: &Done) -> Vec<Step> {
     let mut steps = Vec::new();
+    // Under the alarm, only what is needed to clear it is done, so that writes resume sooner.
+    let is_preventive = !facts.is_out_of_space() && !done.is_alarm_cleared;
     let is_to_do = |(member, serving): &(&Member, &Serving)| {
-        facts.is_to_shrink(serving) && !done.defragmented.contains(&member.id)
+        (facts.is_to_shrink(serving) || is_preventive && facts.is_worth_shrinking(serving))
+            && !done.defragmented.contains(&member.id)
     };
     let (leaders, followers): (Vec<_>, Vec<_>) = facts
         .serving()
@@ -97,7 +101,7 @@ pub fn steps(facts: &Facts, done: &Done) -> Vec<Step> {
     steps.extend(followers.into_iter().map(defragment));
     for leader in leaders {
         // While a leader is defragmented, leases end although their clients renew them at other members.
-        if let Some((next, _)) = next_leader(facts, leader.0.id) {
+        if let Some(next) = next_leader(facts, leader.0.id) {
             steps.push(Step::MoveLeader {
                 from: leader.0.id,
                 to: next.id,
@@ -106,7 +110,7 @@ pub fn steps(facts: &Facts, done: &Done) -> Vec<Step> {
         }
         steps.push(defragment(leader));
     }
-    if facts.is_out_of_space() {
+    if facts.clearable_alarms().next().is_some() {
         steps.push(Step::ClearAlarm);
     }
     if !steps.is_empty() {
@@ -116,9 +120,12 @@ pub fn steps(facts: &Facts, done: &Done) -> Vec<Step> {
 }
 
 /// Who can lead instead of a member.
-pub(super) fn next_leader(facts: &Facts, leader: u64) -> Option<(&Member, &Serving)> {
-    let mut serving = facts.serving();
-    serving.find(|(member, serving)| member.id != leader && !serving.is_learner)
+pub(super) fn next_leader(facts: &Facts, leader: u64) -> Option<&Member> {
+    let voters = facts.serving().filter(|(_, serving)| !serving.is_learner);
+    let mut voters = voters
+        .map(|(member, _)| member)
+        .chain(facts.loopback_only());
+    voters.find(|member| member.id != leader)
 }
 
 impl Step {

@@ -18,6 +18,8 @@ fn member(id: u64, size_mb: u64, is_leader: bool) -> Member {
             size_bytes: size_mb * MB,
             in_use_bytes: size_mb * MB,
             quota_bytes: Some(2000 * MB),
+            is_quota_assumed: false,
+            is_unmonitored: false,
             free_disk_bytes: (id == 1).then_some(5000 * MB),
             is_leader,
             is_learner: false,
@@ -57,6 +59,11 @@ fn serving(facts: &mut Facts, index: usize) -> &mut Serving {
         State::Serves(serving) => serving,
         State::Away { .. } => unreachable!(),
     }
+}
+
+fn away(facts: &mut Facts, index: usize, absence: Absence) {
+    let problem = "refused".into();
+    facts.members[index].state = State::Away { problem, absence };
 }
 
 fn words(facts: &Facts, done: &Done) -> Vec<String> {
@@ -147,6 +154,7 @@ fn the_alarm_stays_while_a_database_is_nearly_full() {
         is_backed_up: true,
         is_compacted: true,
         defragmented: [2].into(),
+        ..Done::default()
     };
     serving(&mut facts, 1).size_bytes = 1800 * MB;
     let found = refusals(&facts, &done, LIMITS);
@@ -326,7 +334,7 @@ fn without_a_person_nothing_is_defragmented_for_little_or_beside_a_problem() {
         assert_eq!(own_turn(&facts, 0), Ok(Turn::None), "{case}");
     }
     type Case = (fn(&mut Facts), &'static str);
-    let refused: [Case; 9] = [
+    let refused: [Case; 10] = [
         (|facts| facts.defragments_itself = true, "OpenShift"),
         (|facts| facts.revision = None, "quorum"),
         (|facts| serving(facts, 2).is_behind = true, "all changes"),
@@ -346,12 +354,10 @@ fn without_a_person_nothing_is_defragmented_for_little_or_beside_a_problem() {
             |facts| serving(facts, 0).version = "3.6.4".into(),
             "Update etcd",
         ),
+        (|facts| serving(facts, 0).is_unmonitored = true, "3.6.5"),
         (
-            |facts| {
-                let own = serving(facts, 0);
-                (own.quota_bytes, own.size_bytes) = (None, 1800 * MB);
-            },
-            "metrics",
+            |facts| away(facts, 2, Absence::LoopbackOnly),
+            "one node after another",
         ),
         (
             |facts| {
@@ -389,4 +395,88 @@ fn members_have_minutes_of_their_own() {
         assert_eq!(*now, expected, "{index}");
     }
     assert!(!is_own_time(&members, 40, 60, at(0)));
+}
+
+#[test]
+fn the_plan_and_the_warning_agree_on_when_etcd_is_nearly_full() {
+    let space = crate::record::SpaceRecord {
+        full: false,
+        defragmented_bytes: 0,
+        quota_bytes: Some(2000 * MB),
+        unknown_quotas: 0,
+        forecast: None,
+    };
+    for (size_mb, expected) in [(1599, false), (1600, true), (1720, true)] {
+        let mut facts = roomy(2);
+        for index in 0..3 {
+            serving(&mut facts, index).size_bytes = size_mb * MB;
+        }
+        let warning = warning(size_mb * MB, Some(&space), jiff::Timestamp::UNIX_EPOCH);
+        assert_eq!(warning.is_some(), expected);
+        assert_eq!(facts.is_nearly_full(), expected);
+        assert_eq!(!steps(&facts, &Done::default()).is_empty(), expected);
+        assert_eq!(own_turn(&facts, 0) != Ok(Turn::None), expected);
+    }
+}
+
+#[test]
+fn on_rke2_members_that_are_down_are_waited_for_even_without_a_quorum() {
+    let mut facts = full();
+    facts.platform = Platform::Rke2;
+    (facts.revision, facts.alarms) = (None, Vec::new());
+    away(&mut facts, 1, Absence::Down);
+    away(&mut facts, 2, Absence::Down);
+    let found = refusals(&facts, &Done::default(), LIMITS);
+    assert_eq!(found.len(), 2, "{found:?}");
+    for refusal in found {
+        assert!(refusal.can_pass() && refusal.to_string().contains("do not remove it"));
+    }
+}
+
+#[test]
+fn the_alarm_of_a_member_that_cannot_be_reached_is_left_for_its_own_node() {
+    let mut facts = full();
+    away(&mut facts, 1, Absence::LoopbackOnly);
+    away(&mut facts, 2, Absence::LoopbackOnly);
+    assert_eq!(
+        words(&facts, &Done::default()),
+        ["back up", "compact", "lead 1>2", "defragment 1", "write"]
+    );
+    assert_eq!(refusals(&facts, &Done::default(), LIMITS), []);
+    serving(&mut facts, 0).size_bytes = 120 * MB;
+    let elsewhere = Refusal::AlarmElsewhere {
+        member: "m2".into(),
+    };
+    assert_eq!(refusals(&facts, &Done::default(), LIMITS), [elsewhere]);
+    facts.alarms[0].member_id = 1;
+    assert_eq!(words(&facts, &Done::default()), ["clear", "write"]);
+}
+
+#[test]
+fn under_the_alarm_a_member_with_an_assumed_quota_is_defragmented_even_if_it_looks_small() {
+    let mut facts = full();
+    serving(&mut facts, 1).size_bytes = 500 * MB;
+    assert!(!words(&facts, &Done::default()).contains(&"defragment 2".into()));
+    serving(&mut facts, 1).is_quota_assumed = true;
+    assert!(words(&facts, &Done::default()).contains(&"defragment 2".into()));
+}
+
+#[test]
+fn a_nearly_full_member_is_not_defragmented_if_its_objects_need_the_space() {
+    let mut facts = roomy(2);
+    facts.live = full().live.map(|live| Live {
+        bytes: 1600 * MB,
+        ..live
+    });
+    assert!(facts.is_nearly_full() && facts.is_nearly_full_of_objects());
+    assert_eq!(steps(&facts, &Done::default()), []);
+}
+
+#[test]
+fn on_rke2_without_an_alarm_a_member_that_is_down_is_not_taken_for_a_restart() {
+    let mut facts = roomy(2);
+    facts.platform = Platform::Rke2;
+    away(&mut facts, 2, Absence::Down);
+    let found = refusals(&facts, &Done::default(), LIMITS);
+    assert!(matches!(&*found, [Refusal::Stopped { .. }]), "{found:?}");
 }

@@ -70,6 +70,21 @@ impl MemberError {
         )
     }
 
+    /// Whether the connection failed or broke, as it does when the member restarts.
+    #[must_use]
+    pub fn is_disconnection(&self) -> bool {
+        use tonic::Code::{Cancelled, Unavailable};
+        match self {
+            MemberError::Dial { .. } | MemberError::Closed { .. } => true,
+            // An answer of etcd has no source, unlike an error of the transport.
+            MemberError::Refused { status, .. } => {
+                matches!(status.code(), Cancelled | Unavailable)
+                    || std::error::Error::source(&**status).is_some()
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the disk of the member is full.
     #[must_use]
     pub fn is_full_disk(&self) -> bool {

@@ -1,18 +1,22 @@
-//! What a member says only in its metrics. They are at the URL for clients, unless `--listen-client-http-urls` separates them.
+//! What a member reports only in its metrics. They are served on the client port, unless
+//! `--listen-client-http-urls` reserves that port for gRPC, as k3s and RKE2 do.
 
 use super::channel::Connection;
-use super::error::MemberError;
 use super::http_get::get;
+use crate::node::own_address::host_of;
+use std::net::IpAddr;
 
 const QUOTA: &str = "etcd_server_quota_backend_bytes";
 const MEMBER: &str = "etcd_server_id{server_id=\"";
+const VERSION: &str = "etcd_server_version{server_version=\"";
+const PEERS: &str = "etcd_network_active_peers{";
 const DEFRAGMENTATIONS: &str = "etcd_disk_defrag_inflight";
 const STARTED: &str = "grpc_server_started_total{";
 const ENDED: &str = "grpc_server_handled_total{";
 const SNAPSHOT: &str = "grpc_method=\"Snapshot\"";
 
 /// What a member says of its database. `None`: it does not say it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Metrics {
     pub member_id: Option<u64>,
     /// At which size it refuses writes; `u64::MAX` if never.
@@ -21,15 +25,60 @@ pub struct Metrics {
     pub is_defragmenting: Option<bool>,
     /// How many clients read a snapshot now. A defragmentation waits for them, and all else waits for it.
     pub open_snapshots: Option<u64>,
+    /// The members to which it has a peer connection.
+    pub connected_peers: Vec<u64>,
 }
 
-/// Reads the metrics of a member.
-///
-/// # Errors
-/// It does not answer, or has no metrics there.
-pub async fn metrics(connection: &Connection) -> Result<Metrics, MemberError> {
-    let text = get(connection, "/metrics").await?;
-    Ok(read(&String::from_utf8_lossy(&text)))
+/// Reads the metrics of the local member from `urls`, which come from its configuration, or from
+/// its client port. If there are none, every field is unknown.
+pub async fn local_metrics(connection: &Connection, urls: &[String]) -> Metrics {
+    let urls = urls.iter().map(|url| on_this_node(url));
+    first_answer(connection, urls.collect(), None).await
+}
+
+/// Reads the metrics of the member `id` at `connection`. etcd does not publish where other members
+/// serve metrics, so they are expected to be configured like the local one, which uses `urls`.
+pub async fn peer_metrics(connection: &Connection, urls: &[String], id: u64) -> Metrics {
+    let urls = urls.iter();
+    let urls = urls.filter_map(|url| on_other_node(url, &connection.endpoint));
+    first_answer(connection, urls.collect(), Some(id)).await
+}
+
+async fn first_answer(connection: &Connection, urls: Vec<String>, id: Option<u64>) -> Metrics {
+    for endpoint in urls.into_iter().chain([connection.endpoint.clone()]) {
+        let connection = Connection {
+            endpoint,
+            // Metrics need no password.
+            user: None,
+            ..connection.clone()
+        };
+        let Ok(text) = get(&connection, "/metrics").await else {
+            continue;
+        };
+        let metrics = read(&String::from_utf8_lossy(&text));
+        // A member that advertises "localhost" leads to the local member instead.
+        if id.is_none() || metrics.member_id == id {
+            return metrics;
+        }
+    }
+    Metrics::default()
+}
+
+fn on_this_node(url: &str) -> String {
+    url.replace("://0.0.0.0:", "://127.0.0.1:")
+        .replace("://[::]:", "://[::1]:")
+}
+
+/// The local listener `url` with the host of `endpoint`. `None` if it is bound to loopback.
+fn on_other_node(url: &str, endpoint: &str) -> Option<String> {
+    let host = host_of(url);
+    if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
+        return None;
+    }
+    let (scheme, _) = url.split_once("://")?;
+    let (_, port) = url.rsplit_once(':')?;
+    let (host, _) = endpoint.split_once("://")?.1.rsplit_once(':')?;
+    Some(format!("{scheme}://{host}:{port}"))
 }
 
 fn read(text: &str) -> Metrics {
@@ -38,8 +87,17 @@ fn read(text: &str) -> Metrics {
         let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
         value.trim().parse::<f64>().ok()
     };
-    let member = text.lines().find_map(|line| line.strip_prefix(MEMBER));
-    let member = member.and_then(|line| line.split('"').next());
+    let label = |start: &str| {
+        let rest = text.lines().find_map(|line| line.strip_prefix(start))?;
+        rest.split('"').next()
+    };
+    let counts_all_snapshots = !label(VERSION).is_some_and(counts_only_one_listener);
+    let connected_peers = text.lines().filter_map(|line| {
+        let (labels, count) = line.strip_prefix(PEERS)?.rsplit_once(' ')?;
+        let id = labels.split_once("Remote=\"")?.1.split('"').next()?;
+        let id = u64::from_str_radix(id, 16).ok()?;
+        (count.parse::<f64>().ok()? > 0.0).then_some(id)
+    });
     // The ended ones have one line for each result.
     let snapshots = |name: &str| {
         let lines = text
@@ -49,9 +107,11 @@ fn read(text: &str) -> Metrics {
         counts.map(|count| count as u64).reduce(u64::saturating_add)
     };
     Metrics {
-        member_id: member.and_then(|id| u64::from_str_radix(id, 16).ok()),
+        member_id: label(MEMBER).and_then(|id| u64::from_str_radix(id, 16).ok()),
         open_snapshots: snapshots(STARTED)
-            .map(|started| started.saturating_sub(snapshots(ENDED).unwrap_or_default())),
+            .map(|started| started.saturating_sub(snapshots(ENDED).unwrap_or_default()))
+            .filter(|open| *open > 0 || counts_all_snapshots),
+        connected_peers: connected_peers.collect(),
         quota_bytes: value(QUOTA).map(|quota| match quota {
             quota if quota < 0.0 => u64::MAX,
             quota => quota as u64,
@@ -60,9 +120,53 @@ fn read(text: &str) -> Metrics {
     }
 }
 
+/// etcd 3.6.0 to 3.6.5 publishes the gRPC counters of only its first listener (etcd-io/etcd:
+/// `server/etcdserver/api/v3rpc/grpc.go`), so a count of zero proves nothing.
+fn counts_only_one_listener(version: &str) -> bool {
+    let patch = version.strip_prefix("3.6.");
+    let patch = patch.and_then(|patch| patch.split(['-', '+']).next()?.parse::<u32>().ok());
+    patch.is_some_and(|patch| patch < 6)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_open_snapshot_is_unknown_on_versions_that_count_only_one_listener() {
+        let open = |version: &str, started: u32| {
+            let text = format!("{VERSION}{version}\"}} 1\n{STARTED}{SNAPSHOT}}} {started}\n");
+            read(&text).open_snapshots
+        };
+        for version in ["3.6.0", "3.6.4-k3s3", "3.6.5"] {
+            assert_eq!((open(version, 0), open(version, 1)), (None, Some(1)));
+        }
+        for version in ["3.5.5", "3.6.6", "3.6.14-k3s1", "3.7.0"] {
+            assert_eq!(open(version, 0), Some(0), "{version}");
+        }
+    }
+
+    #[test]
+    fn other_members_are_expected_on_the_same_port_unless_it_is_bound_to_loopback() {
+        let peer = "https://[fd00::2]:2379";
+        for (url, local, remote) in [
+            ("http://127.0.0.1:2381", "http://127.0.0.1:2381", None),
+            ("http://localhost:2381", "http://localhost:2381", None),
+            (
+                "http://0.0.0.0:2381",
+                "http://127.0.0.1:2381",
+                Some("http://[fd00::2]:2381"),
+            ),
+            (
+                "https://10.0.0.1:9979",
+                "https://10.0.0.1:9979",
+                Some("https://[fd00::2]:9979"),
+            ),
+        ] {
+            assert_eq!(on_this_node(url), local);
+            assert_eq!(on_other_node(url, peer).as_deref(), remote);
+        }
+    }
 
     #[test]
     fn what_a_member_does_not_say_is_unknown() {
@@ -72,6 +176,7 @@ mod tests {
             quota_bytes: Some(2 << 30),
             is_defragmenting: Some(true),
             open_snapshots: None,
+            connected_peers: Vec::new(),
         };
         assert_eq!(read(text), all);
         assert_eq!(

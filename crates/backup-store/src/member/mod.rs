@@ -20,7 +20,7 @@ pub use crate::member::channel::{Connection, User};
 use crate::member::channel::{DIAL_TIMEOUT, causes, open};
 pub use crate::member::error::MemberError;
 use crate::member::error::{STALL_TIMEOUT, hint};
-pub use crate::member::metrics::{Metrics, metrics};
+pub use crate::member::metrics::{Metrics, local_metrics, peer_metrics};
 pub use crate::member::trust::Trust;
 pub(crate) use crate::member::v2_api::has_v2_keys;
 use std::time::Duration;

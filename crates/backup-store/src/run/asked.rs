@@ -16,7 +16,12 @@ pub(super) struct Asked {
 
 impl Asked {
     pub(super) fn begin(settings: &RunSettings, status: &Status, peers: &[Peer]) -> Self {
-        let quotas = Quotas::of(settings.connection.clone(), status.clone(), peers.into());
+        let quotas = Quotas::of(
+            settings.connection.clone(),
+            settings.metrics_urls.clone(),
+            status.clone(),
+            peers.into(),
+        );
         let has_v2_data = v2_data::is_there(
             status.version.clone(),
             settings.connection.clone(),

@@ -5,7 +5,7 @@
 
 use crate::disk::Disk;
 use crate::logbook::Logbook;
-use crate::member::{Connection, Peer, Status, metrics};
+use crate::member::{Connection, Peer, Status, local_metrics, peer_metrics};
 use backup_plan::record::Record;
 use backup_plan::space::forecast;
 use std::time::Duration;
@@ -27,16 +27,25 @@ pub(super) struct Quotas {
 
 impl Quotas {
     /// Asks all members. `connection` leads to the one with this status.
-    pub(super) async fn of(connection: Connection, own: Status, peers: Vec<Peer>) -> Self {
+    pub(super) async fn of(
+        connection: Connection,
+        metrics_urls: Vec<String>,
+        own: Status,
+        peers: Vec<Peer>,
+    ) -> Self {
         let mut asked = JoinSet::new();
         let others = peers.into_iter().filter(|peer| peer.id != own.member_id);
         // One that has never started has told nobody where it is, and has no database.
         let others = others.filter(|peer| !peer.client_urls.is_empty());
         for peer in others.take(MAX_MEMBERS) {
-            let connection = connection.clone();
-            asked.spawn(within(async move { of_peer(&peer, &connection).await }));
+            let (connection, urls) = (connection.clone(), metrics_urls.clone());
+            asked.spawn(within(
+                async move { of_peer(&peer, &connection, &urls).await },
+            ));
         }
-        asked.spawn(within(async move { of_own(&own, &connection).await }));
+        asked.spawn(within(async move {
+            of_own(&own, &connection, &metrics_urls).await
+        }));
         let all = asked.join_all().await;
         Quotas {
             smallest_bytes: all.iter().flatten().min().copied(),
@@ -63,28 +72,24 @@ async fn within(asking: impl Future<Output = Option<u64>>) -> Option<u64> {
     tokio::time::timeout(WITHIN, asking).await.ok().flatten()
 }
 
-async fn of_peer(peer: &Peer, own: &Connection) -> Option<u64> {
+async fn of_peer(peer: &Peer, own: &Connection, metrics_urls: &[String]) -> Option<u64> {
     for url in &peer.client_urls {
         let connection = Connection {
             endpoint: url.clone(),
-            // Metrics need no password, and these addresses are only what the member says.
-            user: None,
             ..own.clone()
         };
-        // Each member of a careless configuration says "localhost".
-        if let Ok(found) = metrics(&connection).await
-            && found.member_id == Some(peer.id)
-        {
-            return found.quota_bytes;
+        let metrics = peer_metrics(&connection, metrics_urls, peer.id).await;
+        if metrics.quota_bytes.is_some() {
+            return metrics.quota_bytes;
         }
     }
     None
 }
 
 /// Before 3.6, etcd says it only in its metrics.
-async fn of_own(status: &Status, connection: &Connection) -> Option<u64> {
+async fn of_own(status: &Status, connection: &Connection, metrics_urls: &[String]) -> Option<u64> {
     match status.quota_bytes {
-        None => metrics(connection).await.ok()?.quota_bytes,
+        None => local_metrics(connection, metrics_urls).await.quota_bytes,
         quota => quota,
     }
 }

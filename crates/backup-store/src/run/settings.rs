@@ -9,6 +9,8 @@ use std::path::PathBuf;
 pub struct RunSettings {
     /// How to connect to the member.
     pub connection: Connection,
+    /// Where the member serves metrics. Empty if it does so on its client port.
+    pub metrics_urls: Vec<String>,
     /// Who requested the backup: the name of a `Backup`, or `on-demand`.
     pub origin: String,
     /// What started the run: `schedule`, `catch-up` or `command`.

@@ -378,8 +378,9 @@ fn problem(view: &View) -> Option<String> {
     }
     let kept = view.kept.problem.clone();
     kept.or(view.attempts.problem.clone())
-        .or_else(|| view.space_warning())
+        // It explains why etcd remains nearly full.
         .or_else(|| view.defragmentation.problem.clone())
+        .or_else(|| view.space_warning())
         .or(view.kept.in_memory.clone())
         .or_else(|| other_etcd_problem(view))
         .or_else(|| archive_problem(view))

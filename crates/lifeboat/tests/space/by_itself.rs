@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use test_support::etcd_binaries::{Version, require};
 use test_support::etcd_server::Server;
 
-fn size(server: &Server) -> u64 {
+pub(super) fn size(server: &Server) -> u64 {
     let status = server.etcdctl_ok(&["endpoint", "status", "-w", "json"]);
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     status[0]["Status"]["dbSize"].as_u64().unwrap()

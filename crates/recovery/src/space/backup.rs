@@ -1,7 +1,7 @@
 //! The backup before anything is removed, and what is live in it.
 
-use super::look::look;
 use super::place::Place;
+use super::wait::look_when_ready;
 use crate::console::Console;
 use crate::error::{RecoveryError, Result, bail, problem};
 use backup_plan::history::Keep;
@@ -115,13 +115,17 @@ pub(super) struct BackedUp {
 /// # Errors
 /// There is none, or something forbids to delete objects.
 pub async fn back_up_before_deletion(place: &Place, console: &dyn Console) -> Result<()> {
-    let facts = look(place).await?;
     let limits = Limits {
         max_pause_s: u64::MAX,
         disks_have_room: true,
     };
-    let mut refusals = refusals(&facts, &Done::default(), limits);
-    refusals.retain(Refusal::forbids_deletion);
+    let forbidding = |facts: &Facts| {
+        let mut refusals = refusals(facts, &Done::default(), limits);
+        refusals.retain(Refusal::forbids_deletion);
+        refusals
+    };
+    let facts = look_when_ready(place, console, false, forbidding).await?;
+    let refusals = forbidding(&facts);
     if !refusals.is_empty() {
         return Err(RecoveryError::Refused(refusals));
     }

@@ -1,33 +1,31 @@
 //! Frees space in etcd, step after step.
 
 use super::backup::{back_up, hold_up_backups, live_now, read_live};
-use super::look::look;
 use super::place::Place;
+use super::wait::{is_interrupted_by_restart, look_when_ready};
 use super::work::{Shrunk, move_leader, shrink};
 use crate::console::{Console, Shown};
 use crate::error::{RecoveryError, Result, bail, failed, problem};
 use backup_plan::printable::size;
-use backup_plan::space::{Done, Facts, Limits, Live, Pause, Refusal, Step, refusals, steps};
+use backup_plan::space::{
+    Done, Facts, Limits, Live, Pause, Refusal, Step, caveats, refusals, steps,
+};
 use backup_store::change_log::{ChangeLog, Newest};
 use backup_store::disk::Disk;
-use backup_store::member::{AlarmKind, Connection, MemberClient, metrics};
+use backup_store::member::{AlarmKind, Connection, MemberClient};
 use backup_store::repository::{Locked, Repository};
 use std::time::{Duration, Instant};
 
-/// How long a member has to answer again, and to catch up, after it was defragmented.
-const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
-/// How long a defragmentation that somebody else has begun may take.
-const DEFRAGMENTED_WITHIN: Duration = Duration::from_secs(30 * 60);
 /// How long somebody may read a snapshot.
 const READ_WITHIN: Duration = Duration::from_secs(600);
-/// The person reads what is waited for, if it takes longer than usual.
-const TELL_AFTER: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How long the server of this node has to read the newest changes.
 const LOGGED_WITHIN: Duration = Duration::from_secs(15);
 /// How often the person reads that there is still no alarm.
 const TELL_EVERY: Duration = Duration::from_secs(15);
 const MAX_MOVES: u32 = 5;
+/// How many steps are repeated because a member restarted in the middle of them.
+const MAX_RETRIES: u32 = 5;
 
 /// What the person wants.
 #[derive(Debug, Clone, Copy)]
@@ -57,7 +55,6 @@ pub async fn free(place: &Place, options: Options, console: &dyn Console) -> Res
         revision: None,
         lock: None,
         is_begun: false,
-        is_cleared: false,
         moves: 0,
     };
     // Such as for a defragmentation that an earlier run has begun.
@@ -69,8 +66,15 @@ pub async fn free(place: &Place, options: Options, console: &dyn Console) -> Res
     if !all.is_empty() {
         run.confirm(&facts, &all)?;
     }
+    let mut retries = 0;
     while let Some(step) = run.next(&facts) {
-        run.go(&facts, step).await?;
+        if let Err(error) = run.go(&facts, step).await {
+            retries += 1;
+            if retries > MAX_RETRIES || !is_interrupted_by_restart(place, &error).await {
+                return Err(error);
+            }
+            console.report("a member restarted during this step; the step will be repeated");
+        }
         run.is_begun = true;
         facts = run.look_when_well().await?;
         run.check(&facts)?;
@@ -95,21 +99,11 @@ struct Run<'r> {
     lock: Option<Locked>,
     /// Whether a step was done, so that etcd has answered before.
     is_begun: bool,
-    /// Whether the alarm was cleared.
-    is_cleared: bool,
     /// How often the leadership was moved.
     moves: u32,
 }
 
 impl Run<'_> {
-    async fn look(&self) -> Result<Facts> {
-        let facts = look(self.place).await?;
-        Ok(Facts {
-            live: self.live,
-            ..facts
-        })
-    }
-
     fn refusals(&self, facts: &Facts) -> Vec<Refusal> {
         let is_well = facts.revision.is_some() && facts.alarms.is_empty();
         match is_well && steps(facts, &self.done).is_empty() {
@@ -127,42 +121,13 @@ impl Run<'_> {
 
     /// Looks until nothing is in the way that passes by itself. A member needs a moment after its defragmentation.
     async fn look_when_well(&self) -> Result<Facts> {
-        let since = Instant::now();
-        let mut deadline = since + RECOVERS_WITHIN;
-        let mut is_told = false;
-        loop {
-            let looked = self.look().await;
-            let refusals = match &looked {
-                Ok(facts) => self.refusals(facts),
-                Err(RecoveryError::Refused(refusals)) => refusals.clone(),
-                Err(_) => Vec::new(),
-            };
-            let awaited = match &looked {
-                Err(RecoveryError::Member(error)) if self.is_begun || error.is_silence() => {
-                    Some(error.to_string())
-                }
-                _ if refusals.iter().all(Refusal::can_pass) => {
-                    refusals.first().map(Refusal::to_string)
-                }
-                _ => None,
-            };
-            let is_defragmentation = |refusal: &Refusal| {
-                matches!(refusal, Refusal::Defragments { .. })
-                    && since.elapsed() < DEFRAGMENTED_WITHIN
-            };
-            if refusals.iter().any(is_defragmentation) {
-                deadline = Instant::now() + RECOVERS_WITHIN;
-            }
-            let Some(awaited) = awaited.filter(|_| Instant::now() < deadline) else {
-                return looked;
-            };
-            if !is_told && since.elapsed() >= TELL_AFTER {
-                is_told = true;
-                self.console
-                    .report(&format!("waiting, because this can pass: {awaited}"));
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+        let with_live = |facts: Facts| Facts {
+            live: self.live,
+            ..facts
+        };
+        let refusals = |facts: &Facts| self.refusals(&with_live(facts.clone()));
+        let facts = look_when_ready(self.place, self.console, self.is_begun, refusals).await?;
+        Ok(with_live(facts))
     }
 
     fn confirm(&self, facts: &Facts, all: &[Step]) -> Result<()> {
@@ -200,6 +165,9 @@ impl Run<'_> {
             }
             false => "",
         };
+        for caveat in caveats(facts, all) {
+            self.console.print(&format!("{caveat}.\n"));
+        }
         let what = format!("This changes the running etcd, by the steps above.{clients}{disks}");
         self.console.confirm(&here, &what)?;
         Ok(())
@@ -235,7 +203,7 @@ impl Run<'_> {
                 Ok(())
             }
             Step::Compact => {
-                self.lock = hold_up_backups(self.place, &self.disk, self.console).await?;
+                self.lock_backups().await?;
                 self.compact(facts).await
             }
             Step::MoveLeader { from, to, member } => {
@@ -246,19 +214,25 @@ impl Run<'_> {
                 id, member, pause, ..
             } => self.defragment(facts, (id, &member), pause).await,
             // It has come back at once.
-            Step::ClearAlarm if self.is_cleared => Err(is_back()),
+            Step::ClearAlarm if self.done.is_alarm_cleared => Err(is_back()),
             Step::ClearAlarm => {
                 let own = self.member(facts, None).await?;
-                let full = facts.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
-                for alarm in full {
-                    own.clear_no_space(alarm.member_id).await?;
+                for member in facts.clearable_alarms() {
+                    own.clear_no_space(member).await?;
                 }
-                self.is_cleared = true;
+                self.done.is_alarm_cleared = true;
                 self.console.report("the alarm is cleared");
                 Ok(())
             }
             Step::TryWrite => Ok(()),
         }
+    }
+
+    async fn lock_backups(&mut self) -> Result<()> {
+        if self.lock.is_none() {
+            self.lock = hold_up_backups(self.place, &self.disk, self.console).await?;
+        }
+        Ok(())
     }
 
     /// A connection to a member, or to that of this node.
@@ -327,9 +301,7 @@ impl Run<'_> {
         (id, name): (u64, &str),
         pause: Pause,
     ) -> Result<()> {
-        if self.lock.is_none() {
-            self.lock = hold_up_backups(self.place, &self.disk, self.console).await?;
-        }
+        self.lock_backups().await?;
         if self.has_waited_for_snapshots(facts, (id, name)).await? {
             // Much can have changed meanwhile. The next look shows it.
             return Ok(());
@@ -367,12 +339,13 @@ impl Run<'_> {
         facts: &Facts,
         (id, name): (u64, &str),
     ) -> Result<bool> {
-        let connection = self.way_to(facts, id)?;
+        let endpoint = self.way_to(facts, id)?.endpoint;
+        let is_here = facts.members.iter().any(|one| one.id == id && one.is_here);
         let since = Instant::now();
         let mut has_waited = false;
         loop {
-            // Where etcd does not publish it, it is unknown.
-            let metrics = metrics(&connection).await.unwrap_or_default();
+            // The plan has named the members for which this is unknown.
+            let metrics = self.place.metrics(id, is_here, &endpoint).await;
             if metrics.open_snapshots.unwrap_or_default() == 0 {
                 return Ok(has_waited);
             }
@@ -406,6 +379,7 @@ impl Run<'_> {
     async fn prove(&self, facts: &Facts, was_full: bool) -> Result<()> {
         let own = self.member(facts, None).await?;
         if !own.takes_writes().await? {
+            check_alarms(&own, facts).await?;
             return Err(is_back());
         }
         if !was_full || self.options.watch_for.is_zero() {
@@ -424,17 +398,7 @@ impl Run<'_> {
             }
             tokio::time::sleep(left.min(LOOK_EVERY * 4)).await;
             // etcd may ask for the login again after a while.
-            let own = self.member(facts, None).await?;
-            if let Some(alarm) = own.alarms().await?.first() {
-                let member = facts.name_of(alarm.member_id);
-                match alarm.kind {
-                    AlarmKind::NoSpace => return Err(is_back()),
-                    AlarmKind::Corrupt => {
-                        return Err(RecoveryError::Refused(vec![Refusal::Corrupt { member }]));
-                    }
-                    AlarmKind::Other(kind) => bail!("member {member} has the alarm {kind}"),
-                }
-            }
+            check_alarms(&self.member(facts, None).await?, facts).await?;
             if told.elapsed() >= TELL_EVERY {
                 told = Instant::now();
                 self.console
@@ -442,6 +406,23 @@ impl Run<'_> {
             }
         }
     }
+}
+
+/// Fails if etcd has raised an alarm again.
+async fn check_alarms(own: &MemberClient, facts: &Facts) -> Result<()> {
+    let alarms = own.alarms().await?;
+    let Some(alarm) = alarms.first() else {
+        return Ok(());
+    };
+    let member = facts.name_of(alarm.member_id);
+    let is_elsewhere = facts.loopback_only().any(|one| one.id == alarm.member_id);
+    let refusal = match alarm.kind {
+        AlarmKind::NoSpace if is_elsewhere => Refusal::AlarmElsewhere { member },
+        AlarmKind::NoSpace => return Err(is_back()),
+        AlarmKind::Corrupt => Refusal::Corrupt { member },
+        AlarmKind::Other(kind) => bail!("member {member} has the alarm {kind}"),
+    };
+    Err(RecoveryError::Refused(vec![refusal]))
 }
 
 fn is_back() -> RecoveryError {

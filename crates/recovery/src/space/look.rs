@@ -5,9 +5,7 @@ use crate::error::{RecoveryError, Result, bail};
 use backup_plan::platform::Platform;
 use backup_plan::printable::one_line;
 use backup_plan::space::{Absence, Alarm, Facts, Member, Refusal, Serving, State};
-use backup_store::member::{
-    AlarmKind, Connection, MemberClient, MemberError, Metrics, Peer, Status, metrics,
-};
+use backup_store::member::{AlarmKind, MemberClient, MemberError, Metrics, Peer, Status};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -28,7 +26,8 @@ const OPENSHIFT_ETCD: &str = "/kubernetes.io/operator.openshift.io/etcds/cluster
 pub async fn look(place: &Place) -> Result<Facts> {
     let deadline = Instant::now() + AGREES_WITHIN;
     loop {
-        let facts = look_once(place).await?;
+        let facts = look_once(place).await;
+        let facts = facts.map_err(|error| explain_restart(place, error))?;
         // One slow read is no lost quorum.
         if facts.revision.is_some() || Instant::now() >= deadline {
             return Ok(facts);
@@ -37,9 +36,23 @@ pub async fn look(place: &Place) -> Result<Facts> {
     }
 }
 
+/// Recognizes a local member that is down because the platform restarts it.
+fn explain_restart(place: &Place, error: RecoveryError) -> RecoveryError {
+    if let RecoveryError::Member(down) = &error
+        && down.is_refused_connection()
+    {
+        let member = place.run.connection.endpoint.clone();
+        let refusal = Refusal::member_down(place.platform, true, member, down.to_string());
+        if refusal.is_restart() {
+            return RecoveryError::Refused(vec![refusal]);
+        }
+    }
+    error
+}
+
 async fn look_once(place: &Place) -> Result<Facts> {
     // The metrics answer also during a defragmentation, and nearly nothing else does.
-    let metrics = metrics(&place.run.connection).await.unwrap_or_default();
+    let metrics = place.local_metrics().await;
     if metrics.is_defragmenting == Some(true) {
         return Err(RecoveryError::Refused(vec![Refusal::Defragments {
             member: place.run.connection.endpoint.clone(),
@@ -65,16 +78,9 @@ async fn look_once(place: &Place) -> Result<Facts> {
     let mut looks = JoinSet::new();
     for peer in peers {
         let is_here = peer.id == status.member_id;
-        let connections = match is_here {
-            true => vec![place.run.connection.clone()],
-            false => peer
-                .client_urls
-                .iter()
-                .map(|url| place.connection_to(url))
-                .collect(),
-        };
+        let (place, local) = (place.clone(), metrics.clone());
         looks.spawn(async move {
-            let state = state(&peer, connections, revision).await;
+            let state = state(&place, &peer, is_here, revision, &local).await;
             Member {
                 id: peer.id,
                 name: one_line(&peer.name),
@@ -86,9 +92,12 @@ async fn look_once(place: &Place) -> Result<Facts> {
     let mut members = looks.join_all().await;
     members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
     let free_disk_bytes = free_disk_bytes(place);
+    let local_quota = status.quota_bytes.or(metrics.quota_bytes);
     for member in &mut members {
         if let State::Serves(serving) = &mut member.state {
-            serving.quota_bytes = serving.quota_bytes.or(place.quota_bytes);
+            let known = serving.quota_bytes.or(place.quota_bytes);
+            serving.quota_bytes = known.or(local_quota);
+            serving.is_quota_assumed = known.is_none() && local_quota.is_some();
             serving.free_disk_bytes = free_disk_bytes.filter(|_| member.is_here);
         }
     }
@@ -125,14 +134,26 @@ fn can_lead(member: &Member) -> bool {
     }
 }
 
-async fn state(peer: &Peer, connections: Vec<Connection>, revision: Option<i64>) -> State {
+/// `local` holds the metrics of the local member.
+async fn state(
+    place: &Place,
+    peer: &Peer,
+    is_here: bool,
+    revision: Option<i64>,
+    local: &Metrics,
+) -> State {
+    let endpoints = if is_here {
+        std::slice::from_ref(&place.run.connection.endpoint)
+    } else {
+        peer.client_urls.as_slice()
+    };
     // One that has never started has told nothing.
     let mut away = Away {
         problem: "it has not told the others where clients reach it".into(),
         absence: Absence::Down,
     };
-    for connection in connections {
-        match serving(peer, &connection, revision).await {
+    for endpoint in endpoints {
+        match serving(place, peer, is_here, endpoint, revision).await {
             Ok(serving) => return State::Serves(serving),
             // Its other addresses may lead nowhere from here.
             Err(_) if away.absence == Absence::Defragments => {}
@@ -147,11 +168,29 @@ async fn state(peer: &Peer, connections: Vec<Connection>, revision: Option<i64>)
     };
     // etcd tells http://localhost:2379 by default, which is this machine for everybody.
     let urls = &peer.client_urls;
-    if !urls.is_empty() && urls.iter().all(is_local) && !peer.peer_urls.iter().all(is_local) {
-        away.absence = Absence::Elsewhere;
+    let is_loopback_only = !urls.is_empty() && urls.iter().all(is_local);
+    if !is_here && is_loopback_only && !peer.peer_urls.iter().all(is_local) {
+        away = loopback_only(peer, local, away.problem);
     }
     let Away { problem, absence } = away;
     State::Away { problem, absence }
+}
+
+/// The local member's peer connection is the only sign that such a member is running.
+fn loopback_only(peer: &Peer, local: &Metrics, problem: String) -> Away {
+    if local.member_id.is_none() || peer.learner {
+        Away {
+            problem,
+            absence: Absence::Elsewhere,
+        }
+    } else if local.connected_peers.contains(&peer.id) {
+        Away {
+            problem: "it accepts clients only on its own node".into(),
+            absence: Absence::LoopbackOnly,
+        }
+    } else {
+        "the local member has no peer connection to it".into()
+    }
 }
 
 /// Why what a member says of itself cannot be used.
@@ -183,19 +222,22 @@ impl From<MemberError> for Away {
 
 /// What a member says of itself. `revision` is that of the others, if they have a quorum.
 async fn serving(
+    place: &Place,
     peer: &Peer,
-    connection: &Connection,
+    is_here: bool,
+    endpoint: &str,
     revision: Option<i64>,
 ) -> Result<Serving, Away> {
+    let metrics = || place.metrics(peer.id, is_here, endpoint);
     // Nearly nothing else answers during a defragmentation.
-    let before = metrics(connection).await.unwrap_or_default();
+    let before = metrics().await;
     if before.is_defragmenting == Some(true) {
         return Err(Away {
             problem: "it is being defragmented".into(),
             absence: Absence::Defragments,
         });
     }
-    let client = MemberClient::connect(connection).await?;
+    let client = MemberClient::connect(&place.connection_to(endpoint)).await?;
     let has_quorum = revision.is_some();
     let revision = revision.unwrap_or_default();
     let deadline = Instant::now() + CATCHES_UP_WITHIN;
@@ -208,7 +250,7 @@ async fn serving(
     };
     if status.member_id != peer.id {
         return Err(Away {
-            problem: format!("another member answers at {}", connection.endpoint),
+            problem: format!("another member answers at {endpoint}"),
             absence: Absence::Elsewhere,
         });
     }
@@ -224,14 +266,17 @@ async fn serving(
     let Metrics {
         quota_bytes,
         is_defragmenting,
+        open_snapshots,
         ..
-    } = metrics(connection).await.unwrap_or_default();
+    } = metrics().await;
     Ok(Serving {
         endpoint: client.endpoint().into(),
         version: status.version,
         size_bytes: status.db_bytes,
         in_use_bytes: status.in_use_bytes,
         quota_bytes: status.quota_bytes.or(quota_bytes),
+        is_quota_assumed: false,
+        is_unmonitored: open_snapshots.is_none(),
         free_disk_bytes: None,
         is_leader: status.leader == status.member_id,
         is_learner: status.learner,

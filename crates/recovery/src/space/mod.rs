@@ -4,12 +4,14 @@
 //!
 //! - `place`: the member on this node, the way to the others, and the backups. `look`: the facts. `backup`: the backup, and what is live in it.
 //! - `free`: step after step, with a person. `own`: only the member of this node, when it is its turn. `work`: what both do to a member.
+//! - `wait`: waits for members that are busy or restarting.
 
 mod backup;
 mod free;
 mod look;
 mod own;
 mod place;
+mod wait;
 mod work;
 
 pub use backup::{back_up_before_deletion, live_in, newest_of};
@@ -17,4 +19,5 @@ pub use free::{Options, free};
 pub use look::look;
 pub use own::{OwnTurn, defragment_own};
 pub use place::Place;
+pub use wait::look_when_running;
 pub use work::Shrunk;

@@ -7,7 +7,7 @@ use super::work::{Shrunk, move_leader, shrink};
 use crate::error::Result;
 use backup_plan::space::{Facts, Obstacle, Turn, can_win, is_own_time, own_turn};
 use backup_store::disk::Disk;
-use backup_store::member::{MemberClient, metrics};
+use backup_store::member::MemberClient;
 use backup_store::repository::Space;
 use jiff::Timestamp;
 
@@ -88,10 +88,12 @@ fn reserve_bytes(place: &Place) -> u64 {
 
 /// Whether a backup of any member is under way: two members would be slow at once.
 async fn has_readers(place: &Place, facts: &Facts) -> bool {
-    for (_, serving) in facts.serving() {
-        let metrics = metrics(&place.connection_to(&serving.endpoint)).await;
+    for (member, serving) in facts.serving() {
+        let metrics = place
+            .metrics(member.id, member.is_here, &serving.endpoint)
+            .await;
         // What another member does not say is unknown, and the lock holds up the backups of this node.
-        if metrics.is_ok_and(|all| all.open_snapshots.unwrap_or_default() > 0) {
+        if metrics.open_snapshots.unwrap_or_default() > 0 {
             return true;
         }
     }

@@ -1,11 +1,12 @@
 //! Where etcd and its backups are.
 
 use backup_plan::platform::Platform;
-use backup_store::member::Connection;
+use backup_store::member::{Connection, Metrics, local_metrics, peer_metrics};
 use backup_store::run::RunSettings;
 use std::path::PathBuf;
 
 /// The member of this node, and where its backups are.
+#[derive(Clone)]
 pub struct Place {
     pub platform: Platform,
     /// The connection to the member, and how it is backed up.
@@ -22,6 +23,19 @@ impl Place {
         Connection {
             endpoint: endpoint.into(),
             ..self.run.connection.clone()
+        }
+    }
+
+    pub(super) async fn local_metrics(&self) -> Metrics {
+        local_metrics(&self.run.connection, &self.run.metrics_urls).await
+    }
+
+    /// The metrics of the member `id` at `endpoint`. `is_here` says whether it is the local one.
+    pub(super) async fn metrics(&self, id: u64, is_here: bool, endpoint: &str) -> Metrics {
+        if is_here {
+            self.local_metrics().await
+        } else {
+            peer_metrics(&self.connection_to(endpoint), &self.run.metrics_urls, id).await
         }
     }
 }

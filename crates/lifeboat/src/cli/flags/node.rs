@@ -137,15 +137,18 @@ impl NodeArgs {
     /// The platform that runs etcd. A variable of etcdctl can name the endpoint of a platform, too, and its etcd stays that of the platform.
     pub(crate) fn platform(&self) -> Result<Platform, NodeProblem> {
         let named = self.find()?;
+        Ok(self.configured(&named).unwrap_or(named).platform)
+    }
+
+    /// What the node's files say about the member that `--endpoints` names.
+    fn configured(&self, named: &FoundEtcd) -> Option<FoundEtcd> {
+        self.endpoints.as_ref()?;
         let port = |url: &str| {
             let port = url.trim_end_matches('/').rsplit(':').next();
             port.map(str::to_string)
         };
-        let found = platform::find(&HostRoot(&self.host_root));
-        Ok(match found {
-            Ok(found) if port(&found.endpoint) == port(&named.endpoint) => found.platform,
-            _ => named.platform,
-        })
+        let found = platform::find(&HostRoot(&self.host_root)).ok()?;
+        (port(&found.endpoint) == port(&named.endpoint)).then_some(found)
     }
 
     /// What to back up on this node.
@@ -153,6 +156,10 @@ impl NodeArgs {
         let found = self.find()?;
         let host_root = HostRoot(&self.host_root);
         let mut connection = self.connection.to_connection(found.endpoint.clone())?;
+        let metrics_urls = match self.configured(&found) {
+            Some(configured) if is_here(&found.endpoint) => configured.metrics_urls,
+            _ => found.metrics_urls.clone(),
+        };
         let place = |path: Option<String>| path.map(|path| host_root.target(&path));
         connection.ca_file = connection.ca_file.or(place(found.cacert));
         if connection.cert_file.is_none() {
@@ -161,6 +168,7 @@ impl NodeArgs {
         }
         let mut main = RunSettings {
             connection,
+            metrics_urls,
             origin: origin.into(),
             trigger,
             node: self.node_name(),
@@ -201,6 +209,7 @@ impl NodeArgs {
             };
             others.push(RunSettings {
                 connection,
+                metrics_urls: Vec::new(),
                 etcd: Some(etcd.name),
                 // Its data is in another directory.
                 data_dir: None,

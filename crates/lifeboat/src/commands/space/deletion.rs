@@ -13,6 +13,7 @@ use kube::api::{
 };
 use kube::{Client, ResourceExt, discovery};
 use operator::api_error_message;
+use shell_command::ShellCommand;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -29,8 +30,6 @@ const MAX_REASONS: usize = 5;
 /// A list that takes longer than some minutes has to begin again.
 const MAX_LISTS: usize = 100;
 
-pub(super) const HAS_ROOM: &str = "etcd has room, so nothing is deleted.";
-
 type Metadata = PartialObjectMeta<DynamicObject>;
 
 /// The objects of a kind.
@@ -41,12 +40,23 @@ pub(super) struct Flood {
     objects: u64,
     /// How many stay, because etcd refuses to remove their finalizers while it is full.
     held: u64,
+    /// The revision at which they were counted, which precedes the backup.
+    revision: Option<u64>,
+}
+
+/// One page of a list.
+struct Page {
+    items: Vec<Metadata>,
+    /// The token for the next page.
+    more: Option<String>,
+    revision: Option<u64>,
 }
 
 /// What became of the objects.
 #[derive(Default)]
 struct Outcome {
     deleted: u64,
+    has_newer: bool,
     failed: BTreeMap<String, u64>,
 }
 
@@ -72,13 +82,18 @@ impl Flood {
             resource,
             objects: 0,
             held: 0,
+            revision: None,
         };
         let mut lists = 0;
         'list: loop {
             (flood.objects, flood.held) = (0, 0);
             let mut next = None;
             loop {
-                let (page, more) = match flood.page(client, next).await {
+                let Page {
+                    items: page,
+                    more,
+                    revision,
+                } = match flood.page(client, next).await {
                     Err(error) if is_too_old(&error) && lists < MAX_LISTS => {
                         lists += 1;
                         continue 'list;
@@ -86,6 +101,7 @@ impl Flood {
                     page => page.map_err(|error| failed(&kind, &error))?,
                 };
                 let held = page.iter().filter(|one| is_held(one)).count() as u64;
+                flood.revision = revision;
                 flood.held += held;
                 flood.objects += page.len() as u64 - held;
                 if more.is_none() {
@@ -101,11 +117,7 @@ impl Flood {
     }
 
     /// Some objects, and how to ask for the next ones.
-    async fn page(
-        &self,
-        client: &Client,
-        next: Option<String>,
-    ) -> Result<(Vec<Metadata>, Option<String>), kube::Error> {
+    async fn page(&self, client: &Client, next: Option<String>) -> Result<Page, kube::Error> {
         let mut params = ListParams::default().limit(PAGE);
         params.continue_token = next;
         let mut tries = 1;
@@ -118,8 +130,24 @@ impl Flood {
                 list => break list?,
             }
         };
-        let next = list.metadata.continue_.filter(|token| !token.is_empty());
-        Ok((list.items, next))
+        Ok(Page {
+            items: list.items,
+            more: list.metadata.continue_.filter(|token| !token.is_empty()),
+            revision: list
+                .metadata
+                .resource_version
+                .and_then(|text| text.parse().ok()),
+        })
+    }
+
+    /// Whether an object was written after the count, so that the backup may not contain it.
+    fn is_newer(&self, one: &Metadata) -> bool {
+        let written = one
+            .resource_version()
+            .and_then(|text| text.parse::<u64>().ok());
+        written
+            .zip(self.revision)
+            .is_some_and(|(written, counted)| written > counted)
     }
 
     async fn delete_one(&self, client: &Client, one: &Metadata) -> Result<(), kube::Error> {
@@ -129,7 +157,7 @@ impl Flood {
         };
         let params = DeleteParams::background().preconditions(Preconditions {
             uid: one.uid(),
-            resource_version: None,
+            resource_version: one.resource_version(),
         });
         match api.delete(&one.name_any(), &params).await {
             // Somebody else was faster.
@@ -145,14 +173,20 @@ impl Flood {
         let mut told = Instant::now();
         let (mut next, mut lists, mut passes) = (None, 0, 1);
         loop {
-            let (page, more) = match self.page(client, next.take()).await {
+            let Page {
+                items: page, more, ..
+            } = match self.page(client, next.take()).await {
                 Err(error) if is_too_old(&error) && lists < MAX_LISTS => {
                     lists += 1;
                     continue;
                 }
                 page => page.map_err(|error| failed(&kind, &error))?,
             };
-            let page: Vec<_> = page.into_iter().filter(|one| !is_held(one)).collect();
+            let (newer, page): (Vec<_>, Vec<_>) = page
+                .into_iter()
+                .filter(|one| !is_held(one))
+                .partition(|one| self.is_newer(one));
+            outcome.has_newer |= !newer.is_empty();
             let before = outcome.deleted;
             let mut deletions = stream::iter(&page)
                 .map(async |one| (one, self.delete_one(client, one).await))
@@ -264,7 +298,7 @@ pub(super) async fn delete(
         "the number of these objects",
         &objects.to_string(),
         &format!(
-            "This deletes {objects} objects, after a proven backup. {cluster}. Then it frees their space in etcd: each member does not answer for some seconds, one after another."
+            "This deletes {objects} objects, after a verified backup. {cluster}. Members that are nearly full are then defragmented one after another, and each does not answer for some seconds."
         ),
     )?;
     back_up
@@ -276,6 +310,11 @@ pub(super) async fn delete(
         match flood.delete(client).await {
             Ok(outcome) => {
                 report_step(&format!("deleted {} {kind}", outcome.deleted));
+                if outcome.has_newer {
+                    output::note(&format!(
+                        "{kind} that were written after the count were not deleted, because the backup may not contain them"
+                    ));
+                }
                 if !outcome.failed.is_empty() {
                     output::note(&format!(
                         "some {kind} are still there: {}",
@@ -292,7 +331,7 @@ pub(super) async fn delete(
     }
     for (who, command) in writers(&floods) {
         output::note(&format!(
-            "If {who} writes them, stop it as soon as the alarm is cleared, for example in another terminal:\n  {command}"
+            "If {who} writes them, stop it as soon as etcd accepts writes, for example in another terminal:\n  {command}"
         ));
     }
     Ok(floods)
@@ -322,8 +361,8 @@ pub(super) fn tell_way_back(floods: &[Flood]) {
     let kinds = floods.iter().filter(|flood| flood.deletion.comes_back);
     let lines: Vec<_> = kinds
         .map(|flood| {
-            let kind = flood.deletion.kind();
-            format!("\n  kubectl lifeboat put-back {kind} -A")
+            let command = ShellCommand::new("kubectl lifeboat put-back").arg(flood.deletion.kind());
+            format!("\n  {}", command.flag("-A"))
         })
         .collect();
     if !lines.is_empty() {

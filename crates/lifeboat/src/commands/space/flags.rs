@@ -10,7 +10,7 @@ pub(super) struct HowArgs {
     #[arg(long)]
     pub(super) free: bool,
     /// Also delete all objects of this kind, such as policyreports.wgpolicyk8s.io, through the API server. Only kinds of which nothing is lost but a history: reports and
-    /// events. Those with finalizers stay
+    /// events. Those with finalizers stay. This also works before etcd is full
     #[cfg(feature = "kubernetes")]
     #[arg(
         long,
@@ -34,7 +34,7 @@ pub(super) struct HowArgs {
     /// How long to look for the alarm after the end
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::cli::duration::parse, requires = "free")]
     pub(super) watch_for: Duration,
-    /// Quota of each member that does not publish it, in bytes
+    /// Quota of each member that does not publish it, in bytes [default: the local member's quota]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) quota: Option<u64>,
 }

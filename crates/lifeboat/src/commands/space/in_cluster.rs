@@ -1,6 +1,6 @@
 //! `kubectl lifeboat space`. It runs `etcd-lifeboat space` in the pod of a backup server: under the alarm, no pod can start, but those that run go on.
 
-use super::deletion::{HAS_ROOM, delete, tell_way_back};
+use super::deletion::{delete, tell_way_back};
 use super::flags::HowArgs;
 use super::report::{Report, overview};
 use crate::cli::ask::Consent;
@@ -12,6 +12,7 @@ use crate::server_pod::{self, Said};
 use anyhow::{Context, anyhow, bail, ensure};
 use kube::Client;
 use operator::names::REPOSITORY;
+use shell_command::ShellCommand;
 use std::time::Duration;
 
 const FREE: &str = "kubectl lifeboat space --free";
@@ -27,6 +28,7 @@ const SILENT_AT_MOST: Duration = Duration::from_secs(1800);
 ///
 /// Without --free, the command changes nothing. With --free, it makes a proven backup, removes old versions of objects, defragments one member after another, and
 /// clears the alarm. With --delete, it also deletes objects, with your own rights. If it was stopped, run it again.
+/// On k0s it covers only one member: run it with --node for one controller after another.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -34,7 +36,7 @@ Examples:
   kubectl lifeboat space --free
   kubectl lifeboat space --free --delete policyreports.wgpolicyk8s.io
 
-Exit codes: 0 etcd takes writes; 1 something has to be done, or was not done; 2 wrong usage.")]
+Exit codes: 0 etcd accepts writes; 1 space has to be freed, or a step failed; 2 wrong usage.")]
 pub(crate) struct Args {
     #[command(flatten)]
     how: HowArgs,
@@ -114,9 +116,12 @@ async fn look<'c>(args: &Args, client: &'c Client) -> anyhow::Result<(Asked<'c>,
     bail!(problems.join("\n"))
 }
 
-fn on_a_node(problem: &anyhow::Error, flags: &str) -> anyhow::Error {
+fn on_a_node(problem: &anyhow::Error, how: &HowArgs) -> anyhow::Error {
+    let command = ShellCommand::new("etcd-lifeboat space")
+        .flag_if(how.free, "--free")
+        .options("--delete", &how.delete);
     anyhow!(
-        "{}\nThis way needs the API server and a backup server that runs. Without them, run this as root on a control-plane node: etcd-lifeboat space{flags}",
+        "{}\nThis way needs the API server and a backup server that runs. Without them, run this as root on a control-plane node: {command}",
         output::with_causes(problem)
     )
 }
@@ -129,15 +134,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Format::Table => output::print(&format!("{cluster}\n")),
             Format::Json => output::note(&cluster),
         }
-        let flags = if args.how.free { " --free" } else { "" };
         let looked = async {
             let (client, _) = args.nodes.connect().await?;
             anyhow::Ok(client)
         };
-        let client = looked.await.map_err(|problem| on_a_node(&problem, flags))?;
+        let client = looked
+            .await
+            .map_err(|problem| on_a_node(&problem, &args.how))?;
         let (asked, report) = look(&args, &client)
             .await
-            .map_err(|problem| on_a_node(&problem, flags))?;
+            .map_err(|problem| on_a_node(&problem, &args.how))?;
         if !args.how.free {
             return show(&args, &asked, &report);
         }
@@ -145,13 +151,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let consent = Consent {
             is_given: args.how.yes,
         };
-        if !report.is_well() {
+        if !report.is_well() || !deletions.is_empty() {
             let shown = match deletions.is_empty() {
                 true => told(&asked, &report),
-                false => overview(&report.facts, &asked.node),
+                false => overview(&report.facts, &asked.node) + &report.caveats_text(),
             };
             output::note(shown.trim_end());
-            let is_forbidden = !report.refusals.is_empty() || !report.delete_first.is_empty();
+            let is_refused = !report.refusals.is_empty() && !report.refusals_can_pass;
+            let is_forbidden = is_refused || !report.delete_first.is_empty();
             if deletions.is_empty() && is_forbidden {
                 return Ok(exit_code::FAILED);
             }
@@ -160,11 +167,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             let back_up = asked.back_up();
             floods = delete(&client, &deletions, known, asked_as, back_up).await?;
             // The number of objects was for all of it.
-            if floods.is_empty() {
+            if floods.is_empty() && !report.is_well() {
                 confirm(consent, &cluster, &report)?;
             }
-        } else if !deletions.is_empty() {
-            output::note(HAS_ROOM);
         }
         let freed = tokio::select! {
             freed = asked.free(&args.how) => freed,

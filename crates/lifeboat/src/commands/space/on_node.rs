@@ -1,13 +1,13 @@
 //! `etcd-lifeboat space`.
 
 #[cfg(feature = "kubernetes")]
-use super::deletion::{Flood, HAS_ROOM, delete, tell_way_back};
+use super::deletion::{Flood, delete, tell_way_back};
 use super::flags::HowArgs;
+#[cfg(feature = "kubernetes")]
+use super::local_api_server;
 use super::report::{Report, overview};
 use crate::cli::ask::Consent;
 use crate::cli::exit_code;
-#[cfg(feature = "kubernetes")]
-use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
@@ -15,14 +15,14 @@ use crate::commands::cluster_restore::terminal::Terminal;
 use crate::commands::objects::line::Used;
 use crate::commands::objects::roots::PrefixArgs;
 use crate::commands::objects::top;
-#[cfg(feature = "kubernetes")]
-use anyhow::bail;
 use backup_plan::record::{ON_DEMAND, Trigger};
-use backup_plan::space::{Facts, Limits, Live, Refusal};
+use backup_plan::space::{Done, Facts, Limits, Live, Refusal};
 #[cfg(feature = "kubernetes")]
 use backup_store::node::host_root::HostRoot;
 use backup_store::repository::{DEFAULT_ROOT, Repository};
 use recovery::RecoveryError;
+#[cfg(feature = "kubernetes")]
+use recovery::space::look_when_running;
 use recovery::space::{Options, Place, back_up_before_deletion, free, look, newest_of};
 use std::mem::ManuallyDrop;
 use std::path::PathBuf;
@@ -36,7 +36,8 @@ const FREE: &str = "etcd-lifeboat space --free";
 ///
 /// With --free, it makes a proven backup, removes old versions of objects, defragments one member after another, and clears the alarm. It deletes no object, unless
 /// you name its kind with --delete.
-/// If it was stopped, run it again.
+/// If it was stopped, run it again. Where members accept clients only on their own nodes, as on k0s,
+/// it covers only the local member: run it on one node after another.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -45,11 +46,11 @@ Examples:
   etcd-lifeboat space --free --max-pause 30
   etcd-lifeboat space --free --delete policyreports.wgpolicyk8s.io
 
-Exit codes: 0 etcd takes writes; 1 something has to be done, or was not done; 2 wrong usage.")]
+Exit codes: 0 etcd accepts writes; 1 space has to be freed, or a step failed; 2 wrong usage.")]
 pub(crate) struct Args {
     #[command(flatten)]
     how: HowArgs,
-    /// Kubeconfig with the right to delete these objects [default: that of the administrator on this node]
+    /// Kubeconfig with the right to delete these objects [default: the administrator's credentials on this node, with the node's own API server]
     #[cfg(feature = "kubernetes")]
     #[arg(long, value_name = "FILE", requires = "delete")]
     kubeconfig: Option<PathBuf>,
@@ -114,7 +115,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                     && let Format::Table = args.output
                     && let Ok(facts) = runtime.block_on(look(&place))
                 {
-                    output::note(&report(&place, facts, limits).text(FREE));
+                    output::note(&report(&place, facts, &Done::default(), limits).text(FREE));
                 }
                 return Err(error.into());
             }
@@ -126,7 +127,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         // To read a large backup takes a while.
         output::print(&overview(&facts, &place.run.connection.endpoint));
     }
-    let report = report(&place, facts, limits);
+    let mut done = Done::default();
+    if how.free {
+        // Repeating the command would not help a member that is still nearly full.
+        let below_limit = facts.serving().filter(|(_, serving)| !serving.is_full());
+        done.defragmented = below_limit.map(|(member, _)| member.id).collect();
+    }
+    let report = report(&place, facts, &done, limits);
     output::print(&match args.output {
         Format::Json => output::json(&report)?,
         Format::Table => report.text(FREE),
@@ -136,7 +143,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     Ok(report.exit_code())
 }
 
-/// Deletes the objects that the person names, if etcd needs the room.
+/// Deletes the objects that `--delete` names.
 #[cfg(feature = "kubernetes")]
 async fn delete_first(
     args: &Args,
@@ -148,25 +155,14 @@ async fn delete_first(
     if deletions.is_empty() {
         return Ok(Vec::new());
     }
-    let facts = look(place).await?;
-    let report = report(place, facts, limits);
-    if report.is_well() {
-        output::note(HAS_ROOM);
-        return Ok(Vec::new());
-    }
-    let file = match (&args.kubeconfig, place.platform.admin_kubeconfig()) {
-        (Some(file), _) => file.clone(),
-        (None, Some(path)) => HostRoot(args.node.host_root()).target(path),
-        (None, None) => {
-            bail!("this node has no kubeconfig at a known place: name one with --kubeconfig FILE")
-        }
-    };
-    let cluster = ClusterArgs::of_file(file);
-    let described = cluster.described().await;
-    let client = cluster.client().await?;
+    let facts = look_when_running(place, terminal).await?;
+    let deletable = report(place, facts, &Done::default(), limits).deletable;
+    let root = HostRoot(args.node.host_root());
+    let kubeconfig = args.kubeconfig.as_deref();
+    let (client, described) = local_api_server::connect(kubeconfig, place.platform, &root).await?;
     let back_up = async { Ok(back_up_before_deletion(place, terminal).await?) };
     let asked = (described.as_str(), terminal.consent);
-    delete(&client, &deletions, &report.deletable, asked, back_up).await
+    delete(&client, &deletions, &deletable, asked, back_up).await
 }
 
 fn is_of_live_data(error: &RecoveryError) -> bool {
@@ -186,7 +182,7 @@ fn what_fills(place: &Place) -> Vec<Used> {
 }
 
 /// What fills etcd is read from the newest backup, which takes a while if it is large.
-fn report(place: &Place, mut facts: Facts, limits: Limits) -> Report {
+fn report(place: &Place, mut facts: Facts, done: &Done, limits: Limits) -> Report {
     let (mut objects, mut at) = (Vec::new(), None);
     if let Some((_, record)) = newest_of(place, &facts) {
         let has_all = facts.revision == Some(record.snapshot.reached_revision());
@@ -201,6 +197,6 @@ fn report(place: &Place, mut facts: Facts, limits: Limits) -> Report {
     }
     Report {
         objects_at: at,
-        ..Report::of(facts, objects, limits)
+        ..Report::of(facts, objects, done, limits)
     }
 }

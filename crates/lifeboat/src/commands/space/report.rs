@@ -5,11 +5,12 @@ use crate::cli::output::{self, one_line};
 use crate::commands::objects::line::Used;
 use crate::commands::objects::print::local;
 use backup_plan::space::{
-    Done, Facts, Limits, Refusal, Serving, State, Step, advice, deletion, refusals, steps,
+    Done, Facts, Limits, Refusal, Serving, State, Step, advice, caveats, deletion, refusals, steps,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use shell_command::ShellCommand;
 
 /// How many kinds of objects are named.
 const SHOWN: usize = 8;
@@ -23,6 +24,12 @@ pub(super) struct Report {
     /// What forbids --free now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) refusals: Vec<String>,
+    /// Whether members are restarting, and --free waits for all of these refusals to pass.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) refusals_can_pass: bool,
+    /// What cannot be checked from this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) caveats: Vec<String>,
     /// What --free does, in this order.
     pub(super) steps: Vec<Told>,
     /// The kinds to delete, because the objects fill etcd without any old version.
@@ -72,6 +79,16 @@ fn deletable(objects: &[Used]) -> Vec<Deletable> {
     all
 }
 
+/// The kinds whose deletion would free a noticeable share of the space.
+fn large_kinds<'d>(
+    facts: &Facts,
+    deletable: &'d [Deletable],
+) -> impl Iterator<Item = &'d String> + use<'d> {
+    let all = facts.live.map_or(0, |live| live.bytes);
+    let large = deletable.iter().filter(move |one| one.bytes >= all / 20);
+    large.map(|one| &one.kind)
+}
+
 /// A step, and how a person reads it. So a step that only newer versions know can be shown, too.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Told {
@@ -94,26 +111,26 @@ impl Told {
 }
 
 impl Report {
-    pub(super) fn of(facts: Facts, mut objects: Vec<Used>, limits: Limits) -> Self {
+    pub(super) fn of(facts: Facts, mut objects: Vec<Used>, done: &Done, limits: Limits) -> Self {
         let deletable = deletable(&objects);
         objects.truncate(SHOWN);
-        let done = Done::default();
         let takes_writes = facts.revision.is_some() && facts.alarms.is_empty();
-        let steps = steps(&facts, &done);
+        let steps = steps(&facts, done);
         let refusals = match takes_writes && steps.is_empty() {
             true => Vec::new(),
-            false => refusals(&facts, &done, limits),
+            false => refusals(&facts, done, limits),
         };
         let is_forbidden = refusals.iter().any(Refusal::forbids_deletion);
         // Without it, this program cannot ask an API server.
         let can_delete = cfg!(feature = "kubernetes") && !is_forbidden;
         let is_to_delete = !steps.is_empty() && facts.is_full_of_objects() && can_delete;
-        let all = facts.live.map_or(0, |live| live.bytes);
-        let large = deletable.iter().filter(|one| one.bytes >= all / 20);
-        let large = large.filter(|_| is_to_delete).map(|one| one.kind.clone());
+        let large = large_kinds(&facts, &deletable).filter(|_| is_to_delete);
         Report {
             takes_writes,
-            delete_first: large.collect(),
+            delete_first: large.cloned().collect(),
+            refusals_can_pass: refusals.iter().any(Refusal::is_restart)
+                && refusals.iter().all(Refusal::can_pass),
+            caveats: caveats(&facts, &steps),
             refusals: refusals.iter().map(Refusal::to_string).collect(),
             facts,
             steps: steps.iter().map(Told::of).collect(),
@@ -135,8 +152,16 @@ impl Report {
         }
     }
 
+    pub(super) fn caveats_text(&self) -> String {
+        let lines = self
+            .caveats
+            .iter()
+            .map(|caveat| ["\n", &one_line(caveat), ".\n"].concat());
+        lines.collect()
+    }
+
     /// What fills etcd, and what to do. `free` is the command that does it.
-    pub(super) fn text(&self, free: &str) -> String {
+    pub(super) fn text(&self, free: &'static str) -> String {
         let mut text = String::new();
         if !self.objects.is_empty() {
             text += &format!("\n{}", objects_table(&self.objects));
@@ -153,11 +178,11 @@ impl Report {
                 text += &format!("  {number}. {}\n", one_line(&step.text));
             }
         }
+        text += &self.caveats_text();
         if !self.delete_first.is_empty() {
             text += "\nThe objects themselves fill etcd. This also deletes some of which nothing is lost but a history, and asks before it begins:\n";
-            let kinds = self.delete_first.iter().map(|kind| one_line(kind));
-            let flags: String = kinds.map(|kind| format!(" --delete {kind}")).collect();
-            text += &format!("  {free}{flags}\n");
+            let command = ShellCommand::new(free).options("--delete", &self.delete_first);
+            text += &format!("  {command}\n");
             return text;
         }
         if !self.refusals.is_empty() {
@@ -167,6 +192,14 @@ impl Report {
             }
         } else if !self.steps.is_empty() {
             text += &format!("\nNext:\n  {free}\n");
+        }
+        if self.facts.is_nearly_full() && self.facts.is_nearly_full_of_objects() {
+            text += "\nMost of this space is used by current objects, so etcd remains nearly full until you delete some of them or raise the quota.\n";
+            let kinds: Vec<_> = large_kinds(&self.facts, &self.deletable).collect();
+            if cfg!(feature = "kubernetes") && !kinds.is_empty() {
+                let command = ShellCommand::new(free).options("--delete", kinds);
+                text += &format!("To delete those that hold only a history:\n  {command}\n");
+            }
         }
         text
     }
@@ -202,9 +235,10 @@ fn state(facts: &Facts) -> String {
         };
     }
     let mut serving = facts.serving();
-    if !steps(facts, &Done::default()).is_empty() {
+    let is_any_unknown = facts.serving().count() < facts.members.len();
+    if facts.is_nearly_full() {
         "etcd takes writes, but is nearly full: soon it can refuse every write.".into()
-    } else if serving.any(|(_, serving)| serving.quota_bytes.is_none()) {
+    } else if is_any_unknown || serving.any(|(_, serving)| serving.quota_bytes.is_none()) {
         "etcd takes writes. How much room it has is unknown.".into()
     } else {
         "etcd takes writes, and has room.".into()
@@ -255,6 +289,10 @@ fn member_row(name: String, serving: &Serving) -> [String; 7] {
         match serving.quota_bytes {
             Some(u64::MAX) => "none".into(),
             quota => or_unknown(quota),
+        } + if serving.is_quota_assumed {
+            " (assumed)"
+        } else {
+            ""
         },
         or_unknown(serving.free_disk_bytes),
     ]

@@ -1,0 +1,60 @@
+//! Connects to the API server of this node with the administrator's credentials.
+//!
+//! `admin.conf` names the cluster's shared address. kube-vip holds that address with a Lease and
+//! releases it when it cannot renew the Lease, so the address disappears when etcd is full
+//! (kube-vip/kube-vip: `pkg/cluster/clusterLeaderElection.go`).
+
+use crate::cli::flags::cluster::ClusterArgs;
+use crate::cli::output;
+use anyhow::{Context, anyhow};
+use backup_plan::platform::Platform;
+use backup_plan::platform::control_plane::OwnApiServer;
+use backup_store::node::host_root::HostRoot;
+use kube::{Client, Config};
+use std::path::Path;
+use std::time::Duration;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// Returns a client and a description of its cluster. An explicit `kubeconfig` is used as it is.
+pub(super) async fn connect(
+    kubeconfig: Option<&Path>,
+    platform: Platform,
+    root: &HostRoot<'_>,
+) -> anyhow::Result<(Client, String)> {
+    let admin = || platform.admin_kubeconfig().map(|path| root.target(path));
+    let file = kubeconfig.map(Path::to_path_buf).or_else(admin);
+    let file = file
+        .context("this node has no kubeconfig at a known place: name one with --kubeconfig FILE")?;
+    let cluster = ClusterArgs::of_file(file);
+    let (config, client) = cluster.config_and_client().await?;
+    if kubeconfig.is_none()
+        && let Some(local) = OwnApiServer::from_manifest(root)
+    {
+        let url = output::one_line(&local.url);
+        match connect_at(config, &local.url).await {
+            Ok(client) => return Ok((client, format!("Cluster of this node at {url}"))),
+            Err(problem) => output::note(&format!(
+                "cannot use the API server of this node at {url}: {}; using the address in the kubeconfig instead",
+                output::with_causes(&problem)
+            )),
+        }
+    }
+    Ok((client, cluster.described().await))
+}
+
+async fn connect_at(mut config: Config, url: &str) -> anyhow::Result<Client> {
+    // The certificate is known to be valid for the shared address, but not for every local one.
+    if config.tls_server_name.is_none() {
+        let host = config.cluster_url.host();
+        config.tls_server_name = host.map(|host| host.trim_matches(['[', ']']).into());
+    }
+    config.cluster_url = url.parse()?;
+    config.proxy_url = None;
+    let client = operator::connect(config)?;
+    tokio::time::timeout(ANSWER_WITHIN, client.apiserver_version())
+        .await
+        .context("it does not answer")?
+        .map_err(|error| anyhow!(operator::api_error_message(&error)))?;
+    Ok(client)
+}
