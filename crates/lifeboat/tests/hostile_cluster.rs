@@ -8,18 +8,17 @@
 )]
 
 mod operated;
+#[path = "operated/pod_policy.rs"]
+mod pod_policy;
 
 use operated::node::{told, wait_until};
-use operated::{IMAGE, Operated, Operator, SET, cluster, condition, get, kept, stale};
+use operated::{Operated, Operator, SET, cluster, condition, get, kept, stale};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 use test_support::kubernetes::faults::Fault;
 use test_support::node_trees::Kind;
-
-/// What somebody makes of a pod.
-type Change<'c> = dyn Fn(&mut Value) + 'c;
 
 fn schedule(cluster: &Operated, schedule: &str) {
     let patch = format!(r#"{{"spec":{{"etcd":{{"schedule":"{schedule}"}}}}}}"#);
@@ -271,160 +270,6 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
             .collect();
     assert!(origins.contains(&"\"default\"".into()), "{origins:?}");
     all_well(&cluster);
-}
-
-#[test]
-fn the_operators_token_makes_no_pods_but_those_that_the_operator_makes() {
-    let Some(mut cluster) = cluster(1, None) else {
-        return;
-    };
-    // What is tried is refused, and more than what the operator asks for.
-    cluster.may_be_refused = true;
-    let operator = Operator::start(&cluster, "a", &[]);
-    let set = wait_until("its DaemonSet", || get(&cluster, &SET));
-    drop(operator);
-    let token = cluster.kubeconfig.clone();
-    let copy = |change: &dyn Fn(&mut Value)| {
-        let mut copy = json!({
-            "apiVersion": "apps/v1",
-            "kind": "DaemonSet",
-            "metadata": {"name": "copy", "namespace": "etcd-lifeboat"},
-            "spec": {"selector": set["spec"]["selector"], "template": set["spec"]["template"]},
-        });
-        change(&mut copy["spec"]["template"]["spec"]);
-        create(&cluster, &token, &copy, &["create", "--dry-run=server"])
-    };
-    let output = copy(&|_| {});
-    assert!(output.status.success(), "{}", told(&output));
-    let other_version = format!("{IMAGE}:9.9.9");
-    let output = copy(&|pod| pod["containers"][0]["image"] = other_version.as_str().into());
-    assert!(output.status.success(), "{}", told(&output));
-    let volume = |pod: &mut Value, volume: Value| {
-        pod["volumes"].as_array_mut().unwrap().push(volume);
-    };
-    let refused: [(&str, &Change<'_>); 21] = [
-        ("image", &|pod| {
-            pod["containers"][0]["image"] = "evil".into()
-        }),
-        ("image", &|pod| {
-            pod["containers"][0]["image"] = format!("{IMAGE}-evil:1").into()
-        }),
-        ("must run backup-server", &|pod| {
-            pod["containers"][0]["command"] = json!(["/bin/sh"])
-        }),
-        ("must run backup-server", &|pod| {
-            pod["containers"][0]["args"] = json!(["export", "x"])
-        }),
-        ("hostPID", &|pod| pod["hostPID"] = true.into()),
-        ("hostIPC", &|pod| pod["hostIPC"] = true.into()),
-        ("one container", &|pod| {
-            pod["initContainers"] = pod["containers"].clone();
-            pod["initContainers"][0]["name"] = "first".into();
-        }),
-        ("one container", &|pod| {
-            let mut second = pod["containers"][0].clone();
-            second["name"] = "second".into();
-            pod["containers"].as_array_mut().unwrap().push(second);
-        }),
-        ("capability", &|pod| {
-            let security = &mut pod["containers"][0]["securityContext"];
-            security["capabilities"]["add"] = json!(["SYS_ADMIN"]);
-        }),
-        ("capability", &|pod| {
-            let security = &mut pod["containers"][0]["securityContext"];
-            security["privileged"] = true.into();
-            security["allowPrivilegeEscalation"] = true.into();
-        }),
-        ("capability", &|pod| {
-            pod["containers"][0]["securityContext"]["readOnlyRootFilesystem"] = false.into();
-        }),
-        ("directories", &|pod| {
-            volume(pod, json!({"name": "root", "hostPath": {"path": "/"}}));
-        }),
-        ("directories", &|pod| {
-            volume(pod, json!({"name": "s", "secret": {"secretName": "x"}}));
-        }),
-        ("must mount all volumes read-only", &|pod| {
-            let mounts = pod["containers"][0]["volumeMounts"].as_array_mut().unwrap();
-            for mount in mounts {
-                mount["readOnly"] = false.into();
-            }
-        }),
-        ("must mount all volumes read-only", &|pod| {
-            for volume in pod["volumes"].as_array_mut().unwrap() {
-                if volume["name"] == "backups" {
-                    volume["hostPath"] = json!({"path": "/etc/kubernetes"});
-                }
-            }
-        }),
-        ("variables", &|pod| {
-            let variable = json!({"name": "KUBECONFIG", "value": "/etc/kubernetes/pki/ca.key"});
-            pod["containers"][0]["env"]
-                .as_array_mut()
-                .unwrap()
-                .push(variable);
-        }),
-        ("must not have flags", &|pod| {
-            let args = pod["containers"][0]["args"].as_array_mut().unwrap();
-            args.push("--endpoints=https://evil.example".into());
-        }),
-        ("must not have flags", &|pod| {
-            let args = pod["containers"][0]["args"].as_array_mut().unwrap();
-            args.push("--offsite=s3://evil".into());
-        }),
-        ("must not have volumes", &|pod| {
-            pod["containers"][0]["args"] = json!(["request-backup"]);
-        }),
-        ("seccomp", &|pod| {
-            pod["securityContext"]["seccompProfile"] = json!({"type": "Unconfined"});
-        }),
-        ("account", &|pod| {
-            pod["serviceAccountName"] = "etcd-lifeboat-operator".into();
-        }),
-    ];
-    for (number, (words, change)) in refused.iter().enumerate() {
-        let output = copy(*change);
-        assert!(!output.status.success(), "{number}");
-        assert!(told(&output).contains(words), "{number}: {}", told(&output));
-    }
-    // What a StatefulSet may write is the volume that it has for each pod, and not a directory of the node with the same name.
-    let stateful = |change: &Change<'_>| {
-        let mut template = set["spec"]["template"].clone();
-        let pod = &mut template["spec"];
-        // Only backup servers have the credentials for copies.
-        let is_other = |entry: &Value| entry["name"] != "offsite-credentials";
-        pod["volumes"].as_array_mut().unwrap().retain(is_other);
-        let mounts = pod["containers"][0]["volumeMounts"].as_array_mut().unwrap();
-        mounts.retain(is_other);
-        mounts.push(json!({"name": "volume", "mountPath": "/volume"}));
-        change(&mut template["spec"]);
-        let stateful = json!({
-            "apiVersion": "apps/v1",
-            "kind": "StatefulSet",
-            "metadata": {"name": "copy", "namespace": "etcd-lifeboat"},
-            "spec": {
-                "serviceName": "copy",
-                "selector": set["spec"]["selector"],
-                "template": template,
-                "volumeClaimTemplates": [{
-                    "metadata": {"name": "volume"},
-                    "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
-                }],
-            },
-        });
-        create(&cluster, &token, &stateful, &["create", "--dry-run=server"])
-    };
-    let output = stateful(&|_| {});
-    assert!(output.status.success(), "{}", told(&output));
-    let output = stateful(&|pod| {
-        let path = json!({"name": "volume", "hostPath": {"path": "/etc/kubernetes"}});
-        volume(pod, path);
-    });
-    assert!(
-        told(&output).contains("must mount all volumes read-only"),
-        "{}",
-        told(&output)
-    );
 }
 
 #[test]

@@ -7,6 +7,7 @@ pub(crate) mod crds;
 pub mod manifests;
 pub mod monitoring;
 pub mod move_resources;
+mod pod_policy;
 pub(crate) mod policies;
 pub mod policy_exceptions;
 mod rights;

@@ -17,7 +17,7 @@ pub(crate) const CERTIFICATE_SECRET: &str = "etcd-lifeboat-metrics-tls";
 /// The variable with the address of the pod.
 pub(crate) const ADDRESS_VARIABLE: &str = "POD_IP";
 
-const CERTIFICATE: OptionalSecret = OptionalSecret {
+pub(crate) const CERTIFICATE: OptionalSecret = OptionalSecret {
     secret: CERTIFICATE_SECRET,
     volume: "metrics-tls",
     mount: "/metrics-tls",

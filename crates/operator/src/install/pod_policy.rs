@@ -1,0 +1,400 @@
+//! The rules of the admission policy that limits which pods the operator's token can create.
+//!
+//! Our pods run as root with the node's PKI mounted, so anything that changes what they execute,
+//! read or connect to leads to the cluster's keys. The rules are therefore allow-lists: a field,
+//! flag, variable or mount that the operator's own pods do not need is refused, including fields
+//! that later Kubernetes releases add. The rules must also admit the pods of earlier operators,
+//! because the manifests are applied while the previous version is still running.
+
+use crate::cluster::node_layout::NodeLayout;
+use crate::names::{
+    AGENT_ACCOUNT, NODE_ANNOTATION, REPOSITORY, REQUEST_ACCOUNT, VOLUME, VOLUME_MOUNT,
+};
+use crate::objects::offsite;
+use crate::objects::pod::{PVC_MOUNT, READ_CAPABILITY, ROLES};
+use crate::objects::secure_metrics::{self, ADDRESS_VARIABLE, CERTIFICATE, SERVER_PORT};
+use serde_json::{Value, json};
+
+/// The fields that we set, that the API server defaults, or that only affect scheduling.
+const POD_FIELDS: [&str; 22] = [
+    "activeDeadlineSeconds",
+    "affinity",
+    "automountServiceAccountToken",
+    "containers",
+    "dnsPolicy",
+    "enableServiceLinks",
+    "hostNetwork",
+    "imagePullSecrets",
+    "nodeSelector",
+    "os",
+    "preemptionPolicy",
+    "priority",
+    "priorityClassName",
+    "restartPolicy",
+    "schedulerName",
+    "securityContext",
+    "serviceAccount",
+    "serviceAccountName",
+    "terminationGracePeriodSeconds",
+    "tolerations",
+    "topologySpreadConstraints",
+    "volumes",
+];
+const CONTAINER_FIELDS: [&str; 10] = [
+    "args",
+    "env",
+    "image",
+    "imagePullPolicy",
+    "name",
+    "resources",
+    "securityContext",
+    "terminationMessagePath",
+    "terminationMessagePolicy",
+    "volumeMounts",
+];
+/// Annotations that configure the container runtime. This is the only deny-list, because
+/// `kubectl rollout restart` and mutating webhooks add annotations of their own.
+const RUNTIME_ANNOTATIONS: [&str; 6] = [
+    "container.apparmor.security.beta.kubernetes.io/",
+    "container.seccomp.security.alpha.kubernetes.io/",
+    "seccomp.security.alpha.kubernetes.io/",
+    "cdi.k8s.io/",
+    "io.containerd.",
+    "io.kubernetes.cri",
+];
+/// Flags that can continue with any value, because none of them names a file or another host.
+const FLAG_PREFIXES: [&str; 17] = [
+    "--backup=",
+    "--keep-daily=",
+    "--keep-hourly=",
+    "--listen=127.0.0.1:",
+    "--lock-timeout=",
+    "--log-format=",
+    "--max-bandwidth=",
+    "--max-number-of-backups=",
+    "--max-size-of-backups-gb=",
+    "--min-free=",
+    "--node-name=",
+    "--origin=",
+    "--pvc-name=",
+    "--schedule=",
+    "--source=",
+    "--timezone=",
+    "--type=",
+];
+
+/// What the manifests allow in addition to the defaults.
+pub(crate) struct PodPolicy<'p> {
+    pub(crate) image: &'p str,
+    pub(crate) node_directories: &'p [String],
+    pub(crate) secure_metrics: bool,
+}
+
+/// The CEL variables that the rules use.
+pub(crate) fn variables() -> Value {
+    let template = "object.kind == 'CronJob' ? dyn(object).spec.jobTemplate.spec.template : dyn(object).spec.template";
+    let all = [
+        ("template", template),
+        ("pod", "variables.template.spec"),
+        ("container", "variables.pod.containers[0]"),
+        ("args", "variables.container.?args.orValue([])"),
+        ("volumes", "variables.pod.?volumes.orValue([])"),
+        ("mounts", "variables.container.?volumeMounts.orValue([])"),
+    ];
+    all.iter()
+        .map(|(name, expression)| json!({"name": name, "expression": expression}))
+        .collect()
+}
+
+impl PodPolicy<'_> {
+    /// The validations. The API server reports the first one that fails.
+    pub(crate) fn rules(&self) -> Vec<Value> {
+        let mut rules = self.process_rules();
+        rules.extend(privilege_rules());
+        rules.extend(self.volume_rules());
+        rules
+    }
+
+    /// What a pod executes.
+    fn process_rules(&self) -> Vec<Value> {
+        let repository = repository_of(self.image);
+        let mut exact_flags = offsite::flags().to_vec();
+        exact_flags.extend([
+            format!("--backup-dir={REPOSITORY}"),
+            format!("--backup-dir={PVC_MOUNT}"),
+            format!("--volume-path={VOLUME_MOUNT}"),
+        ]);
+        let mut sources = vec![
+            ["NODE_NAME", "spec.nodeName"],
+            ["MY_POD_NAME", "metadata.name"],
+            [
+                "MY_JOB_NAME",
+                "metadata.labels['batch.kubernetes.io/job-name']",
+            ],
+            [
+                "MY_JOB_UID",
+                "metadata.labels['batch.kubernetes.io/controller-uid']",
+            ],
+        ];
+        if self.secure_metrics {
+            exact_flags.extend(secure_metrics::flags(SERVER_PORT));
+            sources.push([ADDRESS_VARIABLE, "status.podIP"]);
+        }
+        let names: Vec<_> = sources.iter().map(|[name, _]| *name).collect();
+        let (exact_flags, prefixes, sources) =
+            (json!(exact_flags), json!(FLAG_PREFIXES), json!(sources));
+        vec![
+            rule(
+                "variables.pod.containers.size() == 1",
+                "must have exactly one container",
+            ),
+            only_fields("variables.pod", &POD_FIELDS),
+            only_fields("variables.container", &CONTAINER_FIELDS),
+            // Any version, because both versions run during an upgrade of the operator.
+            rule(
+                &format!(
+                    "[variables.container.image].all(image, image == '{repository}' || ((image.startsWith('{repository}:') || image.startsWith('{repository}@')) && !image.substring(size('{repository}')).contains('/')))"
+                ),
+                &format!(
+                    "must use an image of {repository}: to use another image, apply the manifests with that image"
+                ),
+            ),
+            rule(
+                "variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind]",
+                "must run backup-server in a DaemonSet, volume-server in a StatefulSet, cluster-backup in a Job, or request-backup in a CronJob",
+            ),
+            // The kubelet expands $(NAME) after admission (kubernetes:
+            // pkg/kubelet/container/helpers.go). The command itself is the one argument that is
+            // not a flag.
+            rule(
+                &format!(
+                    "variables.args.filter(arg, !(arg in {exact_flags} || (!arg.contains('$') && {prefixes}.exists(flag, arg.startsWith(flag))))).size() == 1"
+                ),
+                "must not have flags other than those that the operator sets, or refer to variables in them",
+            ),
+            rule(
+                &format!(
+                    "variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) && has(variable.valueFrom.fieldRef) && {sources}.exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))"
+                ),
+                &format!(
+                    "must have no environment variables except {}, each with its usual fieldRef",
+                    names.join(", ")
+                ),
+            ),
+            // The kubelet mounts a writable file at this path.
+            rule(
+                "variables.container.terminationMessagePath == '/dev/termination-log'",
+                "must use the default terminationMessagePath",
+            ),
+        ]
+    }
+
+    /// What a pod can see and write.
+    fn volume_rules(&self) -> Vec<Value> {
+        let mounts = || NodeLayout::all().flat_map(NodeLayout::mounts);
+        let mut paths: Vec<_> = mounts().map(|mount| mount.path).collect();
+        paths.push(REPOSITORY);
+        paths.sort_unstable();
+        paths.dedup();
+        // The chart replaces the additional directories, and needs them at the start of the list.
+        let additional = self.node_directories.iter().map(String::as_str);
+        let paths = json!(additional.chain(paths).collect::<Vec<_>>());
+        let mut types: Vec<_> = mounts()
+            .map(|mount| [mount.path, mount.kind])
+            .chain(NodeLayout::all().map(|layout| [REPOSITORY, layout.backups_kind()]))
+            .filter(|[_, kind]| kind.ends_with("OrCreate"))
+            .collect();
+        types.sort_unstable();
+        types.dedup();
+        let types = json!(types);
+        let mut secrets = vec![offsite::CREDENTIALS];
+        secrets.extend(self.secure_metrics.then_some(CERTIFICATE));
+        let secret_names: Value = secrets.iter().map(|secret| secret.secret).collect();
+        let secret_mounts = secrets.iter().map(|secret| (secret.secret, secret.mount));
+        let secret_mounts: Value = secret_mounts.collect();
+        let is_host_path = format!(
+            "has(volume.hostPath) && volume.hostPath.path in {paths} && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || {types}.exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))"
+        );
+        let is_secret = format!(
+            "object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in {secret_names} && !has(source.secret.items))"
+        );
+        let is_claim = "object.kind == 'Job' && has(volume.persistentVolumeClaim)";
+        let mount_path = format!(
+            "has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {secret_mounts}[volume.projected.sources[0].secret.name] : '{PVC_MOUNT}'"
+        );
+        let is_own_claim = format!(
+            "object.kind == 'StatefulSet' && mount.name == '{VOLUME}' && mount.mountPath == '{VOLUME_MOUNT}' && !variables.volumes.exists(volume, volume.name == '{VOLUME}')"
+        );
+        let claim_fields = ["accessModes", "resources", "storageClassName", "volumeMode"];
+        vec![
+            rule(
+                "object.kind != 'CronJob' || variables.volumes.size() == 0",
+                "that runs request-backup must not have volumes",
+            ),
+            rule(
+                &format!(
+                    "variables.volumes.all(volume, ({is_host_path}) || ({is_secret}) || ({is_claim}))"
+                ),
+                "can mount only the directories of etcd on its node, its own Secrets and, in a Job, a PersistentVolumeClaim",
+            ),
+            rule(
+                &format!(
+                    "object.kind != 'StatefulSet' || variables.volumes.all(volume, volume.?hostPath.?path.orValue('') == '{REPOSITORY}')"
+                ),
+                "that runs volume-server can mount only the directory of the backups and its own volume",
+            ),
+            // A claim template replaces the pod's volume of the same name. Its other fields and
+            // its annotations can select the storage that the backups are copied to.
+            rule(
+                &format!(
+                    "dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim, claim.metadata.name == '{VOLUME}' && claim.metadata.?annotations.orValue({{}}).all(key, key == '{NODE_ANNOTATION}') && {})",
+                    has_only("claim.spec", &claim_fields)
+                ),
+                "can claim only a new, empty volume of a StorageClass",
+            ),
+            rule(
+                &format!(
+                    "variables.mounts.all(mount, {})",
+                    has_only(
+                        "mount",
+                        &["mountPath", "mountPropagation", "name", "readOnly"]
+                    )
+                ),
+                "must mount whole volumes, without subPath or other options",
+            ),
+            // Otherwise a volume could be mounted over the binary or over etcd's configuration.
+            rule(
+                &format!(
+                    "variables.mounts.all(mount, ({is_own_claim}) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == ({mount_path})))"
+                ),
+                "must mount each volume at its usual mountPath",
+            ),
+            rule(
+                &format!(
+                    "variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath in {})",
+                    json!([REPOSITORY, PVC_MOUNT, VOLUME_MOUNT])
+                ),
+                "must mount all volumes read-only, except the directory of the backups",
+            ),
+        ]
+    }
+}
+
+/// What a pod is permitted to do, and where it runs.
+fn privilege_rules() -> Vec<Value> {
+    let (of_pod, of_container) = (
+        "variables.pod.securityContext",
+        "variables.container.securityContext",
+    );
+    let (roles, annotations) = (json!(ROLES), json!(RUNTIME_ANNOTATIONS));
+    vec![
+        rule(
+            &format!("{of_pod}.?seccompProfile.?type.orValue('') == 'RuntimeDefault'"),
+            "must have the seccomp profile RuntimeDefault",
+        ),
+        only_fields(
+            of_pod,
+            &[
+                "runAsNonRoot",
+                "runAsUser",
+                "seLinuxOptions",
+                "seccompProfile",
+            ],
+        ),
+        rule(
+            &format!(
+                "{of_pod}.?seLinuxOptions.orValue({{}}).all(field, field == 'type' && {of_pod}.seLinuxOptions.type == 'spc_t')"
+            ),
+            "can set only the SELinux type spc_t",
+        ),
+        rule(
+            &format!(
+                "has({of_container}) && [{of_container}].all(context, {} && !context.?privileged.orValue(false) && !context.?allowPrivilegeEscalation.orValue(true) && context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] && context.capabilities.?add.orValue([]).all(name, name == '{READ_CAPABILITY}'))",
+                has_only(
+                    "context",
+                    &[
+                        "allowPrivilegeEscalation",
+                        "capabilities",
+                        "privileged",
+                        "readOnlyRootFilesystem",
+                    ]
+                )
+            ),
+            &format!(
+                "must be unprivileged, must have a read-only root filesystem, and can add only the capability {READ_CAPABILITY}"
+            ),
+        ),
+        rule(
+            &format!(
+                "variables.template.?metadata.?annotations.orValue({{}}).all(key, !{annotations}.exists(prefix, key.startsWith(prefix)))"
+            ),
+            "must not have annotations that configure the container runtime",
+        ),
+        rule(
+            &format!(
+                "variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? '{REQUEST_ACCOUNT}' : '{AGENT_ACCOUNT}')"
+            ),
+            &format!(
+                "must use the service account {AGENT_ACCOUNT}, or {REQUEST_ACCOUNT} in a CronJob"
+            ),
+        ),
+        // Backup servers mount the off-site credentials, which must not reach worker nodes.
+        rule(
+            &format!(
+                "object.kind != 'DaemonSet' || [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms, terms.size() > 0 && terms.all(term, term.?matchExpressions.orValue([]).exists(label, label.key in {roles} && label.operator == 'Exists')))"
+            ),
+            "that runs backup-server must require a control-plane node",
+        ),
+    ]
+}
+
+fn rule(expression: &str, requirement: &str) -> Value {
+    json!({"expression": expression, "message": format!("a pod of etcd-lifeboat {requirement}")})
+}
+
+/// CEL for "this object has no fields but these". A policy sees objects as maps.
+fn has_only(object: &str, fields: &[&str]) -> String {
+    format!("{object}.all(field, field in {})", json!(fields))
+}
+
+/// A rule that names the first field that is not allowed.
+fn only_fields(object: &str, fields: &[&str]) -> Value {
+    json!({
+        "expression": has_only(object, fields),
+        "messageExpression": format!(
+            "'a pod of etcd-lifeboat must not set ' + string({object}.filter(field, !(field in {}))[0])",
+            json!(fields)
+        ),
+    })
+}
+
+/// An image without its tag and digest.
+fn repository_of(image: &str) -> &str {
+    let image = image.split_once('@').map_or(image, |(name, _)| name);
+    match image.rsplit_once(':') {
+        Some((name, version)) if !version.contains('/') => name,
+        _ => image,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repository_is_an_image_without_its_version() {
+        for (image, repository) in [
+            (
+                "registry.example/etcd-lifeboat:0.1.0",
+                "registry.example/etcd-lifeboat",
+            ),
+            ("registry.example:5000/a/b", "registry.example:5000/a/b"),
+            ("registry.example:5000/a/b:1", "registry.example:5000/a/b"),
+            ("a/b@sha256:00", "a/b"),
+            ("a/b:1@sha256:00", "a/b"),
+            ("b", "b"),
+        ] {
+            assert_eq!(repository_of(image), repository);
+        }
+    }
+}
