@@ -109,6 +109,11 @@ fn helm_template() -> Result<String> {
                 &listed,
                 r#"{{ range .Values.nodeDirectories }}\"{{ . }}\",{{ end }}"#,
             )
+            // The same list in a block scalar, where quotes are not escaped.
+            .replace(
+                &format!("\"{DIRECTORY}\","),
+                r#"{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"#,
+            )
             .replace(
                 &format!("imagePullSecrets:\n- name: {SECRET}\n"),
                 "{{- with .Values.imagePullSecrets }}\nimagePullSecrets:\n{{ toYaml . }}\n{{- end }}\n",

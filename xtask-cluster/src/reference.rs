@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 const HEAD: &str = "<!-- Written by `cargo xtask generate`. -->
 # Fields of the custom resources
 
-`kubectl explain` shows the same, with the types. On OpenShift and in old installations, [the API groups differ](old-api-groups.md).
+`kubectl explain` shows the same, with the types. In legacy installations, [the API groups differ](old-api-groups.md).
 ";
 
 const STATUS_HEAD: &str = "<!-- Written by `cargo xtask generate`. -->

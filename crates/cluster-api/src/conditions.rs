@@ -65,6 +65,8 @@ reasons! {
     OffsiteCopyLost,
     /// The operator created `Backup/default`.
     DefaultBackupCreated,
+    /// The operator recreated a `Backup` with its previous settings, because its CRD changed.
+    BackupRecreated,
     /// `Backup/default` was deleted, and the operator does not create it again.
     DefaultBackupOptedOut,
 }

@@ -14,7 +14,7 @@ pub enum Group {
     /// `lifeboat.etcd.io`. Other software takes any group of `openshift.io` as proof that it runs on OpenShift.
     #[default]
     Lifeboat,
-    /// `config.openshift.io` and `operator.openshift.io`: on OpenShift, and where an earlier version created the CRDs.
+    /// `config.openshift.io` and `operator.openshift.io`: the legacy groups, which OpenShift owns.
     OpenShift,
 }
 

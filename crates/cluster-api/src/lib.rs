@@ -21,5 +21,6 @@ pub mod history;
 pub mod offsite_target;
 pub mod placement;
 pub mod resources;
+pub mod settings;
 pub mod source;
 pub mod validation;

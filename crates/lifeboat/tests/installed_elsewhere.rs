@@ -44,6 +44,14 @@ fn on_openshift_it_has_a_namespace_of_its_own_where_a_second_operator_waits_for_
         (!kept(&cluster)[0].is_empty()).then_some(())
     });
     let _ = status(&cluster, "");
+    assert!(get(&cluster, &["backups.lifeboat.etcd.io", "default"]).is_some());
+    let has_legacy_crds = || {
+        cluster
+            .kubectl_ok(&["get", "crd", "-o", "name"])
+            .lines()
+            .any(|crd| crd.contains("backups.") && crd.ends_with(".openshift.io"))
+    };
+    assert!(!has_legacy_crds());
     // OpenShift's restore scripts would wait for a container with the usual name.
     let set = [
         "-n",
@@ -94,6 +102,7 @@ fn on_openshift_it_has_a_namespace_of_its_own_where_a_second_operator_waits_for_
         lease("openshift-etcd").map(|_| ())
     });
     let _ = status(&cluster, "");
+    assert!(!has_legacy_crds());
 }
 
 #[test]

@@ -219,7 +219,7 @@ fn an_operator_whose_connections_all_die_in_silence_soon_sees_each_change_again(
     use_ports("30000 39999");
     set_rules(&pod, &losing("tcp sport 20000-29999"));
     cluster.apply(
-        "apiVersion: config.openshift.io/v1alpha1\nkind: Backup\nmetadata: {name: own}\nspec: {etcd: {schedule: '@yearly'}}\n",
+        "apiVersion: lifeboat.etcd.io/v1alpha1\nkind: Backup\nmetadata: {name: own}\nspec: {etcd: {schedule: '@yearly'}}\n",
     );
     wait_until("its CronJob", || {
         // If it has lost its Lease, its kubelet starts it again.

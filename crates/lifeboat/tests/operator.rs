@@ -406,31 +406,18 @@ fn beside_upstreams_own_operator_nothing_is_double() {
         "daemonset",
         "backup-server-daemon-set",
     ];
-    // With our own gate off there are not even servers.
-    let off = ["--feature-gates", "AutomatedEtcdBackup=false"];
-    let operator = Operator::start(&cluster, "a", &off);
-    wait_until("its lease", || {
-        operator.log().contains("holds the lease").then_some(())
-    });
-    std::thread::sleep(Duration::from_secs(2));
-    assert!(get(&cluster, &set).is_none());
-    drop(operator);
-    let mut operator = Operator::start(&cluster, "a", &[]);
-    wait_until("the servers", || {
-        let set = get(&cluster, &set)?;
-        (set["status"]["numberReady"] == 1).then_some(())
-    });
-    assert!(
-        operator
-            .log()
-            .contains("feature gate AutomatedEtcdBackup is on"),
-        "{}",
-        operator.log()
-    );
-    // Upstream's operator would make a CronJob without a volume of it.
-    assert!(get(&cluster, &["backup", "default"]).is_none());
-    assert!(get(&cluster, &set).unwrap()["metadata"]["ownerReferences"].is_null());
-    // Whoever looks is not told that there are none.
+    let (own, openshifts) = ("backups.lifeboat.etcd.io", "backups.config.openshift.io");
+    cluster.apply("{apiVersion: config.openshift.io/v1alpha1, kind: Backup, metadata: {name: default}, spec: {etcd: {schedule: '@monthly'}}}");
+    let original = get(&cluster, &[openshifts, "default"]).unwrap();
+    let operator = Operator::start(&cluster, "a", &[]);
+    let servers_use = |schedule: &str| {
+        wait_until(schedule, || {
+            let set = get(&cluster, &set)?;
+            let args = set["spec"]["template"]["spec"]["containers"][0]["args"].to_string();
+            args.contains(schedule).then_some(())
+        });
+    };
+    servers_use("*/5 * * * *");
     let person = |args: &[&str]| {
         node::command(args)
             .env("KUBECONFIG", cluster.outside_kubeconfig())
@@ -441,49 +428,25 @@ fn beside_upstreams_own_operator_nothing_is_double() {
         let output = person(&["status"]);
         (output.status.success() && told(&output).contains("fresh")).then_some(output)
     });
-    assert!(!told(&output).contains("error"), "{}", told(&output));
-    // And whoever asks for one is told that nobody would make it.
-    let fails = |command: &str, words: &str| {
-        let output = person(&[command]);
+    assert!(!told(&output).contains("OpenShift"), "{}", told(&output));
+    let fails = |command: &[&str], words: &str| {
+        let output = person(command);
         assert_eq!(output.status.code(), Some(1), "{}", told(&output));
         assert!(told(&output).contains(words), "{}", told(&output));
     };
-    fails("request-backup", "stores backups only on volumes");
-    let requests = get(&cluster, &["etcdbackups"]).unwrap();
-    assert!(requests["items"].as_array().unwrap().is_empty());
-    let drift = [
-        "-n",
-        "openshift-etcd",
-        "delete",
-        "daemonset",
-        "backup-server-daemon-set",
-    ];
-    let _ = cluster.kubectl_ok(&drift);
-    wait_until("the servers again", || get(&cluster, &set).map(|_| ()));
-    // The gate goes off: it ends, and is another one at its next start.
-    let gates = r#"{"status":{"featureGates":[{"version":"4.20.0","enabled":[],"disabled":[{"name":"AutomatedEtcdBackup"}]}]}}"#;
-    let _ = cluster.kubectl_ok(&[
-        "patch",
-        "featuregate",
-        "cluster",
-        "--subresource=status",
-        "--type=merge",
-        "-p",
-        gates,
-    ]);
-    let ended = wait_until("its end", || operator.child.try_wait().unwrap());
-    assert_eq!(ended.code(), Some(1));
-    let again = Operator::start(&cluster, "a", &[]);
-    wait_until("the default", || {
-        get(&cluster, &["backup", "default"]).map(|_| ())
-    });
-    wait_until("the servers to be its own", || {
-        let owners = get(&cluster, &set)?["metadata"]["ownerReferences"].clone();
-        (owners[0]["kind"] == "Backup").then_some(())
-    });
-    drop(again);
+    // Requests use our own group, and nothing is written to OpenShift's.
+    let requested = person(&["request-backup"]);
+    assert!(requested.status.success(), "{}", told(&requested));
+    let requests = get(&cluster, &["etcdbackups.operator.openshift.io"]).unwrap();
+    assert_eq!(requests["items"].as_array().unwrap().len(), 0);
+    fails(&["move-resources", "--back", "--yes"], "feature gate");
+    let follow = "lifeboat.etcd.io/follow-openshift=true";
+    let _ = cluster.kubectl_ok(&["annotate", own, "default", follow]);
+    servers_use("@monthly");
+    assert_eq!(get(&cluster, &[openshifts, "default"]), Some(original));
+    drop(operator);
     // Where the control plane is hosted elsewhere there is no etcd to back up.
-    let _ = cluster.kubectl_ok(&["delete", "backup", "default"]);
+    let _ = cluster.kubectl_ok(&["delete", own, "default"]);
     let hosted = r#"{"status":{"controlPlaneTopology":"External"}}"#;
     let _ = cluster.kubectl_ok(&[
         "patch",
@@ -505,8 +468,8 @@ fn beside_upstreams_own_operator_nothing_is_double() {
             .then_some(())
     });
     std::thread::sleep(Duration::from_secs(2));
-    assert!(get(&cluster, &set).is_none() && get(&cluster, &["backup", "default"]).is_none());
-    fails("status", "does not run on the nodes of this cluster");
+    assert!(get(&cluster, &set).is_none() && get(&cluster, &[own, "default"]).is_none());
+    fails(&["status"], "does not run on the nodes of this cluster");
 }
 
 #[test]

@@ -7,10 +7,12 @@
     clippy::indexing_slicing
 )]
 
+#[path = "operated/legacy_groups.rs"]
+mod legacy_groups;
 mod operated;
 
 use operated::node::{self, told, wait_until};
-use operated::{Operated, Operator, SET, cluster, condition, degraded, get, kept};
+use operated::{Operated, Operator, cluster, condition, degraded, get, kept};
 use serde_json::{Value, json};
 use std::time::Duration;
 use test_support::kubernetes::crd::crd;
@@ -25,14 +27,6 @@ fn etcd_backup() -> String {
         "status": {"type": "object", "properties": {"phase": text}},
     }});
     crd("operator.openshift.io/v1alpha1", "EtcdBackup", schema).to_string()
-}
-
-/// A `Backup` that names a policy.
-fn backup() -> String {
-    let schema = json!({"type": "object", "properties": {
-        "spec": {"type": "object", "properties": {"policy": {"type": "string"}}},
-    }});
-    crd("config.openshift.io/v1alpha1", "Backup", schema).to_string()
 }
 
 /// How many events of this reason are about a CRD.
@@ -173,55 +167,4 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
     wait_until("that the other one is well", || {
         (!degraded(&cluster, "weekly")?.0).then_some(())
     });
-}
-
-#[test]
-fn with_another_backup_crd_nothing_is_written_to_it_and_the_servers_run_by_default() {
-    let Some(cluster) = cluster(1, None) else {
-        return;
-    };
-    let mut operator = Operator::start(&cluster, "a", &[]);
-    wait_until("a backup", || (!kept(&cluster)[0].is_empty()).then_some(()));
-    let before = kept(&cluster);
-    // The platform is upgraded, and brings its own.
-    let path = cluster.dir().join("other.yaml");
-    std::fs::write(&path, backup()).unwrap();
-    let _ = cluster.kubectl_ok(&["delete", "crd", "backups.config.openshift.io"]);
-    let _ = cluster.kubectl_ok(&["create", "-f", path.to_str().unwrap()]);
-    let ended = wait_until("its end", || operator.child.try_wait().unwrap());
-    assert_eq!(ended.code(), Some(1));
-    let operator = Operator::start(&cluster, "b", &[]);
-    wait_until("servers without an owner", || {
-        let set = get(&cluster, &SET)?;
-        (set["metadata"]["ownerReferences"].is_null() && set["status"]["numberReady"] == 1)
-            .then_some(())
-    });
-    assert_eq!(
-        kept(&cluster)[0].last(),
-        before[0].last(),
-        "no backup is lost"
-    );
-    assert!(get(&cluster, &["backup", "default"]).is_none());
-    assert!(
-        operator.log().contains("no field spec.etcd.schedule"),
-        "{}",
-        operator.log()
-    );
-    wait_until("its event", || {
-        (events(&cluster, "ApiNotSupported") == 1).then_some(())
-    });
-    let status = wait_until("the freshness", || {
-        let status = person(&cluster, &["status"]);
-        told(&status).contains("fresh").then_some(status)
-    });
-    assert_eq!(status.status.code(), Some(1));
-    assert!(
-        told(&status).contains("no field spec.etcd.schedule"),
-        "{}",
-        told(&status)
-    );
-    std::thread::sleep(Duration::from_secs(2));
-    let before = writes(&cluster);
-    std::thread::sleep(Duration::from_secs(6));
-    assert_eq!(writes(&cluster), before, "{}", operator.log());
 }

@@ -11,6 +11,13 @@ pub(crate) const REQUEST_GROUPS: [&str; 2] = ["lifeboat.etcd.io", "operator.open
 
 /// The field manager of the operator's writes.
 pub const FIELD_MANAGER: &str = "etcd-lifeboat-operator";
+/// The field manager of `move-resources`, and the value of [`MANAGED_BY`] on a legacy CRD that we
+/// created and that is not in use.
+pub(crate) const MOVE_MANAGER: &str = "etcd-lifeboat-move-resources";
+/// The ConfigMap with the state of the operator.
+pub(crate) const CONFIG_MAP: &str = "etcd-lifeboat-default-backup";
+/// Its key with the uid of the CRD in which the operator last saw `Backup/default`.
+pub(crate) const DEFAULT_BACKUP_CRD_KEY: &str = "kindUid";
 /// The DaemonSet of backup servers.
 pub const DAEMON_SET: &str = "backup-server-daemon-set";
 /// Kubernetes' label for the manager of an object.

@@ -2,17 +2,18 @@
 
 use crate::api_error::api_error_message;
 use crate::cluster::cache::Cache;
-use crate::cluster::cluster_info::{self, ClusterInfo, CrdOwner, Platform};
+use crate::cluster::cluster_info::{self, ClusterInfo, Platform};
 use crate::cluster::home;
 use crate::cluster::lease::Lease;
 use crate::context::Context;
 use crate::controllers::{
-    api_problems, backup_removal, default_backup, etcd_backup, freshness, ignored_objects,
-    periodic_backup, volumes,
+    api_problems, backup_removal, default_backup, etcd_backup, followed_backups, freshness,
+    ignored_objects, periodic_backup, saved_backups, volumes,
 };
 use crate::install::crds;
 use crate::options::{self, Options};
 use crate::status::state::SharedState;
+use cluster_api::group::Group;
 use kube::Client;
 use std::future::{Future, pending};
 use std::pin::pin;
@@ -146,24 +147,15 @@ async fn wait_for_lease(
 }
 
 async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
-    let ours = context.cluster.crd_owner == CrdOwner::Lifeboat;
-    if !ours {
-        if !context.options.automated_backup {
-            return pending().await;
-        }
-        let why = match &context.cluster.api_problems.backup {
-            Some(problem) => problem.clone(),
-            None => format!(
-                "OpenShift's feature gate {} is on, so OpenShift's own operator handles each Backup",
-                cluster_info::FEATURE_GATE
-            ),
-        };
-        tracing::warn!(
-            "{why}: this operator creates no Backup, and its backup servers run with default settings"
-        );
-    }
     let apply = || context.write(crds::apply_crds(&context.client, &context.cluster));
     retry_until_success("creating the CRDs", apply).await;
+    let restore = || saved_backups::restore(&context);
+    retry_until_success("recreating the Backups of a previous CRD", restore).await;
+    let is_own_group = context.cluster.group == Group::Lifeboat;
+    if is_own_group {
+        let mark = || context.write(crds::mark_own_group(&context.client));
+        retry_until_success("marking the API group as in use", mark).await;
+    }
     let chosen = context.options.controllers.clone();
     let evaluates = chosen.has(options::FRESHNESS);
     context.state.update(|state| state.evaluates = evaluates);
@@ -173,27 +165,30 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
         &context.client,
         &context.cluster.namespace,
         context.cluster.group,
-        ours,
         &context.state,
         &mut watches,
     );
     let mut tasks = JoinSet::new();
     tasks.spawn(api_problems::run(context.clone(), cache.clone()));
     tasks.spawn(ignored_objects::run(context.clone()));
-    if ours && chosen.has(options::DEFAULT_BACKUP) {
+    tasks.spawn(saved_backups::run(context.clone(), cache.clone()));
+    if is_own_group && context.cluster.platform == Platform::OpenShift {
+        tasks.spawn(followed_backups::run(context.clone(), cache.clone()));
+    }
+    if chosen.has(options::DEFAULT_BACKUP) {
         tasks.spawn(default_backup::run(context.clone(), cache.clone()));
     }
     if chosen.has(options::PERIODIC_BACKUP) {
         tasks.spawn(periodic_backup::run(context.clone(), cache.clone()));
     }
-    let requests = ours && context.cluster.api_problems.etcd_backup.is_none();
+    let requests = context.cluster.api_problems.etcd_backup.is_none();
     if requests && chosen.has(options::ETCD_BACKUP) {
         tasks.spawn(etcd_backup::run(context.clone(), cache.clone()));
     }
     if requests && chosen.has(options::BACKUP_REMOVAL) {
         tasks.spawn(backup_removal::run(context.clone(), cache.clone()));
     }
-    if ours && chosen.has(options::VOLUMES) {
+    if chosen.has(options::VOLUMES) {
         tasks.spawn(volumes::run(context.clone(), cache.clone()));
     }
     if evaluates {

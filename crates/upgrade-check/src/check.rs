@@ -9,6 +9,7 @@ use crate::certificates;
 use crate::etcd::Etcd;
 use crate::finding::{BOOTSTRAP_TOKEN, Breaks, Certainty, Few, Finding, sort};
 use crate::flags::{Flags, KUBELET_FLAGS, is_of_rancher};
+use crate::legacy_crds;
 use crate::nodes::Nodes;
 use crate::policies::Policies;
 use crate::releases::releases;
@@ -46,6 +47,7 @@ pub struct Survey {
     stored: StoredVersions,
     backends: Backends,
     is_openshift: bool,
+    legacy_crds: Vec<Finding>,
 }
 
 impl Survey {
@@ -59,6 +61,7 @@ impl Survey {
             stored: StoredVersions::default(),
             backends: Backends::default(),
             is_openshift: false,
+            legacy_crds: Vec::new(),
         }
     }
 
@@ -85,7 +88,9 @@ impl Survey {
             "minions" => self.nodes.see(seen),
             "configmaps" => self.flags.see(seen),
             "apiextensions.k8s.io/customresourcedefinitions" => {
-                self.is_openshift |= seen.name.ends_with(".config.openshift.io");
+                self.is_openshift |= seen.name.ends_with(".config.openshift.io")
+                    && !legacy_crds::NAMES.contains(&seen.name);
+                self.legacy_crds.extend(legacy_crds::finding(seen));
                 self.stored.see_crd(seen, &mut self.backends);
             }
             _ => self.webhooks.see(seen),
@@ -226,6 +231,9 @@ impl Check {
         facts.etcd.findings(upgrade, node, &mut findings);
         flags.findings(upgrade, files, node, &mut findings);
         stored.findings(upgrade, backends, node, &mut findings);
+        if survey.is_openshift {
+            findings.extend_from_slice(&survey.legacy_crds);
+        }
         webhooks.findings(backends, facts.at, &mut findings);
         let may_use_cgroup_v1 = flags.may_use_cgroup_v1(files, node);
         nodes.findings(upgrade, may_use_cgroup_v1, facts.at, &mut findings);

@@ -51,7 +51,7 @@ pub struct Finding {
 }
 
 /// The checks in the order in which a person works off what they find.
-const ORDER: [&str; 24] = [
+const ORDER: [&str; 25] = [
     BOOTSTRAP_TOKEN,
     ETCD_DOWNGRADE,
     ETCD_REMOVED_MEMBERS,
@@ -74,6 +74,7 @@ const ORDER: [&str; 24] = [
     CERTIFICATES,
     CONVERSION_WEBHOOKS,
     API_SERVICES,
+    LEGACY_CRDS,
     OLD_CUSTOM_VERSIONS,
     OLD_CLIENTS,
 ];
@@ -102,6 +103,7 @@ pub(crate) const VOLUMES: &str = "volumes";
 pub(crate) const CERTIFICATES: &str = "certificates";
 pub(crate) const CONVERSION_WEBHOOKS: &str = "conversion-webhooks";
 pub(crate) const API_SERVICES: &str = "api-services";
+pub(crate) const LEGACY_CRDS: &str = "legacy-crds";
 pub(crate) const OLD_CUSTOM_VERSIONS: &str = "old-custom-versions";
 pub(crate) const OLD_CLIENTS: &str = "old-clients";
 

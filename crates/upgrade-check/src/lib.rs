@@ -1,7 +1,7 @@
 //! What in a cluster breaks its next upgrade: facts in, findings out. Uses no file and no network.
 //!
 //! - `check`: takes the facts, object after object, and answers.
-//! - `etcd`, `flags`, `stored`, `webhooks`, `policies`, `nodes`, `budgets`, `volumes`, `certificates`, `writers`: one group of checks each. They keep counts and a few names, so memory
+//! - `etcd`, `flags`, `stored`, `legacy_crds`, `webhooks`, `policies`, `nodes`, `budgets`, `volumes`, `certificates`, `writers`: one group of checks each. They keep counts and a few names, so memory
 //!   does not grow with the cluster.
 //! - `releases`: what each release of Kubernetes and etcd no longer has, by a table from their sources.
 //! - `version`, `upgrade`: from where to where. `finding`: what a person reads.
@@ -16,6 +16,7 @@ mod check;
 mod etcd;
 mod finding;
 mod flags;
+mod legacy_crds;
 mod nodes;
 mod policies;
 mod releases;

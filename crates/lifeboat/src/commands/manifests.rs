@@ -45,6 +45,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         (_, true, false) => Target::OpenShiftEtcd,
         _ => Target::Kubernetes,
     };
+    if !args.crds {
+        // A YAML comment, so that the output stays valid where both streams are captured together.
+        output::note(&format!("# warning: {}", legacy_warning(target)));
+    }
     let install = InstallOptions {
         image: args.image,
         namespace: target.namespace().into(),
@@ -59,4 +63,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::print(&serde_saphyr::to_string(&object)?);
     }
     Ok(exit_code::DONE)
+}
+
+fn legacy_warning(target: Target) -> &'static str {
+    if target == Target::OpenShiftEtcd {
+        "without --crds, the operator runs in OpenShift's namespace openshift-etcd, and an existing installation keeps CRDs that can block an OpenShift upgrade; use --crds for a new installation, and run `kubectl lifeboat move-resources` for an existing one"
+    } else {
+        "without --crds, a new installation uses the deprecated API groups config.openshift.io and operator.openshift.io; add --crds, and run `kubectl lifeboat move-resources` for an existing installation"
+    }
 }

@@ -10,8 +10,13 @@ use operator::install::move_resources::Move;
 
 /// Move all Backups and EtcdBackups to the API group lifeboat.etcd.io, or back
 ///
-/// Earlier versions of the operator created both in API groups of OpenShift. Other software can take these groups as proof that it runs on
-/// OpenShift. Backups go on during the move. If it is interrupted, run the same command again. You need all rights in the cluster.
+/// Earlier versions of the operator created both in API groups of OpenShift. Their CRDs can block an
+/// OpenShift upgrade, and other software can take them as proof that it runs on OpenShift. A CRD is
+/// deleted only if etcd-lifeboat created it, no other field manager owns its spec, and all its
+/// objects were copied.
+///
+/// Backups continue during the move. If it is interrupted, run the same command again. You need
+/// cluster-admin permissions.
 ///
 /// Files that you apply later, for example with Argo CD, need the new apiVersion, which is lifeboat.etcd.io/v1alpha1.
 #[derive(Debug, clap::Args)]
@@ -46,13 +51,21 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     runtime.block_on(async {
         let client = args.cluster.client().await?;
-        let prepared = Move::prepare(client, to).await?;
+        let mut prepared = Move::prepare(client, to).await?;
+        for note in &prepared.notes {
+            output::note(note);
+        }
         if prepared.is_done {
             output::print(&format!("all Backups and EtcdBackups are in {place}\n"));
             return Ok(exit_code::DONE);
         }
         for object in &prepared.objects {
             output::print(&format!("{}\n", output::one_line(object)));
+        }
+        for crd in &prepared.deleted_crds {
+            output::note(&format!(
+                "the CRD {crd} is deleted after its objects have been copied"
+            ));
         }
         if args.dry_run {
             return Ok(exit_code::DONE);

@@ -234,7 +234,11 @@ impl Operator {
     pub(crate) fn start_yearly(cluster: &Operated) -> Operator {
         let operator = Operator::start(cluster, "a", &["--controllers=*,-default-backup"]);
         wait_until("the kind", || get(cluster, &["backups"]));
-        cluster.apply("{apiVersion: config.openshift.io/v1alpha1, kind: Backup, metadata: {name: default}, spec: {etcd: {schedule: '@yearly'}}}");
+        let version = get(cluster, &["crd", "backups.lifeboat.etcd.io"]).map_or(
+            "config.openshift.io/v1alpha1",
+            |_| "lifeboat.etcd.io/v1alpha1",
+        );
+        cluster.apply(&format!("{{apiVersion: {version}, kind: Backup, metadata: {{name: default}}, spec: {{etcd: {{schedule: '@yearly'}}}}}}"));
         operator
     }
 

@@ -3,7 +3,7 @@
 //!
 //! A change of a CRD ends the operator, and the next start decides everything again.
 
-use crate::names::is_managed_by_us;
+use crate::cluster::legacy_crds::Ownership;
 use cluster_api::group::Group;
 use cluster_api::resources::{Backup, EtcdBackup, crds};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
@@ -47,11 +47,10 @@ pub(crate) async fn is_served(
     }
 }
 
-/// What is wrong with the CRDs of another owner.
+/// What is wrong with the CRDs of another owner. If `Backup` itself is affected, the operator uses
+/// our own group instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ApiProblems {
-    /// Why no `Backup` can be written.
-    pub backup: Option<String>,
     /// Why no `EtcdBackup` can be written.
     pub etcd_backup: Option<String>,
 }
@@ -59,35 +58,50 @@ pub struct ApiProblems {
 impl ApiProblems {
     /// All of them, for people.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &String> {
-        self.backup.iter().chain(&self.etcd_backup)
+        self.etcd_backup.iter()
     }
 }
 
-/// Reads the CRDs. One that does not exist is no problem, because the operator creates it. Users who are not allowed to read CRDs find no
-/// problem.
-pub(crate) async fn read_api_problems(client: &Client) -> Result<ApiProblems, kube::Error> {
+/// The state of a legacy CRD.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LegacyCrd {
+    /// Also if the user is not allowed to read it.
+    Usable,
+    /// It does not exist, or is being deleted.
+    Missing,
+    /// It lacks something that we write.
+    Incompatible(String),
+}
+
+/// Reads the legacy CRDs of `Backup` and `EtcdBackup`.
+pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrd; 2], kube::Error> {
     let all: Api<CustomResourceDefinition> = Api::all(client.clone());
-    let mut problems = [None, None];
-    for ((name, fields), problem) in written_fields().into_iter().zip(&mut problems) {
+    let mut states = [LegacyCrd::Usable, LegacyCrd::Usable];
+    for ((name, fields), state) in written_fields().into_iter().zip(&mut states) {
         let found = match all.get_opt(&name).await {
-            Err(kube::Error::Api(status)) if status.code == 403 => None,
+            Err(kube::Error::Api(status)) if status.code == 403 => continue,
             found => found?,
         };
-        *problem = found.and_then(|found| problem_of(&found, fields));
+        *state = match found.filter(|crd| crd.metadata.deletion_timestamp.is_none()) {
+            None => LegacyCrd::Missing,
+            // Every version of ours has the fields.
+            Some(crd) if Ownership::of(&crd.metadata) == Ownership::Ours => LegacyCrd::Usable,
+            Some(crd) => {
+                problem_of(&crd, fields).map_or(LegacyCrd::Usable, LegacyCrd::Incompatible)
+            }
+        };
     }
-    let [backup, etcd_backup] = problems;
-    Ok(ApiProblems {
-        backup,
-        etcd_backup,
-    })
+    Ok(states)
+}
+
+/// Whether a CRD of `Backup`, in either group, has the fields that we read.
+pub(crate) fn has_backup_fields(crd: &CustomResourceDefinition) -> bool {
+    let [(_, fields), _] = written_fields();
+    problem_of(crd, fields).is_none()
 }
 
 /// Why these fields cannot be written with a CRD.
 fn problem_of(found: &CustomResourceDefinition, fields: &[&str]) -> Option<String> {
-    // One of an older version of this operator is brought up to date.
-    if is_managed_by_us(found.labels()) {
-        return None;
-    }
     let name = found.name_any();
     let own = crds(Group::OpenShift)
         .into_iter()

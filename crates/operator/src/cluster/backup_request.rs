@@ -3,7 +3,7 @@
 use crate::api_error::api_error_message;
 use crate::cluster::api_schema::ApiProblems;
 use crate::cluster::backup_job;
-use crate::cluster::cluster_info::{self, ClusterInfo, CrdOwner};
+use crate::cluster::cluster_info::{self, ClusterInfo};
 use crate::cluster::group::read_group;
 pub use crate::cluster::request_result::RequestResult;
 use crate::cluster::watch::watch_objects;
@@ -62,11 +62,6 @@ pub async fn run(
     if options.owner.is_none() {
         match handled_by(&client).await {
             Handler::ThisOperator => {}
-            Handler::Upstream if options.pvc_name.is_empty() => {
-                let message = "OpenShift's own operator handles every EtcdBackup of this cluster and stores backups only on volumes: give a PersistentVolumeClaim with --pvc-name".into();
-                return Ok(RequestResult::NotCreated { message });
-            }
-            Handler::Upstream => {}
             Handler::Nobody { problem, .. } if !options.pvc_name.is_empty() => {
                 let message = format!(
                     "{problem}, so a backup on a PersistentVolumeClaim cannot be requested: leave out --pvc-name to make a backup on the disks of the nodes"
@@ -137,26 +132,19 @@ pub async fn run(
 enum Handler {
     /// Also if the user is not allowed to read who does.
     ThisOperator,
-    Upstream,
     /// The CRD has not the fields that are written.
-    Nobody {
-        problem: String,
-        namespace: String,
-    },
+    Nobody { problem: String, namespace: String },
 }
 
 async fn handled_by(client: &Client) -> Handler {
     match cluster_info::read_cluster_info(client).await {
         Ok(ClusterInfo {
-            api_problems:
-                ApiProblems {
-                    etcd_backup: Some(problem),
-                    ..
-                },
+            api_problems: ApiProblems {
+                etcd_backup: Some(problem),
+            },
             namespace,
             ..
         }) => Handler::Nobody { problem, namespace },
-        Ok(info) if info.crd_owner == CrdOwner::Upstream => Handler::Upstream,
         _ => Handler::ThisOperator,
     }
 }

@@ -14,6 +14,7 @@ use std::future::ready;
 use std::time::Duration;
 
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const GROUP_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a server on a node reads of a `Backup`.
 #[derive(Debug, Clone, PartialEq)]
@@ -51,6 +52,7 @@ pub fn watch_backup(client: Client, name: &str) -> impl Stream<Item = BackupChan
 fn watch_in(client: &Client, group: Group, name: &str) -> impl Stream<Item = BackupChange> + use<> {
     let client = client.clone();
     let all: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
+    let left = wait_until_left(client.clone(), group);
     let changes = watch_one(all, name).map(|seen| (seen.change.map(change_of), seen.failed));
     let changes = changes.scan(client, move |client, (change, failed)| {
         let client = client.clone();
@@ -60,7 +62,17 @@ fn watch_in(client: &Client, group: Group, name: &str) -> impl Stream<Item = Bac
             stays.then_some(change)
         }
     });
-    changes.filter_map(ready)
+    changes.filter_map(ready).take_until(left)
+}
+
+/// The operator can leave the legacy groups while their objects remain, so that no event shows it.
+async fn wait_until_left(client: Client, group: Group) {
+    loop {
+        tokio::time::sleep(GROUP_POLL_INTERVAL).await;
+        if group == Group::OpenShift && !is_still_in(&client, group, false).await {
+            return;
+        }
+    }
 }
 
 /// Whether the group is still in force. If that must be certain, because a server without a `Backup` makes no backups, this waits for the

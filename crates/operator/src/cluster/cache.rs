@@ -10,7 +10,7 @@ use crate::status::state::SharedState;
 use backup_plan::platform::rancher;
 use cluster_api::group::Group;
 use cluster_api::resources::{Backup, EtcdBackup, NodeBackup};
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt};
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
@@ -35,11 +35,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const RKE2_FLAGS: &str = "rke2.io/node-args";
 
 pub(crate) struct Cache {
-    /// Whether this operator handles `Backup`s.
-    ours: bool,
-    /// Empty if upstream's operator handles `Backup`s.
     pub(crate) backups: Store<Backup>,
-    /// Empty if upstream's operator handles `EtcdBackup`s.
     pub(crate) requests: Store<EtcdBackup>,
     /// Jobs that request backups, and Jobs that make them.
     pub(crate) jobs: Store<Job>,
@@ -50,11 +46,9 @@ pub(crate) struct Cache {
     pub(crate) node_backups: Store<NodeBackup>,
     /// The DaemonSets of backup servers.
     pub(crate) daemon_sets: Store<DaemonSet>,
-    /// The StatefulSets of the nodes' volumes. Empty if upstream's operator handles `Backup`s.
+    /// The StatefulSets of the nodes' volumes.
     pub(crate) volume_sets: Store<StatefulSet>,
-    /// Empty if upstream's operator handles `Backup`s.
     pub(crate) cron_jobs: Store<CronJob>,
-    /// Empty if upstream's operator handles `Backup`s.
     pub(crate) pvcs: Store<PersistentVolumeClaim>,
     changes: watch::Sender<u64>,
     configuration_is_ready: watch::Sender<bool>,
@@ -67,7 +61,6 @@ impl Cache {
         client: &Client,
         namespace: &str,
         group: Group,
-        ours: bool,
         state: &Arc<SharedState>,
         tasks: &mut JoinSet<()>,
     ) -> Arc<Cache> {
@@ -96,36 +89,22 @@ impl Cache {
             pods,
             apps(&[SERVER_APP, JOB_APP, VOLUME_APP]),
         ));
-        let (backups, requests, jobs, cron_jobs, pvcs, volume_sets) = if ours {
-            let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
-            let requests: Api<Lenient<EtcdBackup>> = Api::all_with(client.clone(), &group);
-            let jobs: Api<Lenient<Job>> = Api::namespaced(client.clone(), namespace);
-            let cron_jobs: Api<Lenient<CronJob>> = Api::namespaced(client.clone(), namespace);
-            let pvcs: Api<Lenient<PersistentVolumeClaim>> =
-                Api::namespaced(client.clone(), namespace);
-            let volume_sets: Api<Lenient<StatefulSet>> = Api::namespaced(client.clone(), namespace);
-            (
-                starter.watch_without_managed_fields(watch_objects(backups, all())),
-                starter.watch_without_managed_fields(watch_objects(requests, all())),
-                starter
-                    .watch_without_managed_fields(watch_objects(jobs, apps(&[CRON_APP, JOB_APP]))),
-                starter.watch_without_managed_fields(watch_objects(cron_jobs, apps(&[CRON_APP]))),
-                starter.watch_without_managed_fields(watch_objects(pvcs, all())),
-                starter
-                    .watch_without_managed_fields(watch_objects(volume_sets, apps(&[VOLUME_APP]))),
-            )
-        } else {
-            (
-                starter.start_watch(stream::empty(), always),
-                starter.start_watch(stream::empty(), always),
-                starter.start_watch(stream::empty(), always),
-                starter.start_watch(stream::empty(), always),
-                starter.start_watch(stream::empty(), always),
-                starter.start_watch(stream::empty(), always),
-            )
-        };
+        let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
+        let requests: Api<Lenient<EtcdBackup>> = Api::all_with(client.clone(), &group);
+        let jobs: Api<Lenient<Job>> = Api::namespaced(client.clone(), namespace);
+        let cron_jobs: Api<Lenient<CronJob>> = Api::namespaced(client.clone(), namespace);
+        let pvcs: Api<Lenient<PersistentVolumeClaim>> = Api::namespaced(client.clone(), namespace);
+        let volume_sets: Api<Lenient<StatefulSet>> = Api::namespaced(client.clone(), namespace);
+        let backups = starter.watch_without_managed_fields(watch_objects(backups, all()));
+        let requests = starter.watch_without_managed_fields(watch_objects(requests, all()));
+        let jobs =
+            starter.watch_without_managed_fields(watch_objects(jobs, apps(&[CRON_APP, JOB_APP])));
+        let cron_jobs =
+            starter.watch_without_managed_fields(watch_objects(cron_jobs, apps(&[CRON_APP])));
+        let pvcs = starter.watch_without_managed_fields(watch_objects(pvcs, all()));
+        let volume_sets =
+            starter.watch_without_managed_fields(watch_objects(volume_sets, apps(&[VOLUME_APP])));
         let cache = Arc::new(Cache {
-            ours,
             backups,
             requests,
             jobs,
@@ -160,17 +139,13 @@ impl Cache {
         // An error means that a watch has ended, which happens only when the operator ends.
         let _ = self.nodes.wait_until_ready().await;
         let _ = self.daemon_sets.wait_until_ready().await;
-        if self.ours {
-            let _ = self.backups.wait_until_ready().await;
-            let _ = self.cron_jobs.wait_until_ready().await;
-            let _ = self.pvcs.wait_until_ready().await;
-        }
+        let _ = self.backups.wait_until_ready().await;
+        let _ = self.cron_jobs.wait_until_ready().await;
+        let _ = self.pvcs.wait_until_ready().await;
         self.configuration_is_ready.send_replace(true);
-        if self.ours {
-            let _ = self.requests.wait_until_ready().await;
-            let _ = self.jobs.wait_until_ready().await;
-            let _ = self.volume_sets.wait_until_ready().await;
-        }
+        let _ = self.requests.wait_until_ready().await;
+        let _ = self.jobs.wait_until_ready().await;
+        let _ = self.volume_sets.wait_until_ready().await;
         let _ = self.pods.wait_until_ready().await;
         let _ = self.node_backups.wait_until_ready().await;
         self.is_ready.send_replace(true);
@@ -369,6 +344,7 @@ impl WatchStarter<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::stream;
     use serde_json::{Value, json};
 
     fn node(version: u32, labels: &Value, annotations: &Value) -> Lenient<PartialObjectMeta<Node>> {

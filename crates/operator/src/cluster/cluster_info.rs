@@ -1,7 +1,7 @@
 //! Detects the properties of the cluster.
 
-use crate::cluster::api_schema::{ApiProblems, is_served, read_api_problems};
-use crate::cluster::group::read_group;
+use crate::cluster::api_schema::{ApiProblems, LegacyCrd, is_served, read_legacy_crds};
+use crate::cluster::group::{OPENSHIFT_CONFIG, read_group};
 use crate::cluster::home;
 use crate::cluster::lenient::{self, Lenient};
 use crate::cluster::watch::watch_objects;
@@ -19,9 +19,6 @@ use kube::api::{Api, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::watcher;
 use serde_json::Value;
-
-/// Where OpenShift has its configuration. Our own CRDs are of another version.
-const OPENSHIFT_CONFIG: &str = "config.openshift.io/v1";
 
 /// OpenShift and `MicroShift` have them.
 const CONSTRAINTS: (&str, &str) = ("security.openshift.io/v1", "securitycontextconstraints");
@@ -43,15 +40,6 @@ pub(crate) fn gate_off_message() -> String {
 /// The message for clusters whose control plane is hosted elsewhere.
 pub(crate) const EXTERNAL_CONTROL_PLANE: &str = "the control plane does not run on the nodes of this cluster: they have no etcd, so the operator makes no backups";
 
-/// The owner of the CRDs `Backup` and `EtcdBackup`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CrdOwner {
-    /// This operator.
-    Lifeboat,
-    /// OpenShift's own operator, because its feature gate is on. It handles every `Backup`.
-    Upstream,
-}
-
 /// The properties of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterInfo {
@@ -63,8 +51,6 @@ pub struct ClusterInfo {
     pub etcd_has_a_user: bool,
     /// The namespace of the operator that works.
     pub namespace: String,
-    /// If upstream owns the CRDs, this operator only runs backup servers, with default settings.
-    pub crd_owner: CrdOwner,
     /// Whether the control plane, with etcd, does not run on the nodes of this cluster.
     pub external: bool,
     /// What is wrong with CRDs of another owner.
@@ -107,10 +93,12 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
         true => ClusterConfiguration::default(),
         false => kubeadm_configuration(client).await?,
     };
-    let upstream_gate = gates.is_some_and(|gates| is_enabled(&gates.data, FEATURE_GATE));
-    let group = match upstream_gate {
-        true => Group::OpenShift,
-        false => read_group(client).await?,
+    let (group, api_problems) = match read_group(client).await? {
+        Group::Lifeboat => (Group::Lifeboat, ApiProblems::default()),
+        Group::OpenShift => {
+            let gate = gates.is_some_and(|gates| is_enabled(&gates.data, FEATURE_GATE));
+            choose_group(openshift, gate, read_legacy_crds(client).await?)
+        }
     };
     Ok(classify(&ClusterFacts {
         signs: ClusterSigns {
@@ -127,15 +115,32 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
             etcd_ca_file: kubeadm.etcd_ca_file,
         },
         etcd_has_a_user: kubeadm.etcd_has_a_user,
-        upstream_gate,
         external: infrastructure.is_some_and(|cluster| is_external(&cluster.data)),
-        api_problems: match group {
-            Group::OpenShift => read_api_problems(client).await?,
-            Group::Lifeboat => ApiProblems::default(),
-        },
+        api_problems,
         group,
         namespace: home::read(client, openshift).await?.namespace,
     }))
+}
+
+/// Whether an installation can stay in the legacy groups. On OpenShift we never create their CRDs,
+/// and with the feature gate on, OpenShift's own operator acts on their objects.
+fn choose_group(openshift: bool, gate: bool, crds: [LegacyCrd; 2]) -> (Group, ApiProblems) {
+    let is_usable = crds.iter().all(|crd| *crd == LegacyCrd::Usable);
+    let [backup, request] = crds;
+    if (openshift && (gate || !is_usable)) || matches!(backup, LegacyCrd::Incompatible(_)) {
+        return (Group::Lifeboat, ApiProblems::default());
+    }
+    let etcd_backup = match request {
+        LegacyCrd::Incompatible(problem) => Some(problem),
+        LegacyCrd::Usable | LegacyCrd::Missing => None,
+    };
+    (Group::OpenShift, ApiProblems { etcd_backup })
+}
+
+/// Whether OpenShift's own operator acts on the objects in the legacy groups.
+pub(crate) async fn is_openshift_gate_on(client: &Client) -> Result<bool, kube::Error> {
+    let gates = get_config_object(client, "FeatureGate", "cluster").await?;
+    Ok(gates.is_some_and(|gates| is_enabled(&gates.data, FEATURE_GATE)))
 }
 
 /// A control-plane node, or any node if none has a role label.
@@ -185,7 +190,9 @@ pub(crate) async fn wait_for_change(client: &Client, was: &ClusterInfo) {
         let resource = ApiResource::from_gvk(&kind);
         let gates: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
         let gates = watch_objects(gates, watcher::Config::default()).map(|event| event.is_ok());
-        events = futures::stream::select(events, gates).boxed();
+        // It puts our own group in use if the legacy CRDs are OpenShift's.
+        let own = watch(Group::Lifeboat.crd_name::<Backup>());
+        events = futures::stream::select_all([events, gates.boxed(), own]).boxed();
     }
     while let Some(is_change) = events.next().await {
         if is_change && read_cluster_info(client).await.is_ok_and(|now| now != *was) {
@@ -210,7 +217,6 @@ pub(crate) async fn infrastructure(client: &Client) -> Result<(Option<String>, b
 struct ClusterFacts {
     signs: ClusterSigns,
     etcd_has_a_user: bool,
-    upstream_gate: bool,
     external: bool,
     api_problems: ApiProblems,
     group: Group,
@@ -241,7 +247,6 @@ fn classify(facts: &ClusterFacts) -> ClusterInfo {
     let ClusterFacts {
         signs,
         etcd_has_a_user,
-        upstream_gate,
         external,
         api_problems,
         group,
@@ -253,12 +258,6 @@ fn classify(facts: &ClusterFacts) -> ClusterInfo {
         layout,
         etcd_has_a_user: *etcd_has_a_user,
         namespace: (*namespace).into(),
-        // A CRD that has not our fields is of somebody else, who acts on its objects.
-        crd_owner: if *upstream_gate || api_problems.backup.is_some() {
-            CrdOwner::Upstream
-        } else {
-            CrdOwner::Lifeboat
-        },
         external: *external,
         api_problems: api_problems.clone(),
         group: *group,
@@ -300,13 +299,34 @@ mod tests {
                     ..ClusterSigns::default()
                 },
                 etcd_has_a_user: false,
-                upstream_gate: false,
                 external: false,
                 api_problems: ApiProblems::default(),
                 group: Group::default(),
                 namespace: "etcd-lifeboat",
             });
             assert_eq!(info.platform, platform);
+        }
+    }
+
+    #[test]
+    fn the_legacy_groups_are_used_only_while_they_are_usable() {
+        use LegacyCrd::{Missing, Usable};
+        let other = || LegacyCrd::Incompatible("no field".into());
+        for (openshift, gate, crds, group) in [
+            (true, false, [Usable, Usable], Group::OpenShift),
+            (true, true, [Usable, Usable], Group::Lifeboat),
+            (true, false, [Missing, Usable], Group::Lifeboat),
+            (true, false, [Usable, Missing], Group::Lifeboat),
+            (true, false, [Usable, other()], Group::Lifeboat),
+            (false, false, [Missing, Missing], Group::OpenShift),
+            (false, false, [Usable, other()], Group::OpenShift),
+            (false, false, [other(), Usable], Group::Lifeboat),
+        ] {
+            assert_eq!(
+                choose_group(openshift, gate, crds.clone()).0,
+                group,
+                "{crds:?}"
+            );
         }
     }
 

@@ -1,6 +1,7 @@
 //! Which API group the `Backup`s of a cluster are in, and what is ignored because it is in the other one.
 
 use crate::cluster::api_schema::is_served;
+use crate::cluster::legacy_crds::leftovers;
 use crate::cluster::lenient::Lenient;
 use crate::names::is_managed_by_us;
 use cluster_api::group::Group;
@@ -12,17 +13,23 @@ use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 
-/// The group that is in force: our own if its CRD exists, unless the cluster still has the CRD that an earlier version created. So a
-/// cluster keeps what it has until a person moves it.
+/// Annotation of our own CRD of `Backup`. The operator sets it when it leaves a legacy CRD that
+/// still has our label, because on OpenShift it is not allowed to change that CRD.
+pub(crate) const IN_USE: &str = "lifeboat.etcd.io/in-use";
+/// Where OpenShift has its configuration. The legacy CRD of `Backup` is of another version.
+pub(crate) const OPENSHIFT_CONFIG: &str = "config.openshift.io/v1";
+
+/// The group that is in use: our own if its CRD exists, unless the cluster still has the legacy CRD
+/// that we created. So a cluster keeps its group until an administrator moves it, or the operator
+/// has to leave it.
 pub async fn read_group(client: &Client) -> Result<Group, kube::Error> {
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let read = async {
-        if crds
-            .get_metadata_opt(&name(Group::Lifeboat))
-            .await?
-            .is_none()
-        {
+        let Some(own) = crds.get_metadata_opt(&name(Group::Lifeboat)).await? else {
             return Ok(Group::OpenShift);
+        };
+        if own.annotations().contains_key(IN_USE) {
+            return Ok(Group::Lifeboat);
         }
         let old = crds.get_metadata_opt(&name(Group::OpenShift)).await?;
         Ok(if old.is_some_and(|old| is_managed_by_us(old.labels())) {
@@ -68,9 +75,22 @@ pub(crate) struct Ignored {
 
 /// The `Backup`s and `EtcdBackup`s in the group that is not in force. None, if it does not exist or the user is not allowed to read it.
 pub(crate) async fn ignored(client: &Client, in_force: Group) -> Vec<Ignored> {
+    if in_force == Group::Lifeboat && belong_to_openshift(client).await.unwrap_or(true) {
+        return Vec::new();
+    }
     let mut all = ignored_of::<Backup>(client, in_force).await;
     all.extend(ignored_of::<EtcdBackup>(client, in_force).await);
     all
+}
+
+/// Whether the objects in the legacy groups are meant for OpenShift's own operator.
+async fn belong_to_openshift(client: &Client) -> Result<bool, kube::Error> {
+    if !is_served(client, OPENSHIFT_CONFIG, "clusterversions").await? {
+        return Ok(false);
+    }
+    let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
+    let own = crds.get_metadata(&name(Group::Lifeboat)).await?;
+    Ok(own.annotations().contains_key(IN_USE) || leftovers(client).await?.is_empty())
 }
 
 async fn ignored_of<K>(client: &Client, in_force: Group) -> Vec<Ignored>

@@ -9,6 +9,7 @@ pub mod cluster_info;
 pub mod group;
 pub(crate) mod home;
 pub(crate) mod lease;
+pub(crate) mod legacy_crds;
 pub(crate) mod lenient;
 pub mod metrics_access;
 pub(crate) mod node_backups;

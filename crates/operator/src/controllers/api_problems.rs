@@ -23,20 +23,12 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     context
         .state
         .update(|state| state.api_problems = problems.iter().count());
-    let group = context.cluster.group;
-    for (problem, crd) in [
-        (&problems.backup, group.crd_name::<Backup>()),
-        (&problems.etcd_backup, group.crd_name::<EtcdBackup>()),
-    ] {
-        if let Some(problem) = problem {
-            let note = message(problem);
-            tracing::warn!("{note}");
-            let reason = StatusReason::ApiNotSupported;
-            context
-                .events
-                .warning(&reference(&crd), reason, &note)
-                .await;
-        }
+    if let Some(problem) = &problems.etcd_backup {
+        let note = message(problem);
+        tracing::warn!("{note}");
+        let crd = reference(&context.cluster.group.crd_name::<EtcdBackup>());
+        let reason = StatusReason::ApiNotSupported;
+        context.events.warning(&crd, reason, &note).await;
     }
     cache.configuration_ready().await;
     let mut changes = cache.changes();

@@ -1,13 +1,14 @@
 //! Creates `Backup/default` once and does not change it afterwards. A user who deletes it opts out, which a ConfigMap remembers.
 //! Deleting the CRD is not an opt-out.
 
+use super::saved_backups;
 use crate::api_error::api_error_message;
 use crate::cluster::cache::Cache;
 use crate::cluster::lenient::Lenient;
 use crate::cluster::watch::watch_objects;
 use crate::context::Context;
 use crate::install::crds;
-use crate::names::FIELD_MANAGER;
+use crate::names::{CONFIG_MAP, DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER};
 use crate::options::DEFAULT_BACKUP as NAME;
 use cluster_api::conditions::StatusReason;
 use cluster_api::group::Group;
@@ -27,8 +28,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-const CONFIG_MAP: &str = "etcd-lifeboat-default-backup";
-const KIND_UID: &str = "kindUid";
 const OPTED_OUT: &str = "optedOut";
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 /// Whoever deletes the CRD to install another one has this time. While ours comes back, the API server can keep a `Backup/default` of ours for
@@ -160,6 +159,7 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
                 tokio::time::sleep(Duration::from_millis(500)).await;
             }
             Decision::Create => {
+                saved_backups::restore(context).await?;
                 if let Some(made) = create(context).await? {
                     let note = format!(
                         "created Backup/{DEFAULT_BACKUP}: every control-plane node makes backups from now on"
@@ -207,22 +207,30 @@ fn crd_reference(group: Group, seen: &ClusterState) -> ObjectReference {
 async fn read_state(context: &Context) -> Result<ClusterState, kube::Error> {
     let definitions: Api<CustomResourceDefinition> = Api::all(context.client.clone());
     let group = context.cluster.group;
-    let definition = definitions.get_opt(&group.crd_name::<Backup>()).await?;
-    let crd_uid = definition
-        .filter(|definition| definition.metadata.deletion_timestamp.is_none())
-        .and_then(|definition| definition.metadata.uid);
+    let read_uid = || async {
+        let name = group.crd_name::<Backup>();
+        let definition = definitions.get_metadata_opt(&name).await?;
+        let definition = definition.filter(|found| found.metadata.deletion_timestamp.is_none());
+        Ok::<_, kube::Error>(definition.and_then(|found| found.metadata.uid))
+    };
+    let mut crd_uid = read_uid().await?;
     let backups: Api<Lenient<Backup>> = Api::all_with(context.client.clone(), &group);
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
     let memory = maps.get_opt(CONFIG_MAP).await?.and_then(|map| {
         let data = map.data?;
         Some(StoredState {
-            crd_uid: data.get(KIND_UID)?.clone(),
+            crd_uid: data.get(DEFAULT_BACKUP_CRD_KEY)?.clone(),
             opted_out: data.get(OPTED_OUT).is_some_and(|value| value == "true"),
         })
     });
+    // Without the CRD there is no Backup, and the API server refuses the request.
+    let exists = crd_uid.is_some() && backups.get_opt(DEFAULT_BACKUP).await?.is_some();
+    // It may have been deleted together with its CRD a moment ago, which is not an opt-out.
+    if !exists && read_uid().await? != crd_uid {
+        crd_uid = None;
+    }
     Ok(ClusterState {
-        // Without the CRD there is no Backup, and the API server refuses the request.
-        exists: crd_uid.is_some() && backups.get_opt(DEFAULT_BACKUP).await?.is_some(),
+        exists,
         crd_uid,
         memory,
     })
@@ -278,7 +286,7 @@ fn strict_creation(group: Group, backup: &Backup) -> Result<http::Request<Vec<u8
 async fn store_state(context: &Context, memory: &StoredState) -> Result<(), kube::Error> {
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
     let data = BTreeMap::from([
-        (KIND_UID, memory.crd_uid.clone()),
+        (DEFAULT_BACKUP_CRD_KEY, memory.crd_uid.clone()),
         (OPTED_OUT, memory.opted_out.to_string()),
     ]);
     let map = json!({

@@ -5,7 +5,7 @@ use super::backup_progress::{BackupMark, BackupProgress};
 use crate::api_error::api_error_message;
 use crate::api_error::ignore_not_found;
 use crate::cluster::cache::Cache;
-use crate::cluster::cluster_info::{CrdOwner, gate_off_message};
+use crate::cluster::cluster_info::gate_off_message;
 use crate::cluster::lenient::{self, Lenient};
 use crate::cluster::node_backups::{creation_time, estimate_newest_seen_at, written_by_node};
 use crate::cluster::pod_problems::server_problem;
@@ -23,10 +23,10 @@ use cluster_api::resources::{BACKUP_ANNOTATION, Backup, DEFAULT_BACKUP, EtcdBack
 use cluster_api::validation::{ValidBackup, validate};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Node, ObjectReference};
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
 use kube::api::{Api, DeleteParams};
 use kube::core::PartialObjectMeta;
-use kube::{CustomResourceExt, ResourceExt};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,8 +64,6 @@ struct EvaluationState {
     valid: Option<ValidBackup>,
     /// Whether the first evaluation is complete.
     evaluated: bool,
-    /// The last result, if there is no `Backup` for a condition.
-    last_result: Option<(bool, String)>,
 }
 
 /// Acts on each change, and at intervals.
@@ -148,31 +146,26 @@ async fn evaluate_nodes(
     let default = backups
         .iter()
         .find(|backup| backup.name_any() == DEFAULT_BACKUP);
-    let since = match (default, context.cluster.crd_owner) {
-        (Some(backup), _) if !context.options.automated_backup => {
-            context.state.update(|state| state.nodes.clear());
-            let off = Judgement {
-                degraded: true,
-                reason: StatusReason::FeatureGateOff,
-                message: gate_off_message(),
-                look_again_at: None,
-            };
-            write_condition(context, backup, &off).await?;
-            return Ok(None);
-        }
-        (Some(backup), _) => {
-            if let Ok(valid) = validate(DEFAULT_BACKUP, &backup.spec) {
-                memory.valid = Some(valid);
-            }
-            memory.spec_since(backup, now)
-        }
-        (None, CrdOwner::Upstream) => memory.started.unwrap_or(now),
-        // Without Backup/default, no node needs backups.
-        (None, CrdOwner::Lifeboat) => {
-            context.state.update(|state| state.nodes.clear());
-            return Ok(None);
-        }
+    // Without Backup/default, no node needs backups.
+    let Some(default) = default else {
+        context.state.update(|state| state.nodes.clear());
+        return Ok(None);
     };
+    if !context.options.automated_backup {
+        context.state.update(|state| state.nodes.clear());
+        let off = Judgement {
+            degraded: true,
+            reason: StatusReason::FeatureGateOff,
+            message: gate_off_message(),
+            look_again_at: None,
+        };
+        write_condition(context, default, &off).await?;
+        return Ok(None);
+    }
+    if let Ok(valid) = validate(DEFAULT_BACKUP, &default.spec) {
+        memory.valid = Some(valid);
+    }
+    let since = memory.spec_since(default, now);
     let valid = memory.valid.clone().unwrap_or_else(ValidBackup::of_servers);
     let (Ok(schedule), Ok(zone)) = (
         Schedule::parse(&valid.schedule),
@@ -190,7 +183,7 @@ async fn evaluate_nodes(
         .map(|report| (report.name_any(), report))
         .collect();
     let names: Vec<_> = nodes.iter().map(|node| node.name_any()).collect();
-    let has_pods = default.is_none_or(|backup| has_server_pods(backup.annotations()));
+    let has_pods = has_server_pods(default.annotations());
     let mut verdicts = Vec::new();
     let mut states = BTreeMap::new();
     for (node, name) in nodes.iter().zip(&names) {
@@ -240,10 +233,7 @@ async fn evaluate_nodes(
         judged.look_again_at = Some(known_from);
         return Ok(judged.look_again_at);
     }
-    match default {
-        Some(backup) => write_condition(context, backup, &judged).await?,
-        None => publish_without_backup(context, memory, &judged).await,
-    }
+    write_condition(context, default, &judged).await?;
     Ok(judged.look_again_at)
 }
 
@@ -426,33 +416,6 @@ async fn write_condition(
     context
         .write_condition(backup, MANAGER, &update, others)
         .await
-}
-
-/// Publishes an event on the CRD of `NodeBackup`, because there is no `Backup` for a condition.
-async fn publish_without_backup(
-    context: &Context,
-    memory: &mut EvaluationState,
-    judged: &Judgement,
-) {
-    let before = memory
-        .last_result
-        .replace((judged.degraded, judged.message.clone()));
-    let was = before.as_ref().is_some_and(|(degraded, _)| *degraded);
-    let kind = ObjectReference {
-        api_version: Some("apiextensions.k8s.io/v1".into()),
-        kind: Some("CustomResourceDefinition".into()),
-        name: Some(NodeBackup::crd_name().into()),
-        ..ObjectReference::default()
-    };
-    if judged.degraded && before.is_none_or(|(_, message)| message != judged.message) {
-        tracing::warn!(reason = judged.reason.name(), "{}", judged.message);
-        let events = &context.events;
-        events.warning(&kind, judged.reason, &judged.message).await;
-    } else if was && !judged.degraded {
-        tracing::info!(reason = judged.reason.name(), "{}", judged.message);
-        let events = &context.events;
-        events.normal(&kind, judged.reason, &judged.message).await;
-    }
 }
 
 /// Deletes the `NodeBackup`s of nodes that do not exist any more, one day after the last write. Returns the time of the next deletion.

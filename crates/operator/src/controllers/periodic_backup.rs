@@ -3,7 +3,7 @@
 
 use crate::api_error::{api_error_message, ignore_not_found};
 use crate::cluster::cache::Cache;
-use crate::cluster::cluster_info::{CrdOwner, gate_off_message};
+use crate::cluster::cluster_info::gate_off_message;
 use crate::cluster::node_layout::{NodeLayout, from_label};
 use crate::cluster::pvc::{pvc_exists, pvc_missing_message};
 use crate::context::{Context, OtherFields};
@@ -119,17 +119,6 @@ fn layouts(cache: &Cache) -> BTreeSet<NodeLayout> {
 
 /// Creates the objects for each `Backup`, and returns when to do so again. If one fails, the others are still handled.
 async fn reconcile_all(context: &Context, cache: &Cache) -> Option<Duration> {
-    // OpenShift's own operator handles each `Backup`: backup servers run with default settings.
-    if context.cluster.crd_owner == CrdOwner::Upstream {
-        let valid = ValidBackup::of_servers();
-        let applied = apply_servers(context, cache, &valid, History::DEFAULT, None).await;
-        return applied.err().map(|error| {
-            let problem = api_error_message(&error);
-            tracing::warn!("cannot apply the DaemonSets of the backup servers: {problem}");
-            context.state.count_error(NAME);
-            TRY_AGAIN
-        });
-    }
     let mut again: Option<Duration> = None;
     for backup in cache.backups.state() {
         if backup.metadata.deletion_timestamp.is_some() {

@@ -312,7 +312,7 @@ async fn delete_sets(
 mod tests {
     use super::*;
     use crate::api_client::tests::FakeApiServer;
-    use crate::cluster::cluster_info::{ClusterInfo, CrdOwner, Platform};
+    use crate::cluster::cluster_info::{ClusterInfo, Platform};
     use crate::cluster::lease::Lease;
     use crate::options::{Controllers, Options};
     use cluster_api::group::Group;
@@ -364,7 +364,6 @@ mod tests {
             layout: crate::cluster::node_layout::NodeLayout::StaticPod,
             etcd_has_a_user: false,
             namespace: "etcd-lifeboat".into(),
-            crd_owner: CrdOwner::Lifeboat,
             external: false,
             api_problems: crate::cluster::api_schema::ApiProblems::default(),
             group: Group::Lifeboat,

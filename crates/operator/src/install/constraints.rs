@@ -63,7 +63,7 @@ pub(crate) fn constraints(home: &str) -> [Value; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::cluster_info::{ClusterInfo, CrdOwner, Platform};
+    use crate::cluster::cluster_info::{ClusterInfo, Platform};
     use crate::cluster::node_layout::{Access, NodeLayout};
     use crate::install::manifests::{InstallOptions, Target, all};
     use crate::objects::cron_job::cron_job;
@@ -187,7 +187,6 @@ mod tests {
             layout,
             etcd_has_a_user: false,
             namespace: "etcd-lifeboat".into(),
-            crd_owner: CrdOwner::Lifeboat,
             external: false,
             api_problems: crate::cluster::api_schema::ApiProblems::default(),
             group: Group::default(),

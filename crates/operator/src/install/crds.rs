@@ -2,14 +2,16 @@
 //!
 //! The CRDs are updated before the backup servers: an older CRD would drop what newer servers report.
 
-use crate::cluster::cluster_info::{ClusterInfo, CrdOwner, Platform};
+use crate::cluster::cluster_info::{ClusterInfo, Platform};
+use crate::cluster::group::{IN_USE, read_group};
 use crate::names::{FIELD_MANAGER, MANAGED_BY, US, is_managed_by_us as is_ours};
 use cluster_api::group::Group;
-use cluster_api::resources;
+use cluster_api::resources::{self, Backup};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt};
+use serde_json::json;
 
 /// Creates the namespace if it does not exist.
 pub(crate) async fn create_namespace(client: &Client, name: &str) -> Result<(), kube::Error> {
@@ -25,12 +27,12 @@ pub(crate) async fn create_namespace(client: &Client, name: &str) -> Result<(), 
 }
 
 /// Creates missing CRDs, and updates CRDs that this operator created before. Never changes CRDs of another owner. On OpenShift,
-/// `Backup` and `EtcdBackup` belong to OpenShift.
+/// it neither creates nor changes a CRD in OpenShift's groups, because that could block an upgrade.
 pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result<(), kube::Error> {
     let all: Api<CustomResourceDefinition> = Api::all(client.clone());
     for mut definition in resources::crds(cluster.group) {
         let own = definition.spec.group == Group::OWN;
-        if !own && cluster.crd_owner == CrdOwner::Upstream {
+        if !own && cluster.platform == Platform::OpenShift {
             continue;
         }
         // In our own group the name says whose it is, and Helm writes its own label.
@@ -50,13 +52,24 @@ pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result
             }
         }
         let name = definition.name_any();
-        if own || (cluster.platform != Platform::OpenShift && is_managed_by_us(&all, &name).await?)
-        {
+        if own || is_managed_by_us(&all, &name).await? {
             let params = PatchParams::apply(FIELD_MANAGER).force();
             all.patch(&name, &params, &Patch::Apply(&definition))
                 .await?;
         }
     }
+    Ok(())
+}
+
+/// Tells backup servers and commands that our own group is in use, if the CRDs do not show it yet.
+pub(crate) async fn mark_own_group(client: &Client) -> Result<(), kube::Error> {
+    if read_group(client).await? == Group::Lifeboat {
+        return Ok(());
+    }
+    let all: Api<CustomResourceDefinition> = Api::all(client.clone());
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {IN_USE: "true"}}}));
+    let name = Group::Lifeboat.crd_name::<Backup>();
+    all.patch(&name, &PatchParams::default(), &patch).await?;
     Ok(())
 }
 

@@ -15,12 +15,10 @@ use crate::names::{
 use crate::objects::pod::control_plane_affinity;
 use crate::objects::secure_metrics::{self, OPERATOR_PORT};
 use cluster_api::group::Group;
-use cluster_api::offsite_target::OffsiteTarget;
-use cluster_api::resources::{NodeBackup, crds};
+use cluster_api::resources::crds;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{ContainerPort, PodSpec};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::Resource as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -79,7 +77,7 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     let (home, target) = (&install.namespace, install.target);
     let mut all = Vec::new();
     if install.crds {
-        all.extend(definitions(target));
+        all.extend(definitions());
     }
     if target != Target::OpenShiftEtcd {
         all.push(namespace(home, target, install.monitoring));
@@ -176,9 +174,9 @@ fn set_apart(object: &mut Value, home: &str) {
     }
 }
 
-/// The CRDs. They also decide the API group: without them, the operator creates `Backup` and `EtcdBackup` in the groups of OpenShift, as
-/// earlier versions did. On OpenShift, these two are OpenShift's own.
-fn definitions(target: Target) -> Vec<Value> {
+/// The CRDs. They also decide the API group: without them, the operator uses the legacy groups. On
+/// OpenShift it does so only if their CRDs exist already.
+fn definitions() -> Vec<Value> {
     // All objects of a CRD are deleted with it. So the tools that delete what is no longer in their source leave these: Helm, Argo CD
     // (docs/user-guide/sync-options.md) and Flux (kustomize-controller: docs/spec/v1/kustomizations.md). All three apply CRDs first.
     let annotations = json!({
@@ -186,12 +184,7 @@ fn definitions(target: Target) -> Vec<Value> {
         "helm.sh/resource-policy": "keep",
         "kustomize.toolkit.fluxcd.io/prune": "disabled",
     });
-    let wanted = |definition: &CustomResourceDefinition| {
-        let kind = definition.spec.names.kind.as_str();
-        !target.is_openshift()
-            || [NodeBackup::kind(&()), OffsiteTarget::kind(&())].contains(&kind.into())
-    };
-    let all = crds(Group::Lifeboat).into_iter().filter(wanted);
+    let all = crds(Group::Lifeboat).into_iter();
     all.map(|definition| {
         json!({
             "apiVersion": CustomResourceDefinition::API_VERSION,

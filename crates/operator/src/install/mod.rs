@@ -6,6 +6,7 @@ mod constraints;
 pub(crate) mod crds;
 pub mod manifests;
 pub mod monitoring;
+mod move_crds;
 pub mod move_resources;
 mod pod_policy;
 pub(crate) mod policies;

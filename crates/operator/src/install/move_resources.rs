@@ -4,63 +4,59 @@
 //! When the operator works with them, the originals go. Each step does only what is not done yet. So a move that was interrupted goes on
 //! when it is started again, in either direction.
 //!
+//! - A legacy CRD is deleted only if it is ours alone, and only after its objects were compared with
+//!   their copies while it was read-only. Other CRDs stay, with their objects.
 //! - The Lease says with which group the operator works. The originals stay until it is the new one. An operator that knows only one group is noticed.
 //! - A copy keeps the owners of its fields, because the operator can remove only conditions that are its own. Until the copy is complete, this
 //!   command owns fields of it.
 //! - Jobs get both requests as owners, so that the operator finds them before and after the move.
 
-use crate::api_error::{api_error_message, ignore_not_found};
-use crate::cluster::cluster_info::{Platform, read_cluster_info};
+pub use super::move_crds::MoveError;
+use super::move_crds::{Crds, READ_ONLY, wait_until, write};
+use crate::api_error::ignore_not_found;
+use crate::cluster::cluster_info::{Platform, is_openshift_gate_on, read_cluster_info};
 use crate::cluster::group::read_group;
 use crate::cluster::lease;
-use crate::context::abort_for_test;
-use crate::names::{MANAGED_BY, REQUEST_ACCOUNT, US};
+use crate::cluster::legacy_crds::{Ownership, crd_names};
+use crate::names::{MOVE_MANAGER, REQUEST_ACCOUNT};
 use cluster_api::group::Group;
-use cluster_api::resources::{BACKUP_ANNOTATION, Backup, EtcdBackup, crds};
+use cluster_api::resources::{BACKUP_ANNOTATION, Backup, EtcdBackup};
+use cluster_api::settings::{FOLLOW_OPENSHIFT, follows_openshift, is_setting};
 use http::HeaderValue;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{
     Api, ApiResource, DeleteParams, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams,
-    PostParams, TypeMeta,
+    PostParams, Preconditions, TypeMeta,
 };
 use kube::core::Request;
 use kube::{Client, Resource, ResourceExt};
 use serde_json::{Value, json};
-use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
-/// The field manager of a copy that is not complete yet.
-const MANAGER: &str = "etcd-lifeboat-move-resources";
-/// The label of a CRD that the operator created, while it is not in force.
-const MOVING: &str = "etcd-lifeboat-move-resources";
-/// Another replica takes over after a quarter of a minute, and a kubelet may wait before it starts a container again.
-const OPERATOR_FOLLOWS_WITHIN: Duration = Duration::from_secs(300);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// It took a second with one API server. Several ones hear of a change one after another.
-const WATCHES_END_WITHIN: Duration = Duration::from_secs(10);
-
-/// Why objects cannot be moved, and what to do.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct MoveError(String);
-
-impl From<kube::Error> for MoveError {
-    fn from(error: kube::Error) -> Self {
-        MoveError(api_error_message(&error))
-    }
-}
+/// How long until every API server has applied a change of a CRD. It took a second with one API
+/// server. Several ones hear of a change one after another.
+const CRD_PROPAGATION: Duration = Duration::from_secs(10);
 
 /// A move that can begin.
 pub struct Move {
     client: Client,
+    crds: Crds,
     /// The namespace of the operator.
     namespace: String,
     to: Group,
+    /// The resources whose objects are copied, each with its destination.
+    resources: Vec<(ApiResource, ApiResource)>,
+    /// The settings of each original when this command copied it, by its uid.
+    copied: HashMap<String, Wanted>,
     /// What is in the other group, as `Kind/name`.
     pub objects: Vec<String>,
+    /// The CRDs that the move deletes.
+    pub deleted_crds: Vec<String>,
+    /// What the move leaves as it is, and why.
+    pub notes: Vec<String>,
     /// Whether nothing is left to do.
     pub is_done: bool,
 }
@@ -71,137 +67,215 @@ impl Move {
     /// # Errors
     /// The objects of this cluster cannot be moved, or the API server does not answer.
     pub async fn prepare(client: Client, to: Group) -> Result<Move, MoveError> {
-        let refused = |why: String| Err(MoveError(why));
         let cluster = read_cluster_info(&client).await?;
-        if cluster.platform == Platform::OpenShift {
-            return refused(
-                "the CRDs of Backup and EtcdBackup belong to OpenShift in this cluster, so they stay where they are".into(),
-            );
-        }
-        let all: Api<CustomResourceDefinition> = Api::all(client.clone());
-        let own = Group::Lifeboat.crd_name::<Backup>();
-        if all.get_metadata_opt(&own).await?.is_none() {
-            return refused(format!(
-                "the CRD {own} does not exist: install this version with `etcd-lifeboat manifests --image IMAGE --crds | kubectl apply -f -`, or with the value crds=true of the chart, and try again"
-            ));
-        }
-        let mut old_exist = false;
-        for name in names(Group::OpenShift) {
-            if let Some(old) = all.get_metadata_opt(&name).await? {
-                // The API server takes its time to delete one. Nothing is left to do for a person meanwhile.
-                old_exist |= old.metadata.deletion_timestamp.is_none();
-                let owner = old.labels().get(MANAGED_BY).map(String::as_str);
-                if !matches!(owner, Some(US | MOVING)) {
-                    return refused(format!(
-                        "the CRD {name} was not created by the operator of etcd-lifeboat, so its objects stay where they are: create those that you need with apiVersion {}",
-                        Backup::api_version(&Group::Lifeboat)
-                    ));
-                }
-            }
-        }
-        // Without this, it is of an earlier version, which knows only one group.
-        if lease::group(&client, &cluster.namespace).await?.is_none() {
-            return refused("the active operator does not have this version yet, or does not work: run `kubectl lifeboat status`, and try again when the new version is active".into());
-        }
-        let mut found = Move {
+        let is_openshift = cluster.platform == Platform::OpenShift;
+        let mut plan = Move {
+            crds: Crds::new(&client),
             client,
             namespace: cluster.namespace,
             to,
+            resources: Vec::new(),
+            copied: HashMap::new(),
             objects: Vec::new(),
+            deleted_crds: Vec::new(),
+            notes: Vec::new(),
             is_done: false,
         };
-        for resource in resources(to.other()) {
-            let objects = found.list(&resource).await?;
+        let own = Group::Lifeboat.crd_name::<Backup>();
+        // On OpenShift, adding --crds would install a second operator, so the move creates them.
+        if !is_openshift && plan.crds.ownership(&own).await?.is_none() {
+            return Err(MoveError(format!(
+                "the CRD {own} does not exist: install this version with `etcd-lifeboat manifests --image IMAGE --crds | kubectl apply -f -`, or with the value crds=true of the chart, and try again"
+            )));
+        }
+        match to {
+            Group::Lifeboat => plan.plan_forward(cluster.group, is_openshift).await?,
+            Group::OpenShift => plan.plan_back(is_openshift).await?,
+        }
+        // Without this, it is of an earlier version, which knows only one group.
+        if lease::group(&plan.client, &plan.namespace).await?.is_none() {
+            return Err(MoveError("the active operator does not have this version yet, or does not work: run `kubectl lifeboat status`, and try again when the new version is active".into()));
+        }
+        for (resource, _) in &plan.resources {
+            let objects = plan.list(resource, false).await?;
             let names = objects.iter().map(ResourceExt::name_any);
-            found
-                .objects
+            plan.objects
                 .extend(names.map(|name| format!("{}/{name}", resource.kind)));
         }
-        let is_left = match to {
-            Group::Lifeboat => old_exist,
-            Group::OpenShift => !found.objects.is_empty(),
+        let is_left = !plan.objects.is_empty() || !plan.deleted_crds.is_empty();
+        plan.is_done = cluster.group == to && !is_left;
+        Ok(plan)
+    }
+
+    async fn plan_forward(&mut self, in_use: Group, is_openshift: bool) -> Result<(), MoveError> {
+        let pairs = resources(Group::OpenShift)
+            .into_iter()
+            .zip(resources(self.to));
+        for (name, pair) in crd_names(Group::OpenShift).into_iter().zip(pairs) {
+            let Some(ownership) = self.crds.ownership(&name).await? else {
+                continue;
+            };
+            // Once our own group is in use, the objects of another owner's CRD are not ours.
+            if ownership == Ownership::Ours || in_use != self.to {
+                self.resources.push(pair);
+            }
+            match ownership {
+                Ownership::Ours => self.deleted_crds.push(name),
+                Ownership::Shared(manager) => self.notes.push(format!(
+                    "the CRD {name} and its objects are not deleted, because the field manager {manager:?} owns its spec"
+                )),
+                Ownership::Foreign if is_openshift => self.notes.push(format!(
+                    "the CRD {name} and its objects are not deleted, because etcd-lifeboat did not create it"
+                )),
+                Ownership::Foreign => {
+                    return Err(MoveError(format!(
+                        "the CRD {name} was not created by the operator of etcd-lifeboat, so its objects stay where they are: create those that you need with apiVersion {}",
+                        Backup::api_version(&Group::Lifeboat)
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn plan_back(&mut self, is_openshift: bool) -> Result<(), MoveError> {
+        let refused = |why: String| {
+            let hint = if is_openshift {
+                format!(
+                    "; to follow OpenShift's own Backup/default, annotate ours with {FOLLOW_OPENSHIFT}=true"
+                )
+            } else {
+                String::new()
+            };
+            Err(MoveError(format!("cannot move back: {why}{hint}")))
         };
-        found.is_done = cluster.group == to && !is_left;
-        Ok(found)
+        if is_openshift && is_openshift_gate_on(&self.client).await? {
+            return refused("OpenShift's feature gate AutomatedEtcdBackup is on, so its own operator handles these groups".into());
+        }
+        for name in crd_names(self.to) {
+            if !matches!(
+                self.crds.ownership(&name).await?,
+                None | Some(Ownership::Ours)
+            ) {
+                return refused(format!("the CRD {name} has another owner"));
+            }
+        }
+        if is_openshift {
+            self.notes.push("warning: CRDs in OpenShift's API groups can block an OpenShift upgrade; run this command without --back before you upgrade".into());
+        }
+        let pairs = resources(Group::Lifeboat)
+            .into_iter()
+            .zip(resources(self.to));
+        self.resources = pairs.collect();
+        Ok(())
     }
 
     /// Moves everything.
     ///
     /// # Errors
     /// Something is in the way, or the API server does not answer. Nothing is lost, and another call goes on.
-    pub async fn run(&self, report: &dyn Fn(&str)) -> Result<(), MoveError> {
-        if self.to == Group::OpenShift {
-            self.create_old_crds().await?;
+    pub async fn run(&mut self, report: &dyn Fn(&str)) -> Result<(), MoveError> {
+        self.crds.create(self.to).await?;
+        for resource in resources(self.to) {
+            self.wait_for_writes(&resource, true).await?;
         }
-        let copies = self.copy_all().await?;
+        let copies = self.copy_all(false).await?;
         self.give_to_copies(&copies, false).await?;
         report(&format!("copied {} objects", copies.len()));
-        self.switch().await?;
+        self.crds.switch(self.to).await?;
         report("the copies are in force; waiting until the operator works with them");
         self.wait_for_operator().await?;
-        // What was created in the last moment before the switch.
-        let copies = self.copy_all().await?;
+        self.make_originals_read_only().await?;
+        // What was created or changed since the first pass.
+        let copies = self.copy_all(true).await?;
         self.give_to_copies(&copies, true).await?;
-        self.delete_originals(&copies).await?;
-        report("deleted the originals");
-        Ok(())
+        self.delete_originals(&copies, report).await
     }
 
-    /// They are not in force yet.
-    async fn create_old_crds(&self) -> Result<(), MoveError> {
-        let all: Api<CustomResourceDefinition> = Api::all(self.client.clone());
-        let wanted = names(Group::OpenShift);
-        for mut definition in crds(Group::OpenShift) {
-            if !wanted.contains(&definition.name_any()) {
-                continue;
-            }
-            let labels = definition.metadata.labels.get_or_insert_default();
-            labels.insert(MANAGED_BY.into(), MOVING.into());
-            match write(all.create(&PostParams::default(), &definition)).await {
-                // A move that was interrupted has perhaps begun to take it away. The label stays, because it decides what is in force.
-                Err(kube::Error::Api(status)) if status.code == 409 => {
-                    let patch =
-                        Patch::Merge(json!({"spec": {"versions": definition.spec.versions}}));
-                    let name = definition.name_any();
-                    write(all.patch(&name, &PatchParams::default(), &patch)).await?;
-                }
-                created => drop(created?),
-            }
+    async fn make_originals_read_only(&self) -> Result<(), MoveError> {
+        let all = crd_names(Group::OpenShift)
+            .into_iter()
+            .zip(resources(Group::OpenShift));
+        for (name, resource) in all.filter(|(name, _)| self.deleted_crds.contains(name)) {
+            self.crds.make_read_only(&name).await?;
+            self.wait_for_writes(&resource, false).await?;
         }
-        // The API server serves a CRD a moment after it was created.
-        let deadline = Instant::now() + OPERATOR_FOLLOWS_WITHIN;
-        for resource in resources(Group::OpenShift) {
-            let objects: Api<DynamicObject> = Api::all_with(self.client.clone(), &resource);
-            while let Err(error) = objects.list(&ListParams::default().limit(1)).await {
-                let is_new = matches!(&error, kube::Error::Api(status) if status.code == 404);
-                if !is_new || Instant::now() > deadline {
-                    return Err(error.into());
-                }
-                tokio::time::sleep(LOOK_AGAIN).await;
-            }
+        if !self.deleted_crds.is_empty() {
+            tokio::time::sleep(CRD_PROPAGATION).await;
         }
         Ok(())
     }
 
-    /// The objects of a resource. None, if the API server does not serve it.
-    async fn list(&self, resource: &ApiResource) -> Result<Vec<DynamicObject>, kube::Error> {
+    /// Waits until the API server serves a resource, and accepts or refuses new objects.
+    async fn wait_for_writes(
+        &self,
+        resource: &ApiResource,
+        accepted: bool,
+    ) -> Result<(), MoveError> {
+        let all: Api<DynamicObject> = Api::all_with(self.client.clone(), resource);
+        let spec = if resource.kind == Backup::kind(&self.to) {
+            json!({"etcd": {}})
+        } else {
+            json!({})
+        };
+        let probe = DynamicObject::new(MOVE_MANAGER, resource).data(json!({"spec": spec}));
+        let dry_run = PostParams {
+            dry_run: true,
+            ..PostParams::default()
+        };
+        let problem = format!(
+            "the API server has not applied the CRD {}.{}: run this command again",
+            resource.plural, resource.group
+        );
+        wait_until(&problem, || async {
+            match all.create(&dry_run, &probe).await {
+                Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
+                Err(kube::Error::Api(status)) if status.message.contains(READ_ONLY) => {
+                    Ok(!accepted)
+                }
+                // Admission policies, which may refuse the probe, run after the CRD's own rules.
+                Ok(_) | Err(kube::Error::Api(_)) => Ok(accepted),
+                Err(error) => Err(error.into()),
+            }
+        })
+        .await
+    }
+
+    /// The objects of a resource. An interrupted move may have stopped serving it. That counts as
+    /// no objects, except in the final list, which decides that the CRD can be deleted.
+    async fn list(
+        &self,
+        resource: &ApiResource,
+        is_final: bool,
+    ) -> Result<Vec<DynamicObject>, kube::Error> {
         let all: Api<DynamicObject> = Api::all_with(self.client.clone(), resource);
         match all.list(&ListParams::default()).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
+            Err(kube::Error::Api(status)) if status.code == 404 && !is_final => Ok(Vec::new()),
             listed => Ok(listed?.items),
         }
     }
 
     /// Copies what is not copied yet.
-    async fn copy_all(&self) -> Result<Vec<Copied>, MoveError> {
+    async fn copy_all(&mut self, is_final: bool) -> Result<Vec<Copied>, MoveError> {
         let mut copies = Vec::new();
-        for (from, to) in resources(self.to.other()).iter().zip(resources(self.to)) {
-            for original in self.list(from).await? {
-                let copy = self.copy(&to, &original).await?;
+        for (from, to) in &self.resources {
+            for original in self.list(from, is_final).await? {
+                let (name, uid) = (original.name_any(), original.uid().unwrap_or_default());
+                if let Some(finalizer) = original.finalizers().first()
+                    && self.to == Group::Lifeboat
+                {
+                    return Err(MoveError(format!(
+                        "{} {name} has the finalizer {finalizer:?}, which would keep its CRD from being deleted: remove the finalizer, and try again",
+                        from.kind
+                    )));
+                }
+                let copy = self.copy(to, &original).await?;
+                self.copied.insert(uid.clone(), wanted(&original));
                 copies.push(Copied {
                     from: from.clone(),
-                    name: original.name_any(),
-                    uid: original.uid().unwrap_or_default(),
+                    name,
+                    uid,
+                    version: original.resource_version(),
                     copy: OwnerReference {
                         api_version: to.api_version.clone(),
                         kind: to.kind.clone(),
@@ -215,6 +289,46 @@ impl Move {
         Ok(copies)
     }
 
+    /// Brings an existing copy up to date, if only one of the two has changed since it was copied.
+    async fn update_copy(
+        &self,
+        resource: &ApiResource,
+        original: &DynamicObject,
+        mut copy: DynamicObject,
+    ) -> Result<DynamicObject, MoveError> {
+        let name = original.name_any();
+        let all: Api<DynamicObject> = Api::all_with(self.client.clone(), resource);
+        let of_original = wanted(original);
+        let copied = original.uid().and_then(|uid| self.copied.get(&uid));
+        loop {
+            let of_copy = wanted(&copy);
+            let follows = follows_openshift(copy.annotations());
+            if !follows && (of_original == of_copy || copied == Some(&of_original)) {
+                return Ok(copy);
+            }
+            if !follows && copied != Some(&of_copy) {
+                return Err(MoveError(format!(
+                    "{} {name} exists in both API groups, and they differ: delete the one that you do not want with `kubectl delete`, and try again",
+                    resource.kind
+                )));
+            }
+            let (spec, annotations) = of_original.clone();
+            // A follower keeps the annotations that only it has.
+            let is_kept = |key: &str| key != FOLLOW_OPENSHIFT && (follows || !is_setting(key));
+            copy.annotations_mut().retain(|key, _| is_kept(key));
+            copy.annotations_mut().extend(annotations);
+            if let (Some(target), Some(spec)) = (copy.data.get_mut("spec"), spec) {
+                *target = spec;
+            }
+            match write(all.replace(&name, &PostParams::default(), &copy)).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => {
+                    copy = all.get(&name).await?
+                }
+                replaced => return Ok(replaced?),
+            }
+        }
+    }
+
     async fn copy(
         &self,
         resource: &ApiResource,
@@ -224,15 +338,8 @@ impl Move {
         let name = original.name_any();
         if let Some(found) = all.get_opt(&name).await? {
             let mut managers = found.managed_fields().iter();
-            let is_complete = managers.all(|entry| entry.manager.as_deref() != Some(MANAGER));
-            if is_complete && wanted(&found) == wanted(original) {
-                return Ok(found);
-            }
-            if is_complete {
-                return Err(MoveError(format!(
-                    "{} {name} exists in both API groups, and they differ: delete the one that you do not want with `kubectl delete`, and try again",
-                    resource.kind
-                )));
+            if managers.all(|entry| entry.manager.as_deref() != Some(MOVE_MANAGER)) {
+                return self.update_copy(resource, original, found).await;
             }
             write(all.delete(&name, &DeleteParams::default())).await?;
         }
@@ -251,14 +358,26 @@ impl Move {
             },
             data: original.data.clone(),
         };
+        copy.annotations_mut().remove(FOLLOW_OPENSHIFT);
         let params = PostParams {
-            field_manager: Some(MANAGER.into()),
+            field_manager: Some(MOVE_MANAGER.into()),
             ..PostParams::default()
         };
-        let made = write(self.create(resource, &params, &copy)).await?;
+        let made = match write(self.create(resource, &params, &copy)).await {
+            // The operator also recreates missing Backups when it changes groups.
+            Err(kube::Error::Api(status)) if status.code == 409 => {
+                let found = all.get(&name).await?;
+                return self.update_copy(resource, original, found).await;
+            }
+            made => made?,
+        };
         if original.data.get("status").is_some() {
             copy.metadata.resource_version = made.resource_version();
-            write(all.replace_status(&name, &params, &copy)).await?;
+            match write(all.replace_status(&name, &params, &copy)).await {
+                // The operator already uses the copy, and has written a newer status.
+                Err(kube::Error::Api(status)) if status.code == 409 => {}
+                replaced => drop(replaced?),
+            }
         }
         // A field keeps its owner in the copy. Otherwise the operator could not remove its own conditions any more.
         let mut fields = json!(original.managed_fields());
@@ -332,74 +451,58 @@ impl Move {
         Ok(())
     }
 
-    /// One label decides which group is in force. That of `Backup` is written last.
-    async fn switch(&self) -> Result<(), MoveError> {
-        let value = match self.to {
-            Group::Lifeboat => MOVING,
-            Group::OpenShift => US,
-        };
-        let all: Api<CustomResourceDefinition> = Api::all(self.client.clone());
-        let patch = Patch::Merge(json!({"metadata": {"labels": {MANAGED_BY: value}}}));
-        for name in names(Group::OpenShift).iter().rev() {
-            ignore_not_found(write(all.patch(name, &PatchParams::default(), &patch)).await)?;
-        }
-        Ok(())
-    }
-
     async fn wait_for_operator(&self) -> Result<(), MoveError> {
-        let deadline = Instant::now() + OPERATOR_FOLLOWS_WITHIN;
-        let wanted = Backup::group(&self.to);
-        while lease::group(&self.client, &self.namespace)
-            .await?
-            .as_deref()
-            != Some(&*wanted)
-        {
-            if Instant::now() > deadline || read_group(&self.client).await? != self.to {
-                return Err(MoveError(
-                    "the operator does not work with the copies yet, so the originals were not deleted: run `kubectl lifeboat status` to see why, and then this command again".into(),
-                ));
+        let problem = "the operator does not work with the copies yet, so the originals were not deleted: run `kubectl lifeboat status` to see why, and then this command again";
+        wait_until(problem, || async {
+            if read_group(&self.client).await? != self.to {
+                return Err(MoveError(problem.into()));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
-        Ok(())
+            let active = lease::group(&self.client, &self.namespace).await?;
+            Ok(active.as_deref() == Some(&*Backup::group(&self.to)))
+        })
+        .await
     }
 
-    async fn delete_originals(&self, copies: &[Copied]) -> Result<(), MoveError> {
+    async fn delete_originals(
+        &self,
+        copies: &[Copied],
+        report: &dyn Fn(&str),
+    ) -> Result<(), MoveError> {
         if self.to == Group::OpenShift {
             // Their CRDs belong to the manifests.
             for copied in copies {
                 let all: Api<DynamicObject> = Api::all_with(self.client.clone(), &copied.from);
-                let params = DeleteParams::orphan();
-                ignore_not_found(write(all.delete(&copied.name, &params)).await)?;
+                let params = DeleteParams::orphan().preconditions(Preconditions {
+                    uid: Some(copied.uid.clone()),
+                    resource_version: copied.version.clone(),
+                });
+                match write(all.delete(&copied.name, &params)).await {
+                    Err(kube::Error::Api(status)) if status.code == 409 => {
+                        return Err(MoveError(format!(
+                            "{} {} was changed during the move, so it was not deleted: run this command again",
+                            copied.from.kind, copied.name
+                        )));
+                    }
+                    deleted => ignore_not_found(deleted)?,
+                }
             }
+            report("deleted the originals");
             return Ok(());
         }
-        let all: Api<CustomResourceDefinition> = Api::all(self.client.clone());
         // A backup server of an earlier version takes a deleted `Backup` for the wish to have no backups. When the API server does not serve
         // it any more, it ends all watches, and such a server goes on as it is.
-        for name in names(Group::OpenShift) {
-            let Some(definition) = all.get_opt(&name).await? else {
-                continue;
-            };
-            let mut versions = json!(definition.spec.versions);
-            for version in versions.as_array_mut().into_iter().flatten() {
-                version["served"] = json!(false);
-            }
-            let patch = Patch::Merge(json!({"spec": {"versions": versions}}));
-            write(all.patch(&name, &PatchParams::default(), &patch)).await?;
+        for name in &self.deleted_crds {
+            self.crds.stop_serving(name).await?;
         }
-        tokio::time::sleep(WATCHES_END_WITHIN).await;
-        for name in names(Group::OpenShift) {
-            ignore_not_found(write(all.delete(&name, &DeleteParams::default())).await)?;
+        if !self.deleted_crds.is_empty() {
+            tokio::time::sleep(CRD_PROPAGATION).await;
+        }
+        for name in &self.deleted_crds {
+            self.crds.delete(name).await?;
+            report(&format!("deleted the CRD {name}"));
         }
         Ok(())
     }
-}
-
-/// Tests interrupt a move before each of its writes.
-async fn write<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, kube::Error> {
-    abort_for_test();
-    request.await
 }
 
 /// An object that exists in both groups.
@@ -407,6 +510,7 @@ struct Copied {
     from: ApiResource,
     name: String,
     uid: String,
+    version: Option<String>,
     copy: OwnerReference,
 }
 
@@ -417,19 +521,13 @@ fn resources(group: Group) -> [ApiResource; 2] {
     ]
 }
 
-/// The names of the CRDs.
-fn names(group: Group) -> [String; 2] {
-    [group.crd_name::<Backup>(), group.crd_name::<EtcdBackup>()]
-}
+/// What decides which backups are made: the spec, and our annotations.
+type Wanted = (Option<Value>, BTreeMap<String, String>);
 
-/// What decides which backups are made.
-fn wanted(object: &DynamicObject) -> (Option<&Value>, Vec<(&String, &String)>) {
-    let is_ours = |key: &str| key.starts_with("lifeboat.etcd.io/");
-    let annotations = object.annotations().iter();
-    (
-        object.data.get("spec"),
-        annotations.filter(|(key, _)| is_ours(key)).collect(),
-    )
+fn wanted(object: &DynamicObject) -> Wanted {
+    let mut annotations = object.annotations().clone();
+    annotations.retain(|key, _| is_setting(key));
+    (object.data.get("spec").cloned(), annotations)
 }
 
 /// The owners of an object, with the copies of its owners.

@@ -3,7 +3,7 @@
 //! Each pod is excepted only from what it does not follow, so Kyverno still sees everything else.
 
 use crate::cluster::api_schema::ApiProblems;
-use crate::cluster::cluster_info::{ClusterInfo, CrdOwner, Platform};
+use crate::cluster::cluster_info::{ClusterInfo, Platform};
 use crate::cluster::node_layout::{Access, NodeLayout};
 use crate::cluster::volume_reader;
 use crate::install::manifests::{InstallOptions, Target, all};
@@ -137,7 +137,6 @@ fn objects() -> Vec<Value> {
         layout,
         etcd_has_a_user: true,
         namespace: namespace.into(),
-        crd_owner: CrdOwner::Lifeboat,
         external: false,
         api_problems: ApiProblems::default(),
         group: Group::Lifeboat,

@@ -33,6 +33,8 @@ pub(crate) fn operator_rules(openshift: bool) -> Value {
             named(group, "clusterrolebindings", &[&binding], &["get"]),
             named("apps", "deployments", &[OPERATOR_APP], &["get"]),
         ]);
+        // To copy the settings of OpenShift's own Backups into ours.
+        rules.push(rule("lifeboat.etcd.io", &["backups"], &["update"]));
     }
     rules
 }

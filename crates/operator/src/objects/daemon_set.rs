@@ -145,7 +145,6 @@ mod tests {
             layout,
             etcd_has_a_user: false,
             namespace: "ns".into(),
-            crd_owner: crate::cluster::cluster_info::CrdOwner::Lifeboat,
             external: false,
             api_problems: crate::cluster::api_schema::ApiProblems::default(),
             group: cluster_api::group::Group::default(),

@@ -1,10 +1,11 @@
 //! The overview of a cluster's backups per node, from the status of `NodeBackup`s and `Backup`s.
 
 use crate::cluster::api_schema::ApiProblems;
-use crate::cluster::cluster_info::{self, ClusterInfo, CrdOwner, Platform};
+use crate::cluster::cluster_info::{self, ClusterInfo, Platform};
 use crate::cluster::group::{ignored, read_group};
 use crate::cluster::home;
 use crate::cluster::lease;
+use crate::cluster::legacy_crds;
 use crate::cluster::lenient::{self, Lenient};
 use crate::cluster::node_backups::{creation_time, estimate_newest_seen_at};
 use crate::cluster::pod_events::explain;
@@ -119,13 +120,19 @@ pub async fn read_overview(client: &Client, now: Timestamp) -> Result<Overview, 
         });
     }
     let is_openshift = |info: &ClusterInfo| info.platform == Platform::OpenShift;
-    let home = home::read(client, info.as_ref().is_some_and(is_openshift)).await?;
+    let is_openshift = info.as_ref().is_some_and(is_openshift);
+    let home = home::read(client, is_openshift).await?;
     let second = home
         .waiting
         .map(|waiting| home::second_operator(home.namespace, waiting));
     let mut overview = read_objects(client, info).await?.overview(now);
     overview.ok &= second.is_none();
     overview.problems.extend(second);
+    if is_openshift {
+        overview
+            .warnings
+            .extend(legacy_crds::upgrade_warning(client).await?);
+    }
     Ok(overview)
 }
 
@@ -142,14 +149,10 @@ struct Objects {
     refused: Option<String>,
     /// What is wrong with objects that could not be read.
     unreadable: Vec<String>,
-    upstream: bool,
     api_problems: ApiProblems,
 }
 
 async fn read_objects(client: &Client, info: Option<ClusterInfo>) -> Result<Objects, kube::Error> {
-    let upstream = info
-        .as_ref()
-        .is_some_and(|info| info.crd_owner == CrdOwner::Upstream);
     let api_problems = info.as_ref().map(|info| info.api_problems.clone());
     let (operator, refused) = match &info {
         Some(info) => (
@@ -163,19 +166,14 @@ async fn read_objects(client: &Client, info: Option<ClusterInfo>) -> Result<Obje
     let (nodes, mut unreadable) = lenient::list(&nodes, &all).await?;
     let reports: Api<Lenient<NodeBackup>> = Api::all(client.clone());
     let reports = empty_if_not_found(lenient::list(&reports, &all).await, &mut unreadable)?;
-    // On OpenShift, a `Backup` belongs to upstream's own operator, and the servers run without one.
     let group = match &info {
         Some(info) => info.group,
         None => read_group(client).await?,
     };
     let ignored = ignored(client, group).await.into_iter();
     unreadable.extend(ignored.map(|ignored| ignored.problem));
-    let backups = if upstream {
-        Vec::new()
-    } else {
-        let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
-        empty_if_not_found(lenient::list(&backups, &all).await, &mut unreadable)?
-    };
+    let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
+    let backups = empty_if_not_found(lenient::list(&backups, &all).await, &mut unreadable)?;
     let ours = all.labels(&format!("app in ({SERVER_APP},{OPERATOR_APP})"));
     let (pods, events): (Api<Lenient<Pod>>, Api<Lenient<Event>>) = match &info {
         Some(info) => (
@@ -202,7 +200,6 @@ async fn read_objects(client: &Client, info: Option<ClusterInfo>) -> Result<Obje
         operator,
         refused,
         unreadable,
-        upstream,
         api_problems: api_problems.unwrap_or_default(),
     })
 }
@@ -289,7 +286,6 @@ impl Objects {
         problems.extend(self.api_problems.iter().cloned());
         match self.default_backup() {
             Some(backup) => problems.extend(outdated_evaluation(backup, now)),
-            None if self.upstream => {}
             // The operator creates it.
             None if self.operator.as_ref().is_some_and(Operator::is_new) => {}
             None => problems.push(
@@ -306,8 +302,7 @@ impl Objects {
     /// The nodes in the order of their names: all control-plane nodes, and others that have a report.
     fn rows(&self, now: Timestamp) -> Vec<NodeOverview> {
         let default = self.default_backup();
-        let servers_run =
-            self.upstream || default.is_some_and(|backup| has_server_pods(backup.annotations()));
+        let servers_run = default.is_some_and(|backup| has_server_pods(backup.annotations()));
         let valid = default
             .and_then(|backup| validate(DEFAULT_BACKUP, &backup.spec).ok())
             .unwrap_or_else(ValidBackup::of_servers);

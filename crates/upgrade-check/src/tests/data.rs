@@ -239,3 +239,26 @@ fn the_answers_of_several_nodes_have_each_finding_once() {
     assert_eq!(checks, ["etcd-downgrade", "unreadable-objects"]);
     assert_eq!(merged(Vec::new()), None);
 }
+
+#[test]
+fn a_crd_that_we_created_in_a_group_of_openshift_is_a_risk_only_on_openshift() {
+    let crds = "apiextensions.k8s.io/customresourcedefinitions";
+    let name = "backups.config.openshift.io";
+    let crd = |label: &str, manager: &str| {
+        json!({"metadata": {
+            "labels": {"app.kubernetes.io/managed-by": label},
+            "managedFields": [{"manager": manager, "fieldsV1": {"f:spec": {}}}],
+        }})
+    };
+    let mut cluster = Cluster::of("v1.35.12", "3.6.11");
+    cluster.add(crds, name, crd("etcd-lifeboat", "etcd-lifeboat-operator"));
+    cluster.is_well();
+    cluster.add(crds, "clusterversions.config.openshift.io", json!({}));
+    let finding = cluster.finding();
+    assert_eq!((&*finding.check, &*finding.subject), ("legacy-crds", name));
+    assert!(!finding.blocks);
+    for (label, manager) in [("etcd-lifeboat", "cluster-version-operator"), ("a", "a")] {
+        cluster.add(crds, name, crd(label, manager));
+        cluster.is_well();
+    }
+}

@@ -1,0 +1,52 @@
+//! The settings of a `Backup`, in a form that does not depend on its API group.
+
+use crate::history::history;
+use crate::resources::{Backup, BackupSpec, REQUESTED_AT};
+use crate::validation::validate;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Annotation of a `Backup` in our own group: if it is `"true"`, the operator copies the settings of
+/// OpenShift's `Backup` of the same name into it.
+pub const FOLLOW_OPENSHIFT: &str = "lifeboat.etcd.io/follow-openshift";
+
+/// Everything in a `Backup` that decides when backups are made and which are retained.
+#[derive(Serialize, Deserialize, Debug, Clone, PartialEq)]
+pub struct Settings {
+    pub spec: BackupSpec,
+    /// The annotations for which [`is_setting`] is true.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
+}
+
+impl Settings {
+    #[must_use]
+    pub fn from_backup(backup: &Backup) -> Self {
+        let mut annotations = backup.annotations().clone();
+        annotations.retain(|key, _| is_setting(key));
+        Settings {
+            spec: backup.spec.clone(),
+            annotations,
+        }
+    }
+
+    /// Whether the schedule and the retention can take effect in a `Backup` with this name.
+    #[must_use]
+    pub fn is_valid(&self, name: &str) -> bool {
+        validate(name, &self.spec).is_ok() && history(&self.annotations).is_ok()
+    }
+}
+
+/// Whether an annotation is one of our settings.
+#[must_use]
+pub fn is_setting(key: &str) -> bool {
+    key.starts_with("lifeboat.etcd.io/") && ![REQUESTED_AT, FOLLOW_OPENSHIFT].contains(&key)
+}
+
+/// Whether a `Backup` takes its settings from OpenShift's `Backup` of the same name.
+#[must_use]
+pub fn follows_openshift(annotations: &BTreeMap<String, String>) -> bool {
+    let value = annotations.get(FOLLOW_OPENSHIFT);
+    value.is_some_and(|value| value == "true")
+}

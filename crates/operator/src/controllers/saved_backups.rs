@@ -1,0 +1,332 @@
+//! Keeps the settings of every `Backup` in effect when its CRD is deleted or replaced.
+//!
+//! Deleting a CRD deletes its objects, and OpenShift plans to delete `Backup`. Falling back to the
+//! default retention would then prune backups that an administrator wanted to keep. So the operator
+//! saves the settings in a ConfigMap, together with the uid of their CRD. When the CRD in use has
+//! another uid, the operator first recreates the missing `Backup`s there.
+
+use super::on_change::{self, Answer};
+use crate::api_error::{api_error_message, ignore_not_found};
+use crate::cluster::api_schema::has_backup_fields;
+use crate::cluster::cache::Cache;
+use crate::cluster::cluster_info::Platform;
+use crate::cluster::lenient::{self, Lenient};
+use crate::context::Context;
+use crate::names::{CONFIG_MAP, DEFAULT_BACKUP_CRD_KEY};
+use cluster_api::conditions::StatusReason;
+use cluster_api::group::Group;
+use cluster_api::resources::{Backup, DEFAULT_BACKUP};
+use cluster_api::settings::{FOLLOW_OPENSHIFT, Settings};
+use futures::FutureExt;
+use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::api::{Api, ApiResource, DynamicObject, ListParams, Patch, PatchParams, PostParams};
+use kube::{Resource, ResourceExt};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const NAME: &str = "saved-backups";
+/// The field manager of the two keys.
+const MANAGER: &str = "etcd-lifeboat-operator-saved-backups";
+const CRD_KEY: &str = "backupsCrdUid";
+const BACKUPS_KEY: &str = "backups";
+/// A ConfigMap holds 1 MiB. The rest is left for its other keys.
+const MAX_BYTES: usize = 1000 << 10;
+/// The ConfigMap is not watched. It is written again within this time if somebody deletes it.
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+
+type SettingsByName = BTreeMap<String, Settings>;
+
+#[derive(PartialEq)]
+struct Saved {
+    crd_uid: String,
+    backups: SettingsByName,
+}
+
+/// The `Backup`s of one CRD.
+struct Listing {
+    crd: CustomResourceDefinition,
+    backups: Vec<Backup>,
+}
+
+/// Saves the settings whenever they change.
+pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
+    let saved = Answer::default();
+    let act = || {
+        let backups = cache.backups.state();
+        let inputs: BTreeMap<_, _> = backups
+            .iter()
+            .map(|backup| (backup.uid(), Settings::from_backup(backup)))
+            .collect();
+        let valid_for = |is_saved: &bool| CHECK_INTERVAL * u32::from(*is_saved);
+        let saving = saved.get(inputs, valid_for, save(&context));
+        saving.map(|result| result.map(drop)).boxed()
+    };
+    on_change::run(&context, &cache, NAME, act).await;
+}
+
+/// Returns `false` if the CRD is missing or being deleted, so that nothing could be saved.
+async fn save(context: &Context) -> Result<bool, kube::Error> {
+    let Some(current) = list(context, context.cluster.group).await? else {
+        return Ok(false);
+    };
+    let before = read(context).await?;
+    let crd_uid = current.crd.uid().unwrap_or_default();
+    if before.as_ref().is_some_and(|old| old.crd_uid != crd_uid) {
+        return restore(context).await.map(|()| false);
+    }
+    let earlier = before.as_ref().map(|saved| &saved.backups);
+    let backups = last_valid(&current.backups, earlier);
+    let now = Saved { crd_uid, backups };
+    if before.as_ref() != Some(&now) {
+        write(context, &now).await?;
+    }
+    Ok(true)
+}
+
+/// Recreates the missing `Backup`s if the saved ones belong to another CRD. It must succeed before
+/// `Backup/default` is created with the default settings.
+pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
+    let Some(saved) = read(context).await? else {
+        return Ok(());
+    };
+    let group = context.cluster.group;
+    let Some(mut current) = list(context, group).await? else {
+        let crd = group.crd_name::<Backup>();
+        return Err(kube::Error::Service(
+            format!("the CRD {crd} is not served yet").into(),
+        ));
+    };
+    let crd_uid = current.crd.uid().unwrap_or_default();
+    if crd_uid == saved.crd_uid {
+        return Ok(());
+    }
+    // The originals are more recent, and earlier versions of the operator saved nothing.
+    let originals = list(context, group.other()).await?;
+    let originals = originals.filter(|other| other.crd.uid().as_ref() == Some(&saved.crd_uid));
+    let follow = originals.is_some()
+        && group == Group::Lifeboat
+        && context.cluster.platform == Platform::OpenShift;
+    let backups = match originals {
+        Some(originals) => last_valid(&originals.backups, Some(&saved.backups)),
+        None => saved.backups,
+    };
+    for (name, settings) in &backups {
+        if current.backups.iter().any(|one| one.name_any() == *name) {
+            continue;
+        }
+        match create(context, name, settings, follow).await {
+            Ok(created) => current.backups.push(created),
+            // One that is refused must not hold up the others.
+            Err(error) if name != DEFAULT_BACKUP && is_refusal(&error) => {
+                let (settings, problem) = (json!(settings), api_error_message(&error));
+                tracing::warn!("cannot recreate Backup/{name} as {settings}: {problem}");
+                context.state.count_error(NAME);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    adopt_workloads(context, &current.backups).await?;
+    let backups = last_valid(&current.backups, Some(&backups));
+    write(context, &Saved { crd_uid, backups }).await
+}
+
+async fn create(
+    context: &Context,
+    name: &str,
+    settings: &Settings,
+    follow: bool,
+) -> Result<Backup, kube::Error> {
+    let group = context.cluster.group;
+    let mut backup = Backup::new(group, name, settings.spec.clone());
+    let annotations = backup.annotations_mut();
+    annotations.clone_from(&settings.annotations);
+    let crd = group.crd_name::<Backup>();
+    let mut note = format!("recreated Backup/{name} in {crd} with its previous settings");
+    if follow {
+        annotations.insert(FOLLOW_OPENSHIFT.into(), "true".into());
+        note += "; it follows OpenShift's Backup of the same name while that exists";
+    }
+    let all: Api<Backup> = Api::all_with(context.client.clone(), &group);
+    let params = PostParams::default();
+    let created = match context.write(all.create(&params, &backup)).await {
+        Err(kube::Error::Api(status)) if status.code == 409 => return all.get(name).await,
+        created => created?,
+    };
+    tracing::info!("{note}");
+    let (object, reason) = (created.object_ref(&group), StatusReason::BackupRecreated);
+    context.events.normal(&object, reason, &note).await;
+    Ok(created)
+}
+
+/// Makes each `Backup` the owner of its predecessor's workloads. Otherwise they would be deleted
+/// with the predecessor, and the API server would refuse a second controller for them.
+async fn adopt_workloads(context: &Context, backups: &[Backup]) -> Result<(), kube::Error> {
+    let group = context.cluster.group;
+    for resource in [
+        ApiResource::erase::<DaemonSet>(&()),
+        ApiResource::erase::<StatefulSet>(&()),
+        ApiResource::erase::<CronJob>(&()),
+    ] {
+        let namespace = &context.cluster.namespace;
+        let all: Api<DynamicObject> =
+            Api::namespaced_with(context.client.clone(), namespace, &resource);
+        for workload in all.list(&ListParams::default()).await? {
+            let [owner] = workload.owner_references() else {
+                continue;
+            };
+            let successor = backups
+                .iter()
+                .filter_map(|backup| backup.controller_owner_ref(&group))
+                .find(|new| new.kind == owner.kind && new.name == owner.name);
+            let Some(successor) = successor.filter(|new| new.uid != owner.uid) else {
+                continue;
+            };
+            let patch = Patch::Merge(json!({"metadata": {"ownerReferences": [successor]}}));
+            let (name, params) = (workload.name_any(), PatchParams::default());
+            match ignore_not_found(context.write(all.patch(&name, &params, &patch)).await) {
+                // The admission policy refuses workloads that are not ours.
+                Err(error) if is_refusal(&error) => {
+                    let problem = api_error_message(&error);
+                    tracing::warn!(
+                        "cannot change the owner of {} {name}: {problem}",
+                        resource.kind
+                    );
+                }
+                patched => patched?,
+            }
+        }
+    }
+    Ok(())
+}
+
+fn is_refusal(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422))
+}
+
+/// The settings in effect: a `Backup` that an edit has made invalid keeps its earlier ones.
+fn last_valid(backups: &[Backup], earlier: Option<&SettingsByName>) -> SettingsByName {
+    let in_effect = |backup: &Backup| {
+        let (name, settings) = (backup.name_any(), Settings::from_backup(backup));
+        let earlier = earlier.and_then(|earlier| earlier.get(&name));
+        let earlier = earlier.filter(|_| !settings.is_valid(&name));
+        (name, earlier.cloned().unwrap_or(settings))
+    };
+    backups.iter().map(in_effect).collect()
+}
+
+/// The `Backup`s of a group. `None` if its CRD is missing, has other fields, or is being deleted.
+async fn list(context: &Context, group: Group) -> Result<Option<Listing>, kube::Error> {
+    let crds: Api<CustomResourceDefinition> = Api::all(context.client.clone());
+    let name = group.crd_name::<Backup>();
+    let Some(crd) = crds.get_opt(&name).await?.filter(has_backup_fields) else {
+        return Ok(None);
+    };
+    let all: Api<Lenient<Backup>> = Api::all_with(context.client.clone(), &group);
+    let backups = match lenient::list(&all, &ListParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
+        listed => listed?.0,
+    };
+    // The API server marks a CRD before it deletes its objects. So the list is complete if the CRD
+    // is still unmarked afterwards.
+    let after = crds.get_metadata_opt(&name).await?;
+    let is_intact = after.is_some_and(|after| {
+        after.uid() == crd.uid()
+            && after.metadata.generation == crd.metadata.generation
+            && after.metadata.deletion_timestamp.is_none()
+    });
+    Ok(is_intact.then_some(Listing { crd, backups }))
+}
+
+async fn read(context: &Context) -> Result<Option<Saved>, kube::Error> {
+    let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
+    let data = maps.get_opt(CONFIG_MAP).await?.and_then(|map| map.data);
+    let data = data.unwrap_or_default();
+    let Some(crd_uid) = data.get(CRD_KEY).or(data.get(DEFAULT_BACKUP_CRD_KEY)) else {
+        return Ok(None);
+    };
+    let backups = data.get(BACKUPS_KEY).and_then(|text| {
+        serde_json::from_str(text)
+            .inspect_err(|error| {
+                tracing::warn!("ignoring the key {BACKUPS_KEY} of ConfigMap {CONFIG_MAP}: {error}");
+            })
+            .ok()
+    });
+    Ok(Some(Saved {
+        crd_uid: crd_uid.clone(),
+        backups: backups.unwrap_or_default(),
+    }))
+}
+
+async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
+    let (text, omitted) = encode(&saved.backups);
+    if omitted > 0 {
+        tracing::warn!(
+            "the settings of {omitted} Backups do not fit into ConfigMap {CONFIG_MAP}: they are lost if their CRD is deleted"
+        );
+    }
+    let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);
+    let patch = Patch::Apply(json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": CONFIG_MAP},
+        "data": {CRD_KEY: saved.crd_uid, BACKUPS_KEY: text},
+    }));
+    let params = PatchParams::apply(MANAGER).force();
+    let written = context.write(maps.patch(CONFIG_MAP, &params, &patch));
+    written.await.map(drop)
+}
+
+/// The JSON of as many settings as fit, `Backup/default` first, and how many were omitted.
+fn encode(backups: &SettingsByName) -> (String, usize) {
+    let mut ordered: Vec<_> = backups.iter().collect();
+    ordered.sort_by_key(|(name, _)| *name != DEFAULT_BACKUP);
+    let mut bytes = 0;
+    let fitting: BTreeMap<_, _> = ordered
+        .into_iter()
+        .take_while(|entry| {
+            bytes += json!(entry).to_string().len();
+            bytes <= MAX_BYTES
+        })
+        .collect();
+    (json!(fitting).to_string(), backups.len() - fitting.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup(name: &str, schedule: &str, annotations: serde_json::Value) -> Backup {
+        let metadata = json!({"name": name, "annotations": annotations});
+        let backup = json!({"metadata": metadata, "spec": {"etcd": {"schedule": schedule}}});
+        serde_json::from_value(backup).unwrap()
+    }
+
+    #[test]
+    fn an_invalid_edit_does_not_replace_the_settings_in_effect() {
+        let daily = |number: &str| json!({"lifeboat.etcd.io/keep-daily": number, "other": "a"});
+        let saved = last_valid(&[backup("default", "@hourly", daily("30"))], None);
+        assert_eq!(saved["default"].annotations.len(), 1);
+        for (schedule, number) in [("never", "30"), ("@hourly", "many")] {
+            let edited = [backup("default", schedule, daily(number))];
+            assert_eq!(last_valid(&edited, Some(&saved)), saved);
+        }
+        let edited = [backup("default", "@daily", daily("30"))];
+        assert_ne!(last_valid(&edited, Some(&saved)), saved);
+        assert!(last_valid(&[], Some(&saved)).is_empty());
+    }
+
+    #[test]
+    fn the_default_is_saved_however_large_the_other_backups_are() {
+        let large = json!({"lifeboat.etcd.io/a": "a".repeat(250 << 10)});
+        let all = ["a", "b", "c", "d", "default"].map(|name| backup(name, "", large.clone()));
+        let (text, omitted) = encode(&last_valid(&all, None));
+        let saved: SettingsByName = serde_json::from_str(&text).unwrap();
+        assert!(text.len() <= MAX_BYTES && saved.contains_key("default"));
+        assert_eq!((saved.len(), omitted), (3, 2));
+    }
+}

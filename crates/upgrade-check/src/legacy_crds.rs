@@ -1,0 +1,37 @@
+//! CRDs that etcd-lifeboat created in OpenShift's API groups.
+//!
+//! OpenShift's updater replaces the whole spec of a CRD that it ships
+//! (openshift/cluster-version-operator: `lib/resourcemerge/apiext.go`), and the API server refuses
+//! a spec that lacks a stored version. So a release that ships only `v1` cannot be applied.
+
+use crate::finding::{Breaks, Certainty, Finding, LEGACY_CRDS};
+use crate::seen::Seen;
+
+/// etcd-lifeboat also creates these on clusters that are not OpenShift.
+pub(crate) const NAMES: [&str; 2] = [
+    "backups.config.openshift.io",
+    "etcdbackups.operator.openshift.io",
+];
+
+/// The finding for a CRD, if we created it and OpenShift has not adopted it.
+pub(crate) fn finding(crd: &Seen<'_>) -> Option<Finding> {
+    let name = NAMES.iter().find(|name| **name == crd.name)?;
+    let label = crd.text("/metadata/labels/app.kubernetes.io~1managed-by")?;
+    let is_ours = ["etcd-lifeboat", "etcd-lifeboat-move-resources"].contains(&label);
+    let is_adopted = crd.list("/metadata/managedFields").iter().any(|entry| {
+        entry["manager"] == "cluster-version-operator"
+            && entry.pointer("/fieldsV1/f:spec").is_some()
+    });
+    (is_ours && !is_adopted).then(|| Finding {
+        check: LEGACY_CRDS.into(),
+        subject: (*name).into(),
+        blocks: false,
+        breaks: Breaks::During,
+        certainty: Certainty::Possible,
+        problem: format!(
+            "etcd-lifeboat created the CRD {name} in version v1alpha1. If the new OpenShift release ships this CRD without that version, the API server refuses it and the upgrade stops."
+        ),
+        advice: "Move the objects to the API group lifeboat.etcd.io, which also deletes the CRD. Backups continue during the move.".into(),
+        commands: vec!["kubectl lifeboat move-resources".into()],
+    })
+}
