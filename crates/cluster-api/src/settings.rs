@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 /// Annotation of a `Backup` in our own group: if it is `"true"`, the operator copies the settings of
 /// OpenShift's `Backup` of the same name into it.
 pub const FOLLOW_OPENSHIFT: &str = "lifeboat.etcd.io/follow-openshift";
+const UID_PREFIX: &str = "uid:";
 
 /// Everything in a `Backup` that decides when backups are made and which are retained.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq)]
@@ -44,9 +45,22 @@ pub fn is_setting(key: &str) -> bool {
     key.starts_with("lifeboat.etcd.io/") && ![REQUESTED_AT, FOLLOW_OPENSHIFT].contains(&key)
 }
 
-/// Whether a `Backup` takes its settings from OpenShift's `Backup` of the same name.
+/// The value of [`FOLLOW_OPENSHIFT`] that follows only the object with this uid, and not one that
+/// somebody creates later under the same name.
 #[must_use]
-pub fn follows_openshift(annotations: &BTreeMap<String, String>) -> bool {
+pub fn follow_only(uid: &str) -> String {
+    format!("{UID_PREFIX}{uid}")
+}
+
+/// Whether a value of [`FOLLOW_OPENSHIFT`] was made by [`follow_only`].
+#[must_use]
+pub fn is_follow_only(value: &str) -> bool {
+    value.starts_with(UID_PREFIX)
+}
+
+/// Whether a `Backup` with these annotations takes its settings from the object with this uid.
+#[must_use]
+pub fn follows(annotations: &BTreeMap<String, String>, uid: &str) -> bool {
     let value = annotations.get(FOLLOW_OPENSHIFT);
-    value.is_some_and(|value| value == "true")
+    value.is_some_and(|value| value == "true" || *value == follow_only(uid))
 }

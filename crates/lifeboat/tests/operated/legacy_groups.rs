@@ -202,6 +202,8 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
             .then_some(())
     });
 
+    // An object that has had no effect must not replace the settings in effect.
+    cluster.apply("{apiVersion: lifeboat.etcd.io/v1alpha1, kind: Backup, metadata: {name: default}, spec: {etcd: {}}}");
     // OpenShift adopts the CRD of Backup, which keeps our label, and turns its feature gate on.
     let adopt = r#"{"spec":{"names":{"categories":["openshift"]}}}"#;
     let _ = cluster.kubectl_ok(&["patch", "crd", LEGACY, UPDATER, "--type=merge", "-p", adopt]);
@@ -232,6 +234,12 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
     assert!(get(&cluster, &[LEGACY, "default"]).is_some());
     succeeds(try_update_to_v1(&cluster));
     let _ = cluster.kubectl_ok(&["delete", "crd", LEGACY]);
+    wait_until("that it no longer follows", || {
+        let annotations = get(&cluster, &[OWN, "default"])?["metadata"]["annotations"].take();
+        annotations["lifeboat.etcd.io/follow-openshift"]
+            .is_null()
+            .then_some(())
+    });
     assert_settings_in_effect(&cluster, OWN);
 }
 

@@ -5,7 +5,10 @@ use crate::operated::{
     IMAGE, Operated, Operator, bare_cluster, get, local_volumes, manifests, other_program,
 };
 use backup_plan::platform::NodeLayout;
-use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, PostParams};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::api::{
+    Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams,
+};
 use serde_json::{Value, json};
 use std::process::Command;
 use test_support::kubernetes::cluster::client_of;
@@ -180,6 +183,16 @@ fn the_operators_token_can_create_the_operators_pods_and_no_others() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
+    let webhook = json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": {
+        "conversionReviewVersions": ["v1"],
+        "clientConfig": {"service": {"namespace": "default", "name": "missing"}},
+    }}}});
+    let crds = Api::<CustomResourceDefinition>::all(client.clone());
+    let (dry_run, patch) = (PatchParams::default().dry_run(), Patch::Merge(webhook));
+    let patching = crds.patch("offsitetargets.lifeboat.etcd.io", &dry_run, &patch);
+    let refused = cluster.block_on(patching).unwrap_err().to_string();
+    assert!(refused.contains("must not have a conversion"), "{refused}");
 }
 
 /// Lets an operator create every kind of workload, for every node layout, and returns them.

@@ -10,7 +10,7 @@ use crate::cluster::lenient::{self, Lenient};
 use crate::context::Context;
 use cluster_api::group::Group;
 use cluster_api::resources::Backup;
-use cluster_api::settings::{Settings, follows_openshift};
+use cluster_api::settings::{FOLLOW_OPENSHIFT, Settings, follows, is_follow_only};
 use futures::FutureExt;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt;
@@ -27,7 +27,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     let polled = Answer::default();
     let act = || {
         let mut followers = cache.backups.state();
-        followers.retain(|backup| follows_openshift(backup.annotations()));
+        followers.retain(|backup| backup.annotations().contains_key(FOLLOW_OPENSHIFT));
         let names: BTreeSet<_> = followers.iter().map(|backup| backup.name_any()).collect();
         let following = follow(&context, followers);
         polled.get(names, |()| POLL_INTERVAL, following).boxed()
@@ -41,35 +41,43 @@ async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), ku
     }
     let crds: Api<CustomResourceDefinition> = Api::all(context.client.clone());
     let crd = crds.get_opt(&Group::OpenShift.crd_name::<Backup>()).await?;
-    if !crd.as_ref().is_some_and(has_backup_fields) {
-        return Ok(());
-    }
+    let is_usable = crd.as_ref().is_some_and(has_backup_fields);
     let originals: Api<Lenient<Backup>> = Api::all_with(context.client.clone(), &Group::OpenShift);
     let own: Api<Backup> = Api::all_with(context.client.clone(), &Group::Lifeboat);
     for follower in followers {
         let name = follower.name_any();
-        let Some(original) = lenient::get(&originals, &name).await? else {
-            continue;
+        let original = if is_usable {
+            lenient::get(&originals, &name).await?
+        } else {
+            None
         };
-        let settings = Settings::from_backup(&original);
-        if !settings.is_valid(&name) {
-            tracing::warn!(
-                "not following OpenShift's Backup/{name}: its settings are not valid for etcd-lifeboat"
-            );
-            context.state.count_error(NAME);
-            continue;
-        }
-        // Annotations that only ours has are kept.
+        let original = original.filter(|original| {
+            follows(follower.annotations(), &original.uid().unwrap_or_default())
+        });
         let mut updated = (*follower).clone();
-        updated.spec = settings.spec;
-        updated.annotations_mut().extend(settings.annotations);
+        match original.as_ref().map(Settings::from_backup) {
+            // Annotations that only ours has are kept.
+            Some(settings) if settings.is_valid(&name) => {
+                updated.spec = settings.spec;
+                updated.annotations_mut().extend(settings.annotations);
+            }
+            Some(_) => {
+                tracing::warn!(
+                    "not following OpenShift's Backup/{name}: its settings are not valid for etcd-lifeboat"
+                );
+                context.state.count_error(NAME);
+            }
+            None => updated
+                .annotations_mut()
+                .retain(|key, value| key != FOLLOW_OPENSHIFT || !is_follow_only(value)),
+        }
         if updated == *follower {
             continue;
         }
         updated.metadata.managed_fields = None;
         let params = PostParams::default();
         match context.write(own.replace(&name, &params, &updated)).await {
-            Ok(_) => tracing::info!("copied the settings of OpenShift's Backup/{name}"),
+            Ok(_) => tracing::info!("updated Backup/{name} after a change of OpenShift's"),
             // It was changed or deleted meanwhile. The next poll sees that.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
             Err(error) => return Err(error),

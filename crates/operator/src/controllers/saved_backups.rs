@@ -10,13 +10,14 @@ use crate::api_error::{api_error_message, ignore_not_found};
 use crate::cluster::api_schema::has_backup_fields;
 use crate::cluster::cache::Cache;
 use crate::cluster::cluster_info::Platform;
+use crate::cluster::group::read_group;
 use crate::cluster::lenient::{self, Lenient};
 use crate::context::Context;
 use crate::names::{CONFIG_MAP, DEFAULT_BACKUP_CRD_KEY};
 use cluster_api::conditions::StatusReason;
 use cluster_api::group::Group;
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
-use cluster_api::settings::{FOLLOW_OPENSHIFT, Settings};
+use cluster_api::settings::{FOLLOW_OPENSHIFT, Settings, follow_only, is_setting};
 use futures::FutureExt;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -30,9 +31,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const NAME: &str = "saved-backups";
-/// The field manager of the two keys.
+/// The field manager of these keys.
 const MANAGER: &str = "etcd-lifeboat-operator-saved-backups";
 const CRD_KEY: &str = "backupsCrdUid";
+const LEGACY_KEY: &str = "backupsAreLegacy";
 const BACKUPS_KEY: &str = "backups";
 /// A ConfigMap holds 1 MiB. The rest is left for its other keys.
 const MAX_BYTES: usize = 1000 << 10;
@@ -44,6 +46,8 @@ type SettingsByName = BTreeMap<String, Settings>;
 #[derive(PartialEq)]
 struct Saved {
     crd_uid: String,
+    /// Whether that CRD is in OpenShift's group.
+    is_legacy: bool,
     backups: SettingsByName,
 }
 
@@ -81,7 +85,12 @@ async fn save(context: &Context) -> Result<bool, kube::Error> {
     }
     let earlier = before.as_ref().map(|saved| &saved.backups);
     let backups = last_valid(&current.backups, earlier);
-    let now = Saved { crd_uid, backups };
+    let is_legacy = context.cluster.group == Group::OpenShift;
+    let now = Saved {
+        crd_uid,
+        is_legacy,
+        backups,
+    };
     if before.as_ref() != Some(&now) {
         write(context, &now).await?;
     }
@@ -108,19 +117,32 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
     // The originals are more recent, and earlier versions of the operator saved nothing.
     let originals = list(context, group.other()).await?;
     let originals = originals.filter(|other| other.crd.uid().as_ref() == Some(&saved.crd_uid));
-    let follow = originals.is_some()
-        && group == Group::Lifeboat
-        && context.cluster.platform == Platform::OpenShift;
-    let backups = match originals {
+    let on_openshift = group == Group::Lifeboat && context.cluster.platform == Platform::OpenShift;
+    // If no administrator has moved the objects, those in our group had no effect so far. They must
+    // not replace the settings in effect.
+    let replace = on_openshift
+        && match &originals {
+            Some(_) => read_group(&context.client).await? == Group::OpenShift,
+            None => saved.is_legacy,
+        };
+    let backups = match &originals {
         Some(originals) => last_valid(&originals.backups, Some(&saved.backups)),
         None => saved.backups,
     };
     for (name, settings) in &backups {
-        if current.backups.iter().any(|one| one.name_any() == *name) {
+        let has_name = |one: &&Backup| one.name_any() == *name;
+        let existing = current.backups.iter().find(has_name).cloned();
+        if existing.is_some() && !replace {
             continue;
         }
-        match create(context, name, settings, follow).await {
-            Ok(created) => current.backups.push(created),
+        let mut all = originals.iter().flat_map(|listing| &listing.backups);
+        let followed = all.find(has_name).and_then(ResourceExt::uid);
+        let followed = followed.filter(|_| on_openshift);
+        match recreate(context, name, settings, existing, followed).await {
+            Ok(created) => {
+                current.backups.retain(|one| one.name_any() != *name);
+                current.backups.push(created);
+            }
             // One that is refused must not hold up the others.
             Err(error) if name != DEFAULT_BACKUP && is_refusal(&error) => {
                 let (settings, problem) = (json!(settings), api_error_message(&error));
@@ -132,30 +154,49 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
     }
     adopt_workloads(context, &current.backups).await?;
     let backups = last_valid(&current.backups, Some(&backups));
-    write(context, &Saved { crd_uid, backups }).await
+    let is_legacy = group == Group::OpenShift;
+    write(
+        context,
+        &Saved {
+            crd_uid,
+            is_legacy,
+            backups,
+        },
+    )
+    .await
 }
 
-async fn create(
+/// Creates a `Backup` with these settings, or gives them to an existing one. `followed` is the uid
+/// of the original in OpenShift's group.
+async fn recreate(
     context: &Context,
     name: &str,
     settings: &Settings,
-    follow: bool,
+    existing: Option<Backup>,
+    followed: Option<String>,
 ) -> Result<Backup, kube::Error> {
     let group = context.cluster.group;
-    let mut backup = Backup::new(group, name, settings.spec.clone());
+    let exists = existing.is_some();
+    let mut backup = existing.unwrap_or_else(|| Backup::new(group, name, settings.spec.clone()));
+    backup.spec = settings.spec.clone();
     let annotations = backup.annotations_mut();
-    annotations.clone_from(&settings.annotations);
+    annotations.retain(|key, _| !is_setting(key));
+    annotations.extend(settings.annotations.clone());
     let crd = group.crd_name::<Backup>();
     let mut note = format!("recreated Backup/{name} in {crd} with its previous settings");
-    if follow {
-        annotations.insert(FOLLOW_OPENSHIFT.into(), "true".into());
-        note += "; it follows OpenShift's Backup of the same name while that exists";
+    if let Some(uid) = followed {
+        annotations.insert(FOLLOW_OPENSHIFT.into(), follow_only(&uid));
+        note += "; it follows the original in OpenShift's API group while that exists";
     }
     let all: Api<Backup> = Api::all_with(context.client.clone(), &group);
     let params = PostParams::default();
-    let created = match context.write(all.create(&params, &backup)).await {
-        Err(kube::Error::Api(status)) if status.code == 409 => return all.get(name).await,
-        created => created?,
+    let created = if exists {
+        context.write(all.replace(name, &params, &backup)).await?
+    } else {
+        match context.write(all.create(&params, &backup)).await {
+            Err(kube::Error::Api(status)) if status.code == 409 => return all.get(name).await,
+            created => created?,
+        }
     };
     tracing::info!("{note}");
     let (object, reason) = (created.object_ref(&group), StatusReason::BackupRecreated);
@@ -258,6 +299,7 @@ async fn read(context: &Context) -> Result<Option<Saved>, kube::Error> {
     });
     Ok(Some(Saved {
         crd_uid: crd_uid.clone(),
+        is_legacy: data.get(LEGACY_KEY).is_some_and(|value| value == "true"),
         backups: backups.unwrap_or_default(),
     }))
 }
@@ -274,7 +316,11 @@ async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
         "apiVersion": "v1",
         "kind": "ConfigMap",
         "metadata": {"name": CONFIG_MAP},
-        "data": {CRD_KEY: saved.crd_uid, BACKUPS_KEY: text},
+        "data": {
+            CRD_KEY: saved.crd_uid,
+            LEGACY_KEY: saved.is_legacy.to_string(),
+            BACKUPS_KEY: text,
+        },
     }));
     let params = PatchParams::apply(MANAGER).force();
     let written = context.write(maps.patch(CONFIG_MAP, &params, &patch));

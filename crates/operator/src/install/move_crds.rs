@@ -139,6 +139,18 @@ impl Crds {
         .await
     }
 
+    pub(super) async fn make_writable(&self, name: &str) -> Result<(), MoveError> {
+        self.change_each_version(name, |version| {
+            let schema = version.get_mut("schema");
+            let schema = schema.and_then(|schema| schema.get_mut("openAPIV3Schema"));
+            if let Some(Value::Object(schema)) = schema {
+                schema.remove("x-kubernetes-validations");
+            }
+            version.insert("served".into(), true.into());
+        })
+        .await
+    }
+
     pub(super) async fn stop_serving(&self, name: &str) -> Result<(), MoveError> {
         self.change_each_version(name, |version| {
             version.insert("served".into(), false.into());

@@ -21,7 +21,7 @@ use crate::cluster::legacy_crds::{Ownership, crd_names};
 use crate::names::{MOVE_MANAGER, REQUEST_ACCOUNT};
 use cluster_api::group::Group;
 use cluster_api::resources::{BACKUP_ANNOTATION, Backup, EtcdBackup};
-use cluster_api::settings::{FOLLOW_OPENSHIFT, follows_openshift, is_setting};
+use cluster_api::settings::{FOLLOW_OPENSHIFT, follows, is_setting};
 use http::HeaderValue;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -33,6 +33,7 @@ use kube::api::{
 use kube::core::Request;
 use kube::{Client, Resource, ResourceExt};
 use serde_json::{Value, json};
+use shell_command::ShellCommand;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -119,8 +120,13 @@ impl Move {
             if ownership == Ownership::Ours || in_use != self.to {
                 self.resources.push(pair);
             }
+            let is_leftover = ownership.is_leftover();
             match ownership {
                 Ownership::Ours => self.deleted_crds.push(name),
+                Ownership::Shared(manager) if is_leftover => self.notes.push(format!(
+                    "the CRD {name} and its objects are not deleted, because the field manager {manager:?} owns its spec; if nothing else needs them, run `{}` after the move",
+                    ShellCommand::new("kubectl delete crd").arg(&name)
+                )),
                 Ownership::Shared(manager) => self.notes.push(format!(
                     "the CRD {name} and its objects are not deleted, because the field manager {manager:?} owns its spec"
                 )),
@@ -176,6 +182,10 @@ impl Move {
     /// Something is in the way, or the API server does not answer. Nothing is lost, and another call goes on.
     pub async fn run(&mut self, report: &dyn Fn(&str)) -> Result<(), MoveError> {
         self.crds.create(self.to).await?;
+        // After an interruption, a read-only CRD would also refuse the removal of a finalizer.
+        for name in &self.deleted_crds {
+            self.crds.make_writable(name).await?;
+        }
         for resource in resources(self.to) {
             self.wait_for_writes(&resource, true).await?;
         }
@@ -299,14 +309,15 @@ impl Move {
         let name = original.name_any();
         let all: Api<DynamicObject> = Api::all_with(self.client.clone(), resource);
         let of_original = wanted(original);
-        let copied = original.uid().and_then(|uid| self.copied.get(&uid));
+        let uid = original.uid().unwrap_or_default();
+        let copied = self.copied.get(&uid);
         loop {
             let of_copy = wanted(&copy);
-            let follows = follows_openshift(copy.annotations());
-            if !follows && (of_original == of_copy || copied == Some(&of_original)) {
+            let is_follower = follows(copy.annotations(), &uid);
+            if !is_follower && (of_original == of_copy || copied == Some(&of_original)) {
                 return Ok(copy);
             }
-            if !follows && copied != Some(&of_copy) {
+            if !is_follower && copied != Some(&of_copy) {
                 return Err(MoveError(format!(
                     "{} {name} exists in both API groups, and they differ: delete the one that you do not want with `kubectl delete`, and try again",
                     resource.kind
@@ -314,7 +325,7 @@ impl Move {
             }
             let (spec, annotations) = of_original.clone();
             // A follower keeps the annotations that only it has.
-            let is_kept = |key: &str| key != FOLLOW_OPENSHIFT && (follows || !is_setting(key));
+            let is_kept = |key: &str| key != FOLLOW_OPENSHIFT && (is_follower || !is_setting(key));
             copy.annotations_mut().retain(|key, _| is_kept(key));
             copy.annotations_mut().extend(annotations);
             if let (Some(target), Some(spec)) = (copy.data.get_mut("spec"), spec) {

@@ -23,6 +23,7 @@ pub(crate) fn all(
     all.extend(own_node_only(home));
     all.extend(own_token_only(home));
     all.extend(asked_by_a_backup(home, earlier));
+    all.extend(no_conversion(home));
     let pods = PodPolicy {
         image,
         node_directories,
@@ -147,6 +148,28 @@ fn asked_by_a_backup(home: &str, earlier: Option<&str>) -> [Value; 2] {
             "validations": [validation(
                 "variables.now == variables.before",
                 &format!("only the CronJob of a Backup can set the annotation {BACKUP_ANNOTATION}: remove the annotation"),
+            )],
+        }),
+    )
+}
+
+/// The operator updates the CRD of `OffsiteTarget`. A conversion webhook there could rewrite the
+/// destination and the recipients of off-site backups.
+fn no_conversion(home: &str) -> [Value; 2] {
+    policy(
+        "etcd-lifeboat-no-conversion",
+        json!({
+            "failurePolicy": "Fail",
+            "matchConstraints": {"resourceRules": [{
+                "apiGroups": ["apiextensions.k8s.io"],
+                "apiVersions": ["*"],
+                "operations": ["CREATE", "UPDATE"],
+                "resources": ["customresourcedefinitions"],
+            }]},
+            "matchConditions": [{"name": "the-operator", "expression": user(home, OPERATOR_ACCOUNT)}],
+            "validations": [validation(
+                "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'",
+                "a CRD that the operator of etcd-lifeboat writes must not have a conversion webhook",
             )],
         }),
     )
