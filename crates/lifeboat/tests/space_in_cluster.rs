@@ -8,13 +8,16 @@
 
 mod operated;
 
+use backup_store::repository::Repository;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::Request;
 use operated::node::{command, text, told, wait_until};
 use operated::pages::page;
 use operated::{Operated, Operator, get, kubectl_lifeboat, kubectl_lifeboat_as, small_cluster};
 use serde_json::{Value, json};
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use tokio::net::TcpSocket;
 
 const QUOTA_MIB: usize = 32;
@@ -357,17 +360,27 @@ fn the_command_on_a_node_deletes_reports_as_its_administrator_through_the_local_
     let backups = root.join("var/lib/etcd-auto-backup");
     let place = ["--host-root", text(root), "--backup-path", text(&backups)];
     let yes = ["--yes", "--watch-for=1s", "--min-free=1"];
-    let delete = || {
-        let output = command(&[&DELETE[..], &place, &yes].concat())
-            // It is for another cluster.
-            .env("KUBECONFIG", "/nowhere")
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{}", told(&output));
-        assert!(reports(&cluster).is_empty());
-    };
-    delete();
-    // Deleting also works long before etcd is full.
+    let mut delete = command(&[&DELETE[..], &place, &yes].concat());
+    // It is for another cluster.
+    delete.env("KUBECONFIG", "/nowhere");
+    let output = delete.output().unwrap();
+    assert!(output.status.success(), "{}", told(&output));
+    assert!(reports(&cluster).is_empty());
+
+    // Deleting also works long before etcd is full, but keeps what is written after the count.
     assert!(create(&cluster, 0));
-    delete();
+    let repository = Repository::open(&backups).unwrap();
+    let mut lock = Some(wait_until("the lock", || repository.lock().ok()));
+    delete.stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut child = delete.spawn().unwrap();
+    let mut log = String::new();
+    for line in BufReader::new(child.stderr.take().unwrap()).lines() {
+        log += &(line.unwrap() + "\n");
+        if lock.is_some() && log.contains("waiting for a backup") {
+            assert!(create(&cluster, 1));
+            lock = None;
+        }
+    }
+    assert!(child.wait().unwrap().success(), "{log}");
+    assert_eq!(reports(&cluster), ["policyreport.wgpolicyk8s.io/report-1"]);
 }
