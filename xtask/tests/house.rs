@@ -304,7 +304,7 @@ fn no_file_of_a_crate_uses_a_file_that_uses_it() {
 }
 
 /// What each crate of the product uses, as the map in ARCHITECTURE.md shows it. An arrow that follows from others is not drawn there.
-const ARROWS: [(&str, &[&str]); 12] = [
+const ARROWS: [(&str, &[&str]); 13] = [
     ("shell-command", &[]),
     ("etcd-file", &[]),
     ("change-log", &["etcd-file"]),
@@ -334,6 +334,7 @@ const ARROWS: [(&str, &[&str]); 12] = [
         "offsite",
         &["backup-plan", "backup-store", "etcd-file", "shell-command"],
     ),
+    ("kubeconfig", &[]),
     ("operator", &["backup-plan", "cluster-api", "shell-command"]),
     ("upgrade-check", &["kubernetes-objects", "shell-command"]),
     (
@@ -342,6 +343,7 @@ const ARROWS: [(&str, &[&str]); 12] = [
             "backup-plan",
             "backup-store",
             "cluster-api",
+            "kubeconfig",
             "kubernetes-objects",
             "offsite",
             "operator",

@@ -8,6 +8,8 @@ mod commands;
 mod document;
 mod http;
 mod memory;
+#[cfg(feature = "kubernetes")]
+mod remote_process;
 mod sandbox;
 mod server;
 #[cfg(feature = "kubernetes")]

@@ -1,12 +1,14 @@
 //! Runs a command in the pod of a node's backup server, as `kubectl exec` does. So nothing on the node listens on the network, and
 //! the cluster's RBAC decides who can run it.
 
+use crate::remote_process::RemoteProcess;
 use anyhow::{Context, anyhow, bail, ensure};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::Client;
-use kube::api::{Api, AttachParams, AttachedProcess};
+use kube::api::AttachParams;
+use kube::core::Request;
 use operator::api_error_message;
 use operator::cluster::server_pods::{self, ServerPod};
 use operator::names::REPOSITORY;
@@ -61,8 +63,6 @@ const MAX_COMPLAINT_BYTES: u64 = 4096;
 const MAX_WORD_BYTES: usize = 4096;
 const MAX_RESULT_BYTES: usize = 16 << 20;
 const LOST: &str = "the connection to the API server was lost";
-/// Buffer for messages, large enough not to block the data.
-const STDERR_BYTES: usize = 1 << 16;
 
 /// Finds the pod of the node's backup server.
 pub(crate) async fn find(client: &Client, node: &str) -> anyhow::Result<ServerPod> {
@@ -84,21 +84,18 @@ pub(crate) async fn start(
     pod: &ServerPod,
     directory: &str,
     command: &[&str],
-) -> anyhow::Result<AttachedProcess> {
+) -> anyhow::Result<RemoteProcess> {
     let path = format!("--backup-path={directory}");
     let mut whole = vec!["/etcd-lifeboat"];
     whole.extend(command);
     whole.insert(2, &path);
-    let pods: Api<k8s_openapi::api::core::v1::Pod> =
-        Api::namespaced(client.clone(), &pod.namespace);
-    let params = AttachParams::default()
-        .container(pod.container)
-        .stdin(false)
-        .max_stdout_buf_size(CHUNK_BYTES)
-        .max_stderr_buf_size(STDERR_BYTES);
-    tokio::time::timeout(ANSWER_WITHIN, pods.exec(&pod.name, whole, &params))
+    let pods = Request::new(format!("/api/v1/namespaces/{}/pods", pod.namespace));
+    let params = AttachParams::default().container(pod.container);
+    let request = pods.exec(&pod.name, whole, &params)?;
+    tokio::time::timeout(ANSWER_WITHIN, client.connect(request))
         .await
         .context("the API server does not answer")?
+        .map(RemoteProcess::new)
         .map_err(|error| {
             let what = "cannot run a command in the pod of the backup server";
             anyhow!("{what}: {}", api_error_message(&error))
@@ -108,12 +105,9 @@ pub(crate) async fn start(
 /// The status of the command, or `None` if the connection was lost.
 pub(crate) type Ending = Shared<BoxFuture<'static, Option<Status>>>;
 
-/// Waits for the end of the command. If the connection is lost, the library's streams do not end; only this future does.
-pub(crate) fn ending(process: &mut AttachedProcess) -> Ending {
-    match process.take_status() {
-        Some(status) => status.boxed().shared(),
-        None => std::future::ready(None).boxed().shared(),
-    }
+/// Waits for the end of the command. If the connection is lost, its streams do not end; only this future does.
+pub(crate) fn ending(process: &mut RemoteProcess) -> Ending {
+    process.take_status().boxed().shared()
 }
 
 /// What a command has printed in the end.
@@ -127,7 +121,7 @@ pub(crate) struct Said {
 
 /// Waits for the end of a command that a person watches: `hear` gets each line of its standard error at once.
 pub(crate) async fn watch(
-    process: &mut AttachedProcess,
+    process: &mut RemoteProcess,
     silent_at_most: Duration,
     hear: &dyn Fn(&str),
 ) -> anyhow::Result<Said> {
@@ -193,7 +187,7 @@ fn take_line(line: &str, complaint: &mut Option<String>, hear: &dyn Fn(&str)) {
 
 /// The error message of the command, if it failed.
 pub(crate) async fn complaint(
-    process: &mut AttachedProcess,
+    process: &mut RemoteProcess,
     status: Option<Status>,
     within: Duration,
 ) -> Option<String> {

@@ -6,7 +6,13 @@
     clippy::indexing_slicing
 )]
 
+#[path = "plugin/cases.rs"]
+mod cases;
+#[path = "plugin/connections.rs"]
+mod connections;
 mod operated;
+#[path = "plugin/proxies.rs"]
+mod proxies;
 
 use operated::node::{examples, list, told, wait_until};
 use operated::{Operated, Operator, cluster, get, kubectl_lifeboat, stale};
@@ -113,7 +119,6 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
     let (code, overview) = status(&cluster);
     assert_eq!(code, Some(0), "{overview}");
     assert_eq!(overview["ok"], true);
-    operated::node::interface::assert_has_released_fields("status", &overview);
     for (row, place) in overview["nodes"]
         .as_array()
         .unwrap()

@@ -47,9 +47,22 @@ pub fn connect(config: Config) -> Result<Client, ConnectError> {
 fn connect_within(limits: Limits, mut config: Config) -> Result<Client, Error> {
     // The limits of requests include connecting, and their errors say more. This is for a connection for which no request waits any more.
     config.connect_timeout = Some(limits.write * 2);
-    let client = Client::try_from(config)?;
+    Ok(limited(Client::try_from(config)?, limits))
+}
+
+/// Gives each request of a client a time limit: `timeout`, or else the defaults.
+#[must_use]
+pub fn with_time_limits(client: Client, timeout: Option<Duration>) -> Client {
+    let limits = timeout.map_or(LIMITS, |limit| Limits {
+        read: limit,
+        write: limit,
+    });
+    limited(client, limits)
+}
+
+fn limited(client: Client, limits: Limits) -> Client {
     let namespace = client.default_namespace().to_string();
-    Ok(Client::new(Limited { client, limits }, namespace))
+    Client::new(Limited { client, limits }, namespace)
 }
 
 struct Limited {
@@ -77,7 +90,7 @@ impl Service<Request<Body>> for Limited {
             "the API server does not answer: {} {} has waited for {} s",
             request.method(),
             request.uri().path(),
-            limit.as_secs()
+            limit.as_secs_f32()
         );
         let client = self.client.clone();
         let answer = async move {

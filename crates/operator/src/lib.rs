@@ -23,6 +23,6 @@ pub mod options;
 pub mod run;
 pub mod status;
 
-pub use api_client::{ConnectError, connect};
+pub use api_client::{ConnectError, connect, with_time_limits};
 pub use api_error::api_error_message;
 pub use api_settings::WrongSetting;

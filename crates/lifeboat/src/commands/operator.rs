@@ -79,6 +79,17 @@ pub(crate) struct Args {
 /// Not the port of the backup servers, because they may run on the same node.
 const LISTEN: &str = "127.0.0.1:29380";
 
+async fn connect() -> anyhow::Result<kube::Client> {
+    let settings = kubeconfig::Settings::load(&kubeconfig::Overrides::default())?;
+    if settings.is_in_cluster {
+        // This client reloads the cluster's CA certificate when it is rotated.
+        let config = kube::Config::incluster()?;
+        return operator::connect(config).context("cannot use the connection settings");
+    }
+    let client = kubeconfig::Connection::new(settings)?.client().await?;
+    Ok(operator::with_time_limits(client, None))
+}
+
 /// Runs until a signal to stop, or until its lease is lost.
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let checked = gate(&args.feature_gates).and_then(|gate| {
@@ -122,10 +133,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let ended = runtime.block_on(async {
         let stop = Stop::on_signals().context("cannot listen for signals")?;
-        let config = kube::Config::infer()
-            .await
-            .context("cannot find the cluster: run the operator in a pod, or set KUBECONFIG")?;
-        let client = operator::connect(config).context("cannot use the connection settings")?;
+        let client = connect().await?;
         let state = Arc::new(SharedState::default());
         let metrics = Arc::new(OperatorMetrics(state.clone()));
         tokio::spawn(listener::serve(args.listen, metrics.clone()));

@@ -45,6 +45,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .context("the API server does not answer")?
             .map_err(anyhow::Error::msg)
     })?;
+    // The backup server connects directly, also if this command has used a proxy.
+    let direct = runtime.block_on(async {
+        let version = credential.client()?.apiserver_version().await;
+        version.map_err(|error| operator::api_error_message(&error))
+    });
+    if let Err(problem) = direct {
+        output::note(&format!(
+            "warning: the backup server uses no proxy, and may not reach the API server: {problem}"
+        ));
+    }
     Repository::create(&args.backup_path)?;
     let state = State::beside(&args.backup_path);
     let path = state.credential_path();

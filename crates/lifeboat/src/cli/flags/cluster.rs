@@ -1,108 +1,157 @@
-//! Connects to the Kubernetes cluster that the flags select.
+//! kubectl's connection flags, and the connection that they select.
 
-use crate::cli::output;
-use anyhow::{Context, anyhow};
-use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
+use crate::cli::{duration, output};
 use kube::{Client, Config};
+use kubeconfig::{Connection, Overrides, Settings};
+use std::fmt;
 use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
 
 /// Flags that select the cluster.
-#[derive(Debug, clap::Args)]
+#[derive(Default, clap::Args)]
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct ClusterArgs {
     /// Path of the kubeconfig [default: KUBECONFIG, else ~/.kube/config, else the cluster of this pod]
     #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
+    kubeconfig: Option<String>,
     /// Context of the kubeconfig [default: the current one]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
+    /// User or service account to impersonate. kubectl's other connection flags work too, such as
+    /// --as-group, --server, --token and --request-timeout
+    #[arg(long = "as", value_name = "USER")]
+    as_user: Option<String>,
+
+    // Hidden, because they would be longer than the rest of each command's help.
+    #[arg(long, hide = true, value_name = "GROUP")]
+    as_group: Vec<String>,
+    #[arg(long, hide = true, value_name = "UID")]
+    as_uid: Option<String>,
+    #[arg(long, hide = true, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    as_user_extra: Vec<(String, String)>,
+    #[arg(long = "cluster", hide = true, value_name = "NAME")]
+    cluster_name: Option<String>,
+    #[arg(long = "user", hide = true, value_name = "NAME")]
+    user_name: Option<String>,
+    #[arg(short, long, hide = true, value_name = "URL")]
+    server: Option<String>,
+    #[arg(long, hide = true, value_name = "URL")]
+    proxy_url: Option<String>,
+    #[arg(long, hide = true, value_name = "NAME")]
+    tls_server_name: Option<String>,
+    #[arg(long, hide = true, value_name = "FILE")]
+    certificate_authority: Option<String>,
+    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    insecure_skip_tls_verify: Option<bool>,
+    #[arg(long, hide = true, value_name = "FILE")]
+    client_certificate: Option<String>,
+    #[arg(long, hide = true, value_name = "FILE")]
+    client_key: Option<String>,
+    #[arg(long, hide = true)]
+    token: Option<String>,
+    #[arg(long, hide = true)]
+    username: Option<String>,
+    #[arg(long, hide = true)]
+    password: Option<String>,
+    #[arg(long, hide = true, value_name = "DURATION", value_parser = parse_timeout)]
+    request_timeout: Option<Duration>,
+    // These two have no effect: there is no cache, and responses are never compressed.
+    #[arg(long = "cache-dir", hide = true, value_name = "DIR")]
+    _cache_dir: Option<String>,
+    #[arg(long = "disable-compression", hide = true, num_args = 0..=1, require_equals = true)]
+    _disable_compression: Option<Option<bool>>,
+
+    /// Kept, because a kubeconfig may be a pipe and a credential plugin should run only once.
+    #[arg(skip)]
+    connection: OnceLock<Connection>,
 }
 
-/// The error, without the file's content that the library shows: the file could be a private key.
-fn without_content(error: &KubeconfigError) -> String {
-    match error {
-        KubeconfigError::ReadConfig(error, path) => format!("{}: {error}", path.display()),
-        KubeconfigError::FindPath => "no kubeconfig was found".into(),
-        _ => "the file is not a valid kubeconfig".into(),
+/// Does not show the flags, which can contain secrets.
+impl fmt::Debug for ClusterArgs {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("ClusterArgs")
+            .finish_non_exhaustive()
     }
 }
 
+fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.into(), value.into()))
+}
+
+/// As for kubectl, a number without a unit is in seconds.
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().map(Duration::from_secs);
+    seconds.or_else(|_| duration::parse(text))
+}
+
 impl ClusterArgs {
-    /// The cluster of a kubeconfig, whatever the environment says.
+    /// The cluster of a kubeconfig, whatever `KUBECONFIG` says.
     pub(crate) fn of_file(kubeconfig: PathBuf) -> Self {
         ClusterArgs {
-            kubeconfig: Some(kubeconfig),
-            context: None,
+            kubeconfig: Some(kubeconfig.to_string_lossy().into_owned()),
+            ..ClusterArgs::default()
         }
     }
 
     pub(crate) async fn client(&self) -> anyhow::Result<Client> {
-        Ok(self.config_and_client().await?.1)
+        let client = self.connection()?.client().await?;
+        let timeout = self.request_timeout.filter(|timeout| !timeout.is_zero());
+        Ok(operator::with_time_limits(client, timeout))
     }
 
     /// The client, and how it connects.
     pub(crate) async fn config_and_client(&self) -> anyhow::Result<(Config, Client)> {
-        let config = self.config().await?;
-        let client = operator::connect(config.clone()).context("cannot use the kubeconfig")?;
-        Ok((config, client))
+        let config = self.connection()?.settings().config.clone();
+        Ok((config, self.client().await?))
     }
 
     /// Which cluster that is, for a person who is about to change it.
     pub(crate) async fn described(&self) -> String {
-        let kubeconfig = match &self.kubeconfig {
-            Some(path) => Kubeconfig::read_from(path),
-            None => Kubeconfig::read(),
+        let Ok(settings) = self.connection().map(Connection::settings) else {
+            return "Cluster at an unknown address".into();
         };
-        let current = kubeconfig.ok().and_then(|all| all.current_context);
-        let context = self.context.clone().or(current);
-        let address = match self.config().await {
-            Ok(config) => config.cluster_url.to_string(),
-            Err(_) => "an unknown address".into(),
-        };
+        // These flags select another cluster than that of the context.
+        let is_of_context = self.cluster_name.is_none() && self.server.is_none();
+        let context = settings.context.as_ref().filter(|_| is_of_context);
         let context = context.map_or_else(String::new, |context| format!(" {context}"));
+        let address = &settings.config.cluster_url;
         output::one_line(&format!("Cluster{context} at {address}"))
     }
 
-    async fn config(&self) -> anyhow::Result<Config> {
-        if self.kubeconfig.is_none() && self.context.is_none() {
-            // Not with the library's own function: its error shows a part of a file that is not a valid kubeconfig.
-            let config = match Kubeconfig::read() {
-                Ok(kubeconfig) => {
-                    let options = KubeConfigOptions::default();
-                    Config::from_custom_kubeconfig(kubeconfig, &options)
-                        .await
-                        .context("cannot use the current context of the kubeconfig")?
-                }
-                Err(error) => Config::incluster().map_err(|_| {
-                    anyhow!(
-                        "cannot find the cluster: {}; run the command in a pod, or set KUBECONFIG",
-                        without_content(&error)
-                    )
-                })?,
-            };
-            return Ok(config);
+    fn connection(&self) -> Result<&Connection, kubeconfig::Error> {
+        if let Some(connection) = self.connection.get() {
+            return Ok(connection);
         }
-        let kubeconfig = match &self.kubeconfig {
-            Some(path) => Kubeconfig::read_from(path).map_err(|error| {
-                anyhow!(
-                    "cannot read the kubeconfig {}: {}",
-                    path.display(),
-                    without_content(&error)
-                )
-            })?,
-            None => Kubeconfig::read().map_err(|error| {
-                anyhow!("cannot read the kubeconfig: {}", without_content(&error))
-            })?,
-        };
-        let options = KubeConfigOptions {
-            context: self.context.clone(),
-            ..KubeConfigOptions::default()
-        };
-        Config::from_custom_kubeconfig(kubeconfig, &options)
-            .await
-            .with_context(|| match &self.context {
-                Some(context) => format!("cannot use context {context:?} of the kubeconfig"),
-                None => "cannot use the current context of the kubeconfig".into(),
-            })
+        let connection = Connection::new(Settings::load(&self.overrides())?)?;
+        Ok(self.connection.get_or_init(|| connection))
+    }
+
+    fn overrides(&self) -> Overrides {
+        // For kubectl, an empty value such as that of `--context "$UNSET"` is no value.
+        let text = |flag: &Option<String>| flag.clone().filter(|value| !value.is_empty());
+        let path = |flag: &Option<String>| text(flag).map(PathBuf::from);
+        Overrides {
+            kubeconfig: path(&self.kubeconfig),
+            context: text(&self.context),
+            cluster: text(&self.cluster_name),
+            user: text(&self.user_name),
+            server: text(&self.server),
+            proxy_url: text(&self.proxy_url),
+            tls_server_name: text(&self.tls_server_name),
+            certificate_authority: path(&self.certificate_authority),
+            insecure_skip_tls_verify: self.insecure_skip_tls_verify.unwrap_or_default(),
+            client_certificate: path(&self.client_certificate),
+            client_key: path(&self.client_key),
+            token: text(&self.token),
+            username: text(&self.username),
+            password: text(&self.password),
+            as_user: text(&self.as_user),
+            as_uid: text(&self.as_uid),
+            as_groups: self.as_group.clone(),
+            as_user_extra: self.as_user_extra.clone(),
+        }
     }
 }

@@ -1,0 +1,114 @@
+//! Builds Kubernetes clients from the settings.
+
+use crate::credentials::{Credential, Credentials};
+use crate::error::Error;
+use crate::settings::Settings;
+use crate::tls::{Verifier, client_config};
+use crate::transport::{Transport, transport};
+use http::header::AUTHORIZATION;
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use kube::Client;
+use kube::client::retry::RetryPolicy;
+use kube::client::{Body, ConfigExt};
+use rustls::sign::CertifiedKey;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+use tower::{BoxError, ServiceBuilder};
+
+/// The way to one API server. Its clients share the credentials, so a credential plugin runs once.
+#[derive(Clone)]
+pub struct Connection {
+    settings: Arc<Settings>,
+    verifier: Arc<Verifier>,
+    credentials: Arc<Credentials>,
+}
+
+/// The open connections of a client, and the client certificate that they were made with.
+struct Pool {
+    certificate: Option<Arc<CertifiedKey>>,
+    transport: Transport,
+}
+
+impl Connection {
+    /// Loads the certificates. It does not contact the server.
+    ///
+    /// # Errors
+    /// The client certificate or its key cannot be used.
+    pub fn new(settings: Settings) -> Result<Self, Error> {
+        let config = &settings.config;
+        let verifier = if config.accept_invalid_certs {
+            Verifier::insecure()
+        } else {
+            let roots = config.root_cert.clone();
+            Verifier::new(roots.map(|roots| roots.into_iter().map(Into::into).collect()))
+        };
+        let credentials = Credentials::new(settings.user.clone(), settings.cluster.clone())?;
+        Ok(Connection {
+            settings: Arc::new(settings),
+            verifier,
+            credentials: Arc::new(credentials),
+        })
+    }
+
+    #[must_use]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// A client with its own TCP connections. The credentials are obtained first, so that an
+    /// interactive login does not count against the time limit of a request.
+    ///
+    /// # Errors
+    /// There are no usable credentials, or a setting is invalid.
+    pub async fn client(&self) -> Result<Client, Error> {
+        let config = &self.settings.config;
+        let pool = Arc::new(Mutex::new(self.pool(&self.credentials.get().await?)?));
+        let impersonation = config
+            .extra_headers_layer()
+            .map_err(|_| Error::invalid("the impersonation", "it contains a control character"))?;
+        let this = self.clone();
+        let service = ServiceBuilder::new()
+            .layer(config.base_uri_layer())
+            .retry(RetryPolicy::server_retry())
+            .layer(impersonation)
+            .service_fn(move |request| this.clone().send(pool.clone(), request));
+        Ok(Client::new(service, &config.default_namespace))
+    }
+
+    fn pool(&self, credential: &Credential) -> Result<Pool, Error> {
+        let certificate = credential.certificate.clone();
+        let tls = client_config(self.verifier.clone(), certificate.clone())?;
+        let server_name = self.settings.config.tls_server_name.as_deref();
+        let transport = transport(&tls, server_name, self.settings.proxy.clone())?;
+        Ok(Pool {
+            certificate,
+            transport,
+        })
+    }
+
+    async fn send(
+        self,
+        pool: Arc<Mutex<Pool>>,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, BoxError> {
+        let credential = self.credentials.get().await?;
+        let transport = {
+            let mut pool = pool.lock().await;
+            // A renewed certificate takes effect only on new connections.
+            let [old, new] = [&pool.certificate, &credential.certificate];
+            if old.as_ref().map(|key| &key.cert) != new.as_ref().map(|key| &key.cert) {
+                *pool = self.pool(&credential)?;
+            }
+            pool.transport.clone()
+        };
+        if let Some(value) = credential.authorization.clone() {
+            request.headers_mut().insert(AUTHORIZATION, value);
+        }
+        let response = transport.request(request).await?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            self.credentials.expire(&credential).await;
+        }
+        Ok(response)
+    }
+}

@@ -1,0 +1,53 @@
+//! Why there is no connection.
+//!
+//! No variant contains a token, a key, a proxy's credentials, the arguments or environment of a
+//! credential plugin, or text from a file that could not be parsed.
+
+use std::io;
+use std::path::PathBuf;
+
+/// Why the connection settings cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error("cannot read {what} {}: {error}", path.display())]
+    Read {
+        what: &'static str,
+        path: PathBuf,
+        error: io::Error,
+    },
+    #[error("{} is not a valid kubeconfig{}", path.display(), line.map(|line| format!(" (line {line})")).unwrap_or_default())]
+    Syntax { path: PathBuf, line: Option<u64> },
+    #[error("cannot find the cluster: no kubeconfig at {0}; set KUBECONFIG or use --kubeconfig")]
+    NoKubeconfig(String),
+    #[error("cannot find the cluster: the kubeconfig has no current context; use --context")]
+    NoContext,
+    #[error("the kubeconfig has no {kind} {name:?}")]
+    NotFound { kind: &'static str, name: String },
+    #[error("the cluster {0:?} of the kubeconfig has no server")]
+    NoServer(String),
+    #[error("the server is not the URL of an API server: write https://{0}")]
+    Server(String),
+    #[error("{field} is not valid: {problem}")]
+    Invalid {
+        field: &'static str,
+        problem: &'static str,
+    },
+    #[error("cannot set up TLS: {0}")]
+    Tls(#[from] rustls::Error),
+    #[error("the credential plugin {command} {problem}")]
+    Plugin { command: String, problem: String },
+    #[error("cannot refresh the OIDC token: {0}")]
+    Oidc(String),
+    #[error(
+        "the auth-provider {0:?} has been removed from kubectl: use a credential plugin such as \
+         gke-gcloud-auth-plugin or kubelogin"
+    )]
+    AuthProvider(String),
+}
+
+impl Error {
+    pub(crate) fn invalid(field: &'static str, problem: &'static str) -> Self {
+        Error::Invalid { field, problem }
+    }
+}

@@ -1,0 +1,102 @@
+//! The client's side of `pods/exec` over a WebSocket.
+//!
+//! kube-rs has its own, but it pings only every 60 s. Load balancers in front of API servers close
+//! idle connections sooner, and a node is silent during a backup or a defragmentation. The pings
+//! are answered by Kubernetes, so this works with every version of the backup server.
+
+use futures::{SinkExt, StreamExt};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
+use kube::client::Connection;
+use std::time::Duration;
+use tokio::io::{AsyncWriteExt, ReadHalf, SimplexStream, WriteHalf, simplex};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio_tungstenite::tungstenite::Message;
+
+/// As kubectl (client-go: `tools/remotecommand/websocket.go`).
+const PING_AFTER: Duration = Duration::from_secs(5);
+const STDOUT_BYTES: usize = 1 << 18;
+/// Large enough that unread messages do not block the data.
+const STDERR_BYTES: usize = 1 << 16;
+// The first byte of each message (apimachinery: `pkg/util/remotecommand/constants.go`).
+const STDOUT_CHANNEL: u8 = 1;
+const STDERR_CHANNEL: u8 = 2;
+const STATUS_CHANNEL: u8 = 3;
+
+/// A command that runs in a pod. Dropping it closes the connection.
+///
+/// Its streams end only after its status has arrived, so that a lost connection cannot be mistaken
+/// for the end of the output.
+pub(crate) struct RemoteProcess {
+    stdout: Option<ReadHalf<SimplexStream>>,
+    stderr: Option<ReadHalf<SimplexStream>>,
+    status: Option<oneshot::Receiver<Status>>,
+    task: JoinHandle<()>,
+}
+
+impl RemoteProcess {
+    pub(crate) fn new(connection: Connection) -> Self {
+        let (stdout, mut to_stdout) = simplex(STDOUT_BYTES);
+        let (stderr, mut to_stderr) = simplex(STDERR_BYTES);
+        let (to_status, status) = oneshot::channel();
+        let task = tokio::spawn(async move {
+            if let Some(status) = receive(connection, &mut to_stdout, &mut to_stderr).await {
+                let _ = to_status.send(status);
+                let _ = to_stdout.shutdown().await;
+                let _ = to_stderr.shutdown().await;
+            }
+        });
+        RemoteProcess {
+            stdout: Some(stdout),
+            stderr: Some(stderr),
+            status: Some(status),
+            task,
+        }
+    }
+
+    pub(crate) fn stdout(&mut self) -> Option<ReadHalf<SimplexStream>> {
+        self.stdout.take()
+    }
+
+    pub(crate) fn stderr(&mut self) -> Option<ReadHalf<SimplexStream>> {
+        self.stderr.take()
+    }
+
+    /// Resolves to the command's status, or to `None` if the connection was lost.
+    pub(crate) fn take_status(&mut self) -> impl Future<Output = Option<Status>> + use<> {
+        let status = self.status.take();
+        async { status?.await.ok() }
+    }
+}
+
+impl Drop for RemoteProcess {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn receive(
+    connection: Connection,
+    stdout: &mut WriteHalf<SimplexStream>,
+    stderr: &mut WriteHalf<SimplexStream>,
+) -> Option<Status> {
+    let mut socket = connection.into_stream();
+    loop {
+        // Ping only while nothing arrives. A server that has written everything and closed its
+        // socket answers a ping with a reset, which discards the output that is still under way.
+        let Ok(message) = tokio::time::timeout(PING_AFTER, socket.next()).await else {
+            socket.send(Message::Ping(Vec::new().into())).await.ok()?;
+            continue;
+        };
+        let Message::Binary(bytes) = message?.ok()? else {
+            continue;
+        };
+        match bytes.split_first() {
+            None | Some((_, [])) => {}
+            Some((&STDOUT_CHANNEL, data)) => stdout.write_all(data).await.ok()?,
+            Some((&STDERR_CHANNEL, data)) => stderr.write_all(data).await.ok()?,
+            Some((&STATUS_CHANNEL, data)) => return serde_json::from_slice(data).ok(),
+            Some(_) => {}
+        }
+    }
+}
