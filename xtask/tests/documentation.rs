@@ -74,6 +74,8 @@ fn the_page_of_all_commands_has_each_released_one() {
     let page = read("docs/commands.md");
     let commands = released["commands"].as_object().unwrap().keys();
     let missing: Vec<_> = commands
+        // Neither subcommands nor those of the plugin have rows of their own.
+        .filter(|name| !name.is_empty() && !name.contains(' '))
         .filter(|name| !page.contains(&format!("| `{name}` |")))
         .collect();
     assert!(missing.is_empty(), "{missing:?}");

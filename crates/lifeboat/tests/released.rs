@@ -1,8 +1,7 @@
-//! What people have from a released version keeps working: backups on their disks, and scripts, dashboards and manifests that they wrote.
+//! What people have from a released version keeps working: the data on their disks, and their
+//! scripts, dashboards and manifests.
 //!
-//! `released/interface.json` is the interface of version 0.1.0 (commit 3a4cf10), and `released/version-N` holds backups with records of
-//! version N, as the programs of commits e73d28f (1) and 3a4cf10 (2) wrote them. `released/changes-1` has a change log of version 1 of its format, whose
-//! first commit is 2a84654. All of them only grow.
+//! `released/` holds what released binaries wrote, and only grows. CONTRIBUTING.md lists the commits.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -10,14 +9,17 @@
     clippy::indexing_slicing
 )]
 
-mod node;
+mod full;
+mod interface;
+mod operated;
 
-use node::interface::{assert_has_released_fields, interface, strings};
+use backup_plan::logbook::{At, Day, Event};
+use backup_plan::restore::journal::Journal;
 use node::restoring::start_restored;
 use node::{assert_all_whole, backup_once, lifeboat, list, names, text, told};
+use operated::node;
 use rstest::rstest;
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
@@ -139,88 +141,83 @@ fn a_change_log_of_a_released_version_leads_to_any_moment() {
     }
 }
 
-#[test]
-fn each_command_and_flag_of_a_released_version_is_still_there() {
-    let interface = interface();
-    let mut missing = Vec::new();
-    for (command, flags) in interface["commands"].as_object().unwrap() {
-        let help = lifeboat(&[command, "--help"]);
-        let help = told(&help);
-        let words: BTreeSet<_> = help
-            .split(|c: char| !(c.is_ascii_alphanumeric() || c == '-'))
-            .collect();
-        let gone = strings(flags)
-            .into_iter()
-            .filter(|flag| !words.contains(flag));
-        missing.extend(gone.map(|flag| format!("{command} {flag}")));
-    }
-    assert_eq!(missing, [""; 0]);
-}
-
-#[test]
-fn scripts_find_each_field_of_json_that_a_released_version_has_written() {
-    let dir = TempDir::new().unwrap();
-    let repository = backups_of(2, dir.path());
-    let all = names(&repository, "backup");
-    let [newest, oldest] = [0, 1].map(|at| repository.join(&all[at]));
-    let [newest, oldest] = [text(&newest), text(&oldest)];
-    let [data_dir, place] = [dir.path().join("etcd"), repository.clone()];
-    let runs: [(&str, &[&str]); 5] = [
-        ("list", &["--backup-path", text(&place)]),
-        ("verify", &[oldest]),
-        ("diff", &[newest, oldest]),
-        ("restore", &[oldest, "--data-dir", text(&data_dir)]),
-        (
-            "prune-backups",
-            &["--backup-path", text(&place), "--type=None"],
-        ),
-    ];
-    for (command, args) in runs {
-        let output = lifeboat(&[&[command, "--output=json"], args].concat());
-        assert!(output.status.success(), "{command}: {}", told(&output));
-        assert_has_released_fields(command, &serde_json::from_slice(&output.stdout).unwrap());
-    }
-}
-
-#[test]
-fn dashboards_alerts_and_objects_of_a_released_version_are_still_there() {
-    let interface = interface();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap();
-    // Other tests compare this page with what the programs serve.
-    let metrics = read("docs/metrics.md");
-    for name in strings(&interface["metrics"]) {
-        assert!(metrics.contains(&format!("`{name}")), "{name}");
-    }
-    let manifests = lifeboat(&[
-        "manifests",
-        "--monitoring",
-        "--image",
-        "registry.example/a:1",
-    ]);
-    let manifests = String::from_utf8(manifests.stdout).unwrap();
-    let [on_nodes, in_clusters] = ["node", "cluster"].map(|at| strings(&interface["alerts"][at]));
-    for (alerts, text) in [
-        (on_nodes, &read("deploy/prometheus/alerts.yaml")),
-        (in_clusters, &manifests),
-    ] {
-        for alert in alerts {
-            assert!(text.contains(&format!("alert: {alert}\n")), "{alert}");
+/// Whether `now` has every field of `stored` with the same value. It may have more.
+fn contains(now: &Value, stored: &Value) -> bool {
+    match stored {
+        Value::Object(fields) => fields
+            .iter()
+            .all(|(name, value)| contains(&now[name], value)),
+        Value::Array(items) => {
+            now.as_array().map(Vec::len) == Some(items.len())
+                && items
+                    .iter()
+                    .enumerate()
+                    .all(|(at, item)| contains(&now[at], item))
         }
+        _ => now == stored,
     }
-    // An object that has another name now would stay in the cluster after an upgrade, beside the new one.
-    let objects: BTreeSet<String> = manifests
-        .split("---\n")
-        .filter(|object| !object.trim().is_empty())
-        .map(|object| {
-            let object: Value = serde_saphyr::from_str(object).unwrap();
-            let metadata = &object["metadata"];
-            let parts = [&object["kind"], &metadata["namespace"], &metadata["name"]];
-            let parts: Vec<_> = parts.into_iter().filter_map(Value::as_str).collect();
-            parts.join("/")
-        })
+}
+
+#[test]
+fn a_logbook_of_a_released_version_is_read_completely() {
+    let dir = TempDir::new().unwrap();
+    let repository = sample("logbook-1", dir.path());
+    let stored = std::fs::read_to_string(repository.join(".logbook.jsonl")).unwrap();
+    let args = ["logbook", "--backup-path", text(&repository)];
+    let printed = told(&lifeboat(&[&args[..], &["--output=json"]].concat()));
+    assert_eq!(printed.lines().count(), stored.lines().count(), "{printed}");
+    for (line, printed) in stored.lines().zip(printed.lines()) {
+        let stored: Value = serde_json::from_str(line).unwrap();
+        assert!(
+            contains(&printed.parse::<Value>().unwrap(), &stored),
+            "{printed}"
+        );
+        // The command prints lines that it does not understand too, so check that this one is.
+        let understood = if stored["kind"] == "day" {
+            let mut day: Day = serde_json::from_str(line).unwrap();
+            day.other.retain(|name, _| name == "at" || name == "kind");
+            serde_json::to_value(day)
+        } else {
+            serde_json::to_value(serde_json::from_str::<At<Event>>(line).unwrap())
+        };
+        assert!(contains(&understood.unwrap(), &stored), "{line}");
+    }
+
+    // One day is stored as a summary, the other as single events. Both have 3 backups, 1 failed
+    // run and 1 upload.
+    let table = lifeboat(&args);
+    assert!(
+        table.status.success() && table.stderr.is_empty(),
+        "{}",
+        told(&table)
+    );
+    let table = told(&table);
+    let counts = table.lines().skip(1).map(|row| {
+        let cells: Vec<_> = row.split_whitespace().take(4).collect();
+        cells.join(" ")
+    });
+    assert_eq!(
+        counts.collect::<Vec<_>>(),
+        ["2026-12-26 3 1 1", "2026-12-25 3 1 1"],
+        "{table}"
+    );
+}
+
+#[test]
+fn restore_journals_of_a_released_version_are_read_completely() {
+    let dir = TempDir::new().unwrap();
+    let files: Vec<_> = sample("journal-1", dir.path())
+        .read_dir()
+        .unwrap()
         .collect();
-    for object in strings(&interface["objects"]) {
-        assert!(objects.contains(object), "{object}");
+    assert!(!files.is_empty());
+    for file in files {
+        let path = file.unwrap().path();
+        let bytes = std::fs::read(&path).unwrap();
+        let journal =
+            Journal::from_json(&bytes).unwrap_or_else(|error| panic!("{path:?}: {error}"));
+        let understood = serde_json::to_value(journal).unwrap();
+        let stored: Value = serde_json::from_slice(&bytes).unwrap();
+        assert!(contains(&understood, &stored), "{path:?}: {understood:#}");
     }
 }

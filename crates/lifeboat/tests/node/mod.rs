@@ -2,7 +2,6 @@
 #![allow(dead_code, missing_docs)]
 
 pub(crate) mod clock;
-pub(crate) mod interface;
 pub(crate) mod on_disk;
 pub(crate) mod restoring;
 pub(crate) mod stage;
