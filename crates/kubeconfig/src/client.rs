@@ -6,7 +6,7 @@ use crate::settings::Settings;
 use crate::tls::{Verifier, client_config};
 use crate::transport::{Transport, transport};
 use http::header::AUTHORIZATION;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use kube::Client;
 use kube::client::retry::RetryPolicy;
@@ -54,6 +54,24 @@ impl Connection {
     #[must_use]
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// The same credentials for another address of the cluster, without a proxy.
+    #[must_use]
+    pub fn direct_to(&self, url: Uri) -> Self {
+        let mut settings = Settings::clone(&self.settings);
+        let config = &mut settings.config;
+        // The certificate is known to be valid for the configured address, but not for every other.
+        if config.tls_server_name.is_none() {
+            let host = config.cluster_url.host();
+            config.tls_server_name = host.map(|host| host.trim_matches(['[', ']']).into());
+        }
+        config.cluster_url = url;
+        settings.proxy = None;
+        Connection {
+            settings: Arc::new(settings),
+            ..self.clone()
+        }
     }
 
     /// A client with its own TCP connections. The credentials are obtained first, so that an

@@ -34,6 +34,7 @@ pub struct Overrides {
 }
 
 /// Where to connect, and as whom.
+#[derive(Clone)]
 pub struct Settings {
     /// The server, its CA certificates, the default namespace and the user to impersonate. It
     /// contains no credentials.

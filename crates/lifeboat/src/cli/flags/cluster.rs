@@ -102,7 +102,13 @@ impl ClusterArgs {
         Ok(operator::with_time_limits(client, timeout))
     }
 
-    /// The client, and how it connects.
+    /// A client with the same credentials for one particular API server of the cluster.
+    pub(crate) async fn client_at(&self, url: &str) -> anyhow::Result<Client> {
+        let connection = self.connection()?.direct_to(url.parse()?);
+        Ok(operator::with_time_limits(connection.client().await?, None))
+    }
+
+    /// The client, and its server and namespace. The `Config` contains no credentials.
     pub(crate) async fn config_and_client(&self) -> anyhow::Result<(Config, Client)> {
         let config = self.connection()?.settings().config.clone();
         Ok((config, self.client().await?))

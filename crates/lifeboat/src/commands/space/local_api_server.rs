@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow};
 use backup_plan::platform::Platform;
 use backup_plan::platform::control_plane::OwnApiServer;
 use backup_store::node::host_root::HostRoot;
-use kube::{Client, Config};
+use kube::Client;
 use std::path::Path;
 use std::time::Duration;
 
@@ -27,12 +27,12 @@ pub(super) async fn connect(
     let file = file
         .context("this node has no kubeconfig at a known place: name one with --kubeconfig FILE")?;
     let cluster = ClusterArgs::of_file(file);
-    let (config, client) = cluster.config_and_client().await?;
+    let client = cluster.client().await?;
     if kubeconfig.is_none()
         && let Some(local) = OwnApiServer::from_manifest(root)
     {
         let url = output::one_line(&local.url);
-        match connect_at(config, &local.url).await {
+        match connect_at(&cluster, &local.url).await {
             Ok(client) => return Ok((client, format!("Cluster of this node at {url}"))),
             Err(problem) => output::note(&format!(
                 "cannot use the API server of this node at {url}: {}; using the address in the kubeconfig instead",
@@ -43,15 +43,8 @@ pub(super) async fn connect(
     Ok((client, cluster.described().await))
 }
 
-async fn connect_at(mut config: Config, url: &str) -> anyhow::Result<Client> {
-    // The certificate is known to be valid for the shared address, but not for every local one.
-    if config.tls_server_name.is_none() {
-        let host = config.cluster_url.host();
-        config.tls_server_name = host.map(|host| host.trim_matches(['[', ']']).into());
-    }
-    config.cluster_url = url.parse()?;
-    config.proxy_url = None;
-    let client = operator::connect(config)?;
+async fn connect_at(cluster: &ClusterArgs, url: &str) -> anyhow::Result<Client> {
+    let client = cluster.client_at(url).await?;
     tokio::time::timeout(ANSWER_WITHIN, client.apiserver_version())
         .await
         .context("it does not answer")?
