@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .build_server(false)
         .bytes(".etcdserverpb.SnapshotResponse")
+        .bytes(".etcdserverpb.Event")
         .compile_fds(descriptors)?;
     Ok(())
 }

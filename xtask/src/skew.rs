@@ -42,6 +42,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     run_command(
         cargo()
             .args(["test", "-p", "lifeboat", "--test", "skew"])
+            .args(["--test", "change_log"])
             .env(
                 "LIFEBOAT_TEST_OTHER_PROGRAM",
                 built.join("debug/etcd-lifeboat"),

@@ -7,6 +7,8 @@
 )]
 
 mod logged;
+#[path = "change_log/watch.rs"]
+mod watch;
 
 use backup_store::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, Taken};
 use backup_store::progress::Silent;

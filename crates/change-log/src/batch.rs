@@ -1,9 +1,9 @@
-//! The newest changes of a database. Its records are ordered by revision, so they are at its right edge, and the work grows with the changes and not
-//! with the database.
+//! A batch is the set of consecutive changes that becomes one segment. Changes read from a database and
+//! changes received from a watch both pass through it, so both produce the same records.
 
 use crate::Position;
-use crate::database::{Database, EdgeError, append_stored, read_key};
-use crate::head::{Head, LastRecord, Mark, VERSION};
+use crate::database::{Database, EdgeError, append_stored};
+use crate::head::{Head, LastRecord, Mark, Progress, VERSION};
 use crate::name::Life;
 use crate::places::{NewestRecord, Places};
 use crate::record::{Kind, Record};
@@ -11,40 +11,54 @@ use crate::writer::SegmentWriter;
 use etcd_file::Failure;
 use etcd_file::bolt::Value;
 use etcd_file::mvcc::{KeyValue, RecordKey, Revision};
-use jiff::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::ops::Range;
 
-/// More changes go into several segments.
-const BATCH_BYTES: usize = 6 << 20;
-/// The place of a record that is missing.
-const NONE: Revision = Revision { main: 0, sub: 0 };
+/// The memory that one batch may use.
+pub(crate) const MAX_BATCH_BYTES: usize = 6 << 20;
+/// The memory that a change needs in addition to its record, allowing for the growth of a vector.
+const ITEM_BYTES: usize = 2 * size_of::<Item>();
 
-/// A record of a batch.
-#[derive(Clone)]
+/// One change in a batch. The ranges refer to `Batch::bytes`.
 struct Item {
     revision: Revision,
     kind: Kind,
-    /// Where the record is in the bytes of the batch. A record from before the changes is read when it is written.
-    stored: Option<Range<usize>>,
-    /// Where its key is there.
+    stored: Range<usize>,
     key: Range<usize>,
 }
 
-/// How the changes of a database are written.
+/// Options for writing a segment.
 #[derive(Debug, Clone, Copy)]
 pub struct Writing<'w> {
-    /// When the database was as it is.
-    pub now: Timestamp,
-    /// Keys that begin with one of these are left out.
+    /// Keys with one of these prefixes are omitted.
     pub left_out: &'w [String],
-    /// Of the compression.
+    /// The zstd compression level.
     pub level: i32,
 }
 
-/// Changes that go into one segment.
-pub(crate) struct Batch<'d, 'f> {
-    database: &'d Database<'f>,
+/// The parts of a segment's head that the changes themselves do not determine.
+pub(crate) struct Origin {
+    pub(crate) life: Life,
+    pub(crate) marks: Vec<Mark>,
+    pub(crate) progress: Progress,
+}
+
+/// Supplies what a segment contains in addition to its changes.
+pub(crate) trait Lookup {
+    /// The record that `key` had at `revision`, if it is still available.
+    fn record(
+        &mut self,
+        key: &[u8],
+        revision: Revision,
+    ) -> Result<Option<(Kind, Vec<u8>)>, EdgeError>;
+
+    /// The TTLs of these leases in seconds, omitting leases that no longer exist.
+    fn lease_ttls(&self, ids: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, EdgeError>;
+}
+
+/// The changes that go into one segment.
+pub(crate) struct Batch {
     after: Position,
     to: Position,
     bytes: Vec<u8>,
@@ -52,72 +66,71 @@ pub(crate) struct Batch<'d, 'f> {
     last: LastRecord,
 }
 
-impl<'d, 'f> Batch<'d, 'f> {
-    /// Reads the changes after a position, as many as fit in one segment. `None` if there are none. The places must be of this life of the cluster,
-    /// and know everything up to the compacted revision or the position. Afterwards, they know the changes, too.
-    ///
-    /// # Errors
-    /// The database or the places cannot be read.
-    pub(crate) fn read(
-        database: &'d Database<'f>,
-        places: &mut Places<'_>,
-        after: Position,
-        progress: etcd_file::Progress<'_>,
-    ) -> Result<Option<Self>, EdgeError> {
-        let Some(mut records) = database.records()? else {
-            return Ok(None);
-        };
-        records.seek(&places.up_to().min(after).next().to_key())?;
-        let mut batch = Batch {
-            database,
+impl Batch {
+    pub(crate) fn new(after: Position) -> Self {
+        Batch {
             after,
             to: after,
-            bytes: Vec::with_capacity(BATCH_BYTES),
+            bytes: Vec::new(),
             items: Vec::new(),
             last: LastRecord {
                 revision: 0,
                 sub: 0,
                 crc32c: 0,
             },
+        }
+    }
+
+    /// Reads as many changes after a position as fit in one segment, or `None` if there are none.
+    /// Records are ordered by revision, so the work depends on the changes and not on the size of the
+    /// database.
+    pub(crate) fn from_database(
+        database: &Database<'_>,
+        after: Position,
+        progress: etcd_file::Progress<'_>,
+    ) -> Result<Option<Self>, EdgeError> {
+        let Some(mut records) = database.records()? else {
+            return Ok(None);
         };
-        let mut key = Vec::new();
+        records.seek(&after.next().to_key())?;
+        let mut batch = Batch::new(after);
+        batch.bytes.reserve_exact(MAX_BATCH_BYTES);
         while let Some(mut item) = records.next()? {
             let record = RecordKey::parse(item.key)?;
-            let revision = record.revision;
             if progress(item.value.len()).is_break() {
                 return Err(Failure::Cancelled.into());
             }
-            if after.includes(revision) {
-                read_key(&mut item.value, &mut key)?;
-                let is_deletion = record.tombstone;
-                places.set(
-                    &key,
-                    NewestRecord {
-                        revision,
-                        is_deletion,
-                    },
-                );
-                continue;
+            if !batch.is_empty() {
+                if record.revision.main != batch.last.revision {
+                    batch.end_revision();
+                }
+                if batch.memory_bytes() + item.value.len() as usize > MAX_BATCH_BYTES {
+                    return Ok(Some(batch));
+                }
             }
-            let last = batch.last.revision;
-            if !batch.items.is_empty() && revision.main != last {
-                batch.to = Position::end_of(last);
-            }
-            if !batch.items.is_empty()
-                && batch.bytes.len() + item.value.len() as usize > BATCH_BYTES
-            {
-                return batch.complete(places).map(Some);
-            }
-            batch.add(revision, record.tombstone, &mut item.value)?;
+            batch.push(record.revision, record.tombstone, &mut item.value)?;
         }
-        if batch.items.is_empty() {
+        if batch.is_empty() {
             return Ok(None);
         }
-        batch.to = Position::end_of(batch.last.revision);
-        batch.complete(places).map(Some)
+        batch.end_revision();
+        Ok(Some(batch))
     }
 
-    fn add(
+    pub(crate) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes.len() + self.items.len() * ITEM_BYTES
+    }
+
+    pub(crate) fn to(&self) -> Position {
+        self.to
+    }
+
+    /// Appends a record as etcd stores it.
+    pub(crate) fn push(
         &mut self,
         revision: Revision,
         is_deletion: bool,
@@ -136,139 +149,104 @@ impl<'d, 'f> Batch<'d, 'f> {
         self.items.push(Item {
             revision,
             kind,
-            stored: Some(start..self.bytes.len()),
+            stored: start..self.bytes.len(),
             key: start + content.key.start as usize..start + content.key.end as usize,
         });
         Ok(())
     }
 
-    fn key_of(&self, item: &Item) -> &[u8] {
-        self.bytes.get(item.key.clone()).unwrap_or_default()
+    /// Records that the last change completes its revision.
+    pub(crate) fn end_revision(&mut self) {
+        self.to = Position::end_of(self.last.revision);
     }
 
-    fn record_of(&self, item: &Item) -> Option<Record<'_>> {
-        Some(Record {
+    fn record(&self, item: &Item) -> Record<'_> {
+        let part = |range: &Range<usize>| self.bytes.get(range.clone()).unwrap_or_default();
+        Record {
             revision: item.revision,
             kind: item.kind,
-            key: self.key_of(item),
-            stored: self.bytes.get(item.stored.clone()?)?,
-        })
-    }
-
-    /// Orders the changes by key, and finds the records from before them.
-    fn complete(mut self, places: &mut Places<'_>) -> Result<Self, EdgeError> {
-        let mut items = std::mem::take(&mut self.items);
-        items.sort_unstable_by(|one, other| {
-            let keys = self.key_of(one).cmp(self.key_of(other));
-            keys.then(one.revision.cmp(&other.revision))
-        });
-        let mut complete = Vec::with_capacity(items.len() * 2);
-        for of_key in items.chunk_by(|one, other| self.key_of(one) == self.key_of(other)) {
-            let (Some(first), Some(last)) = (of_key.first(), of_key.last()) else {
-                continue;
-            };
-            let key = self.key_of(first);
-            let existed = self.record_of(first).is_some_and(|record| {
-                record.kind == Kind::Deletion || record.content().version > 1
-            });
-            if existed {
-                let before = places.get(key)?.filter(|place| !place.is_deletion);
-                complete.push(Item {
-                    revision: before.map_or(NONE, |place| place.revision),
-                    kind: Kind::Put,
-                    stored: None,
-                    key: first.key.clone(),
-                });
-            }
-            complete.extend_from_slice(of_key);
-            places.set(
-                key,
-                NewestRecord {
-                    revision: last.revision,
-                    is_deletion: last.kind == Kind::Deletion,
-                },
-            );
+            key: part(&item.key),
+            stored: part(&item.stored),
         }
-        places.set_up_to(self.to);
-        self.items = complete;
-        Ok(self)
     }
 
-    pub(crate) fn to(&self) -> Position {
-        self.to
-    }
-
-    /// Writes the segment. `before` is when everything up to its start had been read, if that is known, and `read` this reading.
-    ///
-    /// # Errors
-    /// The database cannot be read, or the segment cannot be written.
+    /// Writes the segment. `places` must cover everything before the batch, and covers the batch too
+    /// afterwards.
     pub(crate) fn write(
-        &self,
-        life: Life,
-        (before, read): (Option<Mark>, Mark),
+        mut self,
+        origin: Origin,
+        places: &mut Places<'_>,
+        lookup: &mut dyn Lookup,
         writing: Writing<'_>,
         out: &mut dyn Write,
     ) -> Result<Head, EdgeError> {
+        let mut items = std::mem::take(&mut self.items);
+        items.sort_unstable_by_key(|item| self.record(item).order());
         let mut writer = SegmentWriter::new(out, writing.level)?;
         let mut without_base = 0;
-        let mut records = self.database.records()?;
-        let is_left_out = |record: &Record<'_>| {
-            let mut prefixes = writing.left_out.iter();
-            prefixes.any(|prefix| record.key.starts_with(prefix.as_bytes()))
-        };
-        for (index, item) in self.items.iter().enumerate() {
-            let next = self
-                .items
-                .get(index + 1)
-                .and_then(|next| self.record_of(next));
-            let own = self.record_of(item);
-            if own.as_ref().or(next.as_ref()).is_some_and(is_left_out) {
+        for of_key in items.chunk_by(|one, next| self.record(one).key == self.record(next).key) {
+            let (Some(first), Some(last)) = (of_key.first(), of_key.last()) else {
                 continue;
-            }
-            if let Some(record) = own {
-                writer.push(&record)?;
-                continue;
-            }
-            let found = match &mut records {
-                Some(records) if item.revision != NONE => {
-                    self.database.record(records, item.revision)?
-                }
-                _ => None,
             };
-            let base = found.as_ref().and_then(|(kind, stored)| {
-                let record = Record::of(item.revision, *kind == Kind::Deletion, stored)?;
-                let record = Record {
-                    kind: *kind,
-                    ..record
-                };
-                let precedes = next.is_some_and(|next| precedes(&record, &next));
-                precedes.then_some(record)
-            });
-            match base {
-                Some(record) => writer.push(&record)?,
-                None => without_base += 1,
+            let first = self.record(first);
+            let mut prefixes = writing.left_out.iter();
+            if !prefixes.any(|prefix| first.key.starts_with(prefix.as_bytes())) {
+                if first.has_predecessor() && !write_previous(&first, places, lookup, &mut writer)?
+                {
+                    without_base += 1;
+                }
+                for item in of_key {
+                    writer.push(&self.record(item))?;
+                }
             }
+            let newest = NewestRecord {
+                revision: last.revision,
+                is_deletion: last.kind == Kind::Deletion,
+            };
+            places.set(first.key, newest);
         }
+        places.set_up_to(self.to);
         let mut head = Head {
             version: VERSION,
-            life: life.number,
-            cluster_id: format!("{:016x}", life.cluster_id),
+            life: origin.life.number,
+            cluster_id: format!("{:016x}", origin.life.cluster_id),
             after: self.after.to_string(),
             to: self.to.to_string(),
-            marks: before.into_iter().chain([read]).collect(),
+            marks: origin.marks,
             last: self.last,
-            progress: self.database.progress(),
+            progress: origin.progress,
             records: 0,
             without_base,
             left_out: writing.left_out.to_vec(),
-            leases: self.database.leases(writer.leases().iter().copied())?,
+            leases: lookup.lease_ttls(writer.leases())?,
         };
         writer.finish(&mut head)?;
         Ok(head)
     }
 }
 
-/// Whether a record is the one before another record of the same key.
+/// Writes the record that `next` replaced. Returns whether it was available.
+fn write_previous(
+    next: &Record<'_>,
+    places: &Places<'_>,
+    lookup: &mut dyn Lookup,
+    writer: &mut SegmentWriter<'_>,
+) -> Result<bool, EdgeError> {
+    let Some(place) = places.get(next.key)?.filter(|place| !place.is_deletion) else {
+        return Ok(false);
+    };
+    let Some((kind, stored)) = lookup.record(next.key, place.revision)? else {
+        return Ok(false);
+    };
+    let record = Record::of(place.revision, false, &stored).map(|record| Record { kind, ..record });
+    let Some(record) = record.filter(|record| precedes(record, next)) else {
+        return Ok(false);
+    };
+    writer.push(&record)?;
+    Ok(true)
+}
+
+/// Whether `record` is the version of the same key immediately before `next`.
 fn precedes(record: &Record<'_>, next: &Record<'_>) -> bool {
     let version = record.content().version;
     record.key == next.key

@@ -34,7 +34,7 @@ pub fn build_places(
     };
     let mut runs = Runs::default();
     let mut run = Vec::new();
-    database.each_key(up_to, progress, &mut |key, place| {
+    database.each_key(None, up_to, progress, |key, place| {
         run.push(Entry {
             hash: hash(secret, key),
             place,

@@ -91,7 +91,7 @@ pub(crate) fn append_stored(
         out.extend(without_value(&key, &content));
         return Ok(Kind::PutWithoutValue);
     }
-    out.reserve_exact(value.len() as usize);
+    out.reserve(value.len() as usize);
     value.pieces(0, value.len(), |piece| out.extend_from_slice(piece))?;
     Ok(match is_deletion {
         true => Kind::Deletion,
@@ -137,7 +137,8 @@ impl<'f> Database<'f> {
         Ok(self.bolt.cursor(KEY_BUCKET)?)
     }
 
-    pub(crate) fn progress(&self) -> Progress {
+    #[must_use]
+    pub fn progress(&self) -> Progress {
         self.progress
     }
 
@@ -269,16 +270,20 @@ impl<'f> Database<'f> {
         Ok(Some((kind, stored)))
     }
 
-    /// Passes the key of each record up to a position, ordered by revision.
+    /// Passes the key of each record between two positions, ordered by revision.
     pub(crate) fn each_key(
         &self,
+        after: Option<Position>,
         up_to: Position,
         progress: etcd_file::Progress<'_>,
-        each: &mut dyn FnMut(&[u8], NewestRecord) -> io::Result<()>,
+        mut each: impl FnMut(&[u8], NewestRecord) -> Result<(), EdgeError>,
     ) -> Result<(), EdgeError> {
         let Some(mut records) = self.records()? else {
             return Ok(());
         };
+        if let Some(after) = after {
+            records.seek(&after.next().to_key())?;
+        }
         let mut key = Vec::new();
         while let Some(mut item) = records.next()? {
             let record = RecordKey::parse(item.key)?;
@@ -326,7 +331,7 @@ fn ttl_s(lease: &[u8]) -> Option<i64> {
     first_number(lease, 2).map(u64::cast_signed)
 }
 
-pub(crate) fn read_key(value: &mut Value<'_>, key: &mut Vec<u8>) -> Result<(), EdgeError> {
+fn read_key(value: &mut Value<'_>, key: &mut Vec<u8>) -> Result<(), EdgeError> {
     let content = KeyValue::decode(value)?;
     key.clear();
     value.pieces(content.key.start, content.key.end, |piece| {

@@ -5,7 +5,7 @@ use crate::merged::{InSegment, Merged};
 use crate::record::{Kind, Record};
 use crate::{Mark, Position, Segment, SegmentName};
 use etcd_file::mvcc::Revision;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -42,6 +42,17 @@ pub struct Around {
     pub after: Option<Mark>,
     /// The first reading that is not before it.
     pub until: Option<Mark>,
+}
+
+impl Around {
+    /// The second in which the change between the two marks was made, if they are as close together as
+    /// those of a watch.
+    #[must_use]
+    pub fn second(&self) -> Option<Timestamp> {
+        let (after, until) = self.after.zip(self.until)?;
+        let start = until.at.checked_sub(SignedDuration::from_secs(1)).ok()?;
+        (start..=until.at).contains(&after.at).then_some(start)
+    }
 }
 
 /// The log of one life of a cluster.

@@ -5,6 +5,7 @@
 //! byte by byte.
 //!
 //! - [`Database`], [`Start`]: the newest changes of a database. [`places`]: where the record from before a change is.
+//! - [`WatchBatch`], [`Continuity`]: the same changes from the events of a watch.
 //! - [`Segment`], [`merge`]: a part of the log, and several as one.
 //! - [`History`]: what the log knows about a key.
 //! - [`Changes`]: what leads from a database to a later revision. [`known_to`]: up to which one.
@@ -29,6 +30,7 @@ mod record;
 mod same_past;
 mod segment;
 mod taking;
+mod watch;
 mod window;
 mod writer;
 
@@ -48,4 +50,7 @@ pub use record::{Kind, MAX_RECORD_BYTES, Record};
 pub use same_past::has_same_past;
 pub use segment::{Records, Segment};
 pub use taking::Start;
+pub use watch::{
+    Continuity, Discontinuity, InvalidEvent, WatchBatch, WatchResponse, WatchedChange,
+};
 pub use writer::SegmentWriter;

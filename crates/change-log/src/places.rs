@@ -10,8 +10,9 @@ pub use table::{NewestRecord, PlacesError, Table};
 
 use crate::Position;
 use crate::name::Life;
+use etcd_file::{Scratch, ScratchSource};
 use std::collections::HashMap;
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
 use table::{Entry, Header, hash};
 
 /// Changed entries are written each time, so they must not become too many.
@@ -23,6 +24,8 @@ pub struct Places<'f> {
     base: Table<'f>,
     recent: HashMap<u64, NewestRecord>,
     header: Header,
+    /// Whether `base` has been replaced by a temporary file.
+    is_spilled: bool,
 }
 
 impl<'f> Places<'f> {
@@ -35,6 +38,7 @@ impl<'f> Places<'f> {
             header: base.header,
             recent: HashMap::new(),
             base,
+            is_spilled: false,
         };
         let is_newer = |recent: &Table<'_>| {
             let (own, its) = (places.header, recent.header);
@@ -83,11 +87,27 @@ impl<'f> Places<'f> {
         self.header.up_to = self.header.up_to.max(up_to);
     }
 
+    /// Merges the changed entries into a temporary table once there are too many to keep in memory.
+    pub(crate) fn limit_memory(&mut self, scratch: &dyn ScratchSource) -> Result<(), PlacesError> {
+        if self.recent.len() <= MAX_RECENT {
+            return Ok(());
+        }
+        let mut file = scratch.create().map_err(PlacesError::Write)?;
+        let mut out = BufWriter::with_capacity(1 << 16, Appender(&mut *file));
+        self.write_all(&mut out)?;
+        out.flush().map_err(PlacesError::Write)?;
+        drop(out);
+        self.base = Table::open(file)?;
+        self.recent.clear();
+        self.is_spilled = true;
+        Ok(())
+    }
+
     /// Whether so much has changed that the table of all keys should be written again.
     #[must_use]
     pub fn is_long(&self) -> bool {
         let part = (self.base.entries() / 8) as usize;
-        self.recent.len() > part.clamp(MIN_RECENT, MAX_RECENT)
+        self.is_spilled || self.recent.len() > part.clamp(MIN_RECENT, MAX_RECENT)
     }
 
     fn recent_entries(&self) -> Vec<Entry> {
@@ -140,6 +160,18 @@ impl<'f> Places<'f> {
     }
 }
 
+struct Appender<'s>(&'s mut dyn Scratch);
+
+impl Write for Appender<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.append(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -161,8 +193,7 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_full_disk_is_not_taken_for_damage_of_the_places_that_are_there() {
+    fn empty_places() -> Places<'static> {
         let header = Header {
             life: Life {
                 number: 1,
@@ -172,7 +203,34 @@ mod tests {
             secret: [1, 2],
         };
         let base = Table::open(Box::new(header.to_bytes().to_vec())).unwrap();
-        let mut places = Places::open(base, None).unwrap();
+        Places::open(base, None).unwrap()
+    }
+
+    #[test]
+    fn memory_stays_bounded_however_many_keys_change() {
+        let mut places = empty_places();
+        let scratch = || Ok(Box::new(Vec::new()) as Box<dyn Scratch>);
+        let place = |main| NewestRecord {
+            revision: etcd_file::mvcc::Revision { main, sub: 0 },
+            is_deletion: false,
+        };
+        let keys = MAX_RECENT as i64 + 100;
+        for number in 2..keys {
+            places.set(&number.to_be_bytes(), place(number));
+            places.limit_memory(&scratch).unwrap();
+            assert!(places.recent.len() <= MAX_RECENT);
+        }
+        for number in [2, keys / 2, keys - 1] {
+            let found = places.get(&number.to_be_bytes()).unwrap();
+            assert_eq!(found, Some(place(number)));
+        }
+        // The few remaining entries are no longer relative to the table on disk.
+        assert!(places.is_long());
+    }
+
+    #[test]
+    fn a_full_disk_is_not_taken_for_damage_of_the_places_that_are_there() {
+        let mut places = empty_places();
         let place = NewestRecord {
             revision: etcd_file::mvcc::Revision { main: 2, sub: 0 },
             is_deletion: false,

@@ -7,6 +7,8 @@ use std::ops::Range;
 
 /// Merging needs a block of each segment in memory.
 const MAX_MERGED: usize = 12;
+/// A watch produces one segment a minute, so this period has as many as one merge takes.
+const SHORT_PERIOD_S: i64 = MAX_MERGED as i64 * 60;
 const HOUR_S: i64 = 3600;
 const DAY_S: i64 = 24 * HOUR_S;
 /// Segments are complete for at least so many days.
@@ -46,16 +48,16 @@ pub struct Merge {
     pub thins: bool,
 }
 
-/// The next segments to merge, if there are any: those of an hour that is over, and then those of a day. `stored` has the order of the names. The
+/// The next segments to merge, if there are any: those of 12 minutes that are over, then of an hour, then of a day. `stored` has the order of the names. The
 /// result has at most `max_bytes`, so that removing one segment does not remove all history.
 #[must_use]
 pub fn next_merge(stored: &[Stored], max_bytes: u64) -> Option<Merge> {
     let newest = stored.last()?.name.until.as_second();
-    for (period_s, thins) in [(HOUR_S, false), (DAY_S, true)] {
+    for (period_s, thins) in [(SHORT_PERIOD_S, false), (HOUR_S, false), (DAY_S, true)] {
         let period = |one: &Stored| one.name.until.as_second().div_euclid(period_s);
         let is_over = |one: &Stored| match thins {
             true => (newest.div_euclid(DAY_S) - period(one)).abs() >= COMPLETE_DAYS,
-            false => newest.div_euclid(HOUR_S) != period(one),
+            false => newest.div_euclid(period_s) != period(one),
         };
         let mut start = 0;
         while let Some(first) = stored.get(start) {

@@ -72,6 +72,11 @@ impl<'r> Record<'r> {
         (self.kind == Kind::Put).then(|| part(self.stored, self.content().value))
     }
 
+    /// Whether the key existed before this change.
+    pub(crate) fn has_predecessor(&self) -> bool {
+        self.kind == Kind::Deletion || self.content().version > 1
+    }
+
     /// The order in a segment.
     pub(crate) fn order(&self) -> (&'r [u8], Revision) {
         (self.key, self.revision)

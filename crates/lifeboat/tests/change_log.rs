@@ -7,6 +7,8 @@
 )]
 
 mod node;
+#[path = "change_log/watch.rs"]
+mod watch;
 
 use backup_store::change_log::{ChangeLog, Reach};
 use backup_store::repository::Repository;

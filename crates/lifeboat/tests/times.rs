@@ -138,8 +138,8 @@ fn a_server_keeps_what_latest_and_a_time_need() {
     wait_for(2);
     client.put(b"/registry/pods/shop/web", b"new");
     let alive = client.put(b"/registry/pods/shop/db", b"new");
-    let before = Timestamp::now() + SignedDuration::from_secs(1);
     wait_for(alive);
+    let before = Timestamp::now() + SignedDuration::from_secs(1);
     std::thread::sleep(Duration::from_secs(2));
     client.delete(b"/registry/pods/shop/", b"/registry/pods/shop0");
     let last = client.put(b"after", b"1");

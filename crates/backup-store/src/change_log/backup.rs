@@ -49,9 +49,14 @@ pub async fn read_backup(
     let reading = Reading {
         cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap_or_default(),
         at: taken_at(record),
-        is_snapshot: true,
     };
     let taking = move |monitor: &SharedMonitor| {
+        // The watch is usually ahead of the backups. An older backup has nothing to add, and must not be
+        // mistaken for a restored cluster, whichever history it belongs to.
+        let newest = log.stored()?.pop();
+        if newest.is_some_and(|newest| reading.at < newest.name.until) {
+            return Ok(Taken::default());
+        }
         let file = LocalFile::open(&path).map_err(io::Error::other);
         let file = file.map_err(ChangeLogError::io("read", &path))?;
         let writer = log.writer(reserve_bytes, now(), monitor.clone())?;

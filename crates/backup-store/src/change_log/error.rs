@@ -2,8 +2,9 @@
 
 use crate::disk::DiskHangs;
 use crate::disk::size::mib;
+use crate::member::{MemberError, WatchError};
 use crate::run::RunError;
-use change_log::{EdgeError, SegmentError};
+use change_log::{Discontinuity, EdgeError, SegmentError};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -23,9 +24,16 @@ pub enum ChangeLogError {
     Segment { name: String, source: SegmentError },
     #[error(transparent)]
     Database(#[from] EdgeError),
-    /// Only a pass over a whole snapshot can make them.
-    #[error("the next backup must show first where the newest record of each key is")]
+    #[error("the log ends too far from etcd's current state for a watch to continue it")]
     NeedsSnapshot,
+    #[error("the watch has fallen behind etcd")]
+    FellBehind,
+    #[error("this process was paused")]
+    Paused,
+    #[error(transparent)]
+    Discontinuity(#[from] Discontinuity),
+    #[error("the member has not reached the end of the change log yet")]
+    MemberBehind,
     #[error(
         "the new changes do not fit on the disk: they can use {} now. Free some space",
         mib(*.max_bytes)
@@ -35,12 +43,71 @@ pub enum ChangeLogError {
     Stopped,
     #[error(transparent)]
     DiskHangs(#[from] DiskHangs),
-    /// The member cannot be read now. The next backup has the same changes.
+    #[error("member {0:x} is a learner, which does not serve watches")]
+    Learner(u64),
     #[error(transparent)]
-    Member(#[from] RunError),
+    Watch(#[from] WatchError),
+    #[error("cannot take a snapshot to catch up: {0}")]
+    Snapshot(RunError),
+}
+
+impl From<MemberError> for ChangeLogError {
+    fn from(error: MemberError) -> Self {
+        ChangeLogError::Watch(error.into())
+    }
+}
+
+impl From<RunError> for ChangeLogError {
+    fn from(error: RunError) -> Self {
+        match error {
+            RunError::Stopped => ChangeLogError::Stopped,
+            error => ChangeLogError::Snapshot(error),
+        }
+    }
 }
 
 impl ChangeLogError {
+    /// Whether a new watch would fail in the same way, so that only a snapshot can continue the log.
+    #[must_use]
+    pub fn requires_snapshot(&self) -> bool {
+        matches!(
+            self,
+            ChangeLogError::NeedsSnapshot
+                | ChangeLogError::FellBehind
+                | ChangeLogError::Discontinuity(_)
+                | ChangeLogError::Watch(
+                    WatchError::TooLarge | WatchError::Compacted | WatchError::Invalid(_)
+                )
+        )
+    }
+
+    /// Whether another snapshot would fail in the same way, and only add load to etcd.
+    #[must_use]
+    pub fn is_lasting(&self) -> bool {
+        match self {
+            ChangeLogError::NoRoom { .. } | ChangeLogError::Snapshot(RunError::TooSlow { .. }) => {
+                true
+            }
+            ChangeLogError::Database(error) => error.is_damage(),
+            _ => false,
+        }
+    }
+
+    /// Whether the member has not answered in time, for example during a defragmentation.
+    #[must_use]
+    pub fn is_slow_member(&self) -> bool {
+        matches!(
+            self,
+            ChangeLogError::Watch(WatchError::Member(MemberError::NoAnswer { .. }))
+        )
+    }
+
+    /// Whether etcd is not running.
+    #[must_use]
+    pub fn is_refused_connection(&self) -> bool {
+        matches!(self, ChangeLogError::Watch(WatchError::Member(error)) if error.is_refused_connection())
+    }
+
     pub(super) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_path_buf();
         move |source| ChangeLogError::Io { what, path, source }

@@ -1,7 +1,7 @@
-//! Lets a command ask the running server for the newest changes. The server reads the member some minutes apart, and a command cannot do it: it does not know
-//! the server's settings.
+//! Lets a command ask the running server for the newest changes, which it otherwise writes to disk only
+//! once a minute.
 //!
-//! A wish is an empty file beside the segments. The server removes it when it has read the member, or writes into it why it could not.
+//! A wish is an empty file beside the segments. The server removes it when the log is up to date, or writes into it why it could not.
 
 use super::directory::ChangeLog;
 use crate::disk::durable_file;

@@ -20,8 +20,8 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-const NEW: &str = ".new-";
-const LEVEL: i32 = 3;
+pub(super) const NEW: &str = ".new-";
+pub(super) const LEVEL: i32 = 3;
 
 /// The right to change a change log, until it is dropped or the process ends.
 pub struct Writer {
@@ -39,16 +39,16 @@ pub struct Reading {
     pub cluster_id: u64,
     /// When the database was as it is read.
     pub at: Timestamp,
-    /// Whether there is time for a pass over all of it.
-    pub is_snapshot: bool,
 }
 
 /// Segments that are on the disk and do not count yet.
 #[must_use]
 #[derive(Debug)]
 pub struct Staged {
-    files: Vec<(PathBuf, PathBuf)>,
-    taken: Taken,
+    pub(super) files: Vec<(PathBuf, PathBuf)>,
+    pub(super) taken: Taken,
+    /// The snapshot's revision, and where the log continues after it. `None` if the log is ahead of it.
+    pub(super) next: Option<(i64, Start)>,
 }
 
 /// Names of objects must not be chosen so that they collide.
@@ -65,6 +65,25 @@ pub struct Taken {
     pub gap: Option<(i64, i64)>,
     /// Whether this is another life of the cluster than before.
     pub is_new_life: bool,
+}
+
+impl Taken {
+    /// Describes `records` that were written from `start`, when `newest` was the newest segment.
+    pub(super) fn new(newest: Option<&(SegmentName, Head)>, start: &Start, records: u64) -> Self {
+        let newest = newest.map(|(name, _)| name);
+        let gap = newest.filter(|name| name.life == start.life && name.to < start.after);
+        Taken {
+            records,
+            gap: gap.map(|name| (name.to.main(), start.after.main())),
+            is_new_life: newest.is_some_and(|name| name.life != start.life),
+        }
+    }
+
+    pub(super) fn add(&mut self, later: &Taken) {
+        self.records += later.records;
+        self.gap = self.gap.or(later.gap);
+        self.is_new_life |= later.is_new_life;
+    }
 }
 
 /// The error of making places. Those that exist are not read for that, so nothing is wrong with them.
@@ -199,7 +218,7 @@ impl Writer {
     }
 
     /// The newest segment. Those that are lost are skipped: perhaps the database still has their changes.
-    fn newest(&self) -> Result<Option<(SegmentName, Head)>, ChangeLogError> {
+    pub(super) fn newest(&self) -> Result<Option<(SegmentName, Head)>, ChangeLogError> {
         for one in self.log.stored()?.into_iter().rev() {
             if let Some(segment) = self.open(&one.name)? {
                 return Ok(Some((one.name, segment.head().clone())));
@@ -214,7 +233,7 @@ impl Writer {
     }
 
     /// The places, if they fit. Whatever is wrong with them, they can be made again.
-    fn places(&self, fits: impl Fn(&Places<'_>) -> bool) -> Option<Places<'static>> {
+    pub(super) fn places(&self, fits: impl Fn(&Places<'_>) -> bool) -> Option<Places<'static>> {
         let places = Places::open(self.table(PLACES).ok()?, self.table(RECENT_PLACES).ok()).ok()?;
         fits(&places).then_some(places)
     }
@@ -268,14 +287,25 @@ impl Writer {
     ) -> Result<Staged, ChangeLogError> {
         match self.stage_once(database, reading) {
             Err(ChangeLogError::Database(EdgeError::Places(_))) => {
-                // They can be made again, and damage to them must not end the log.
-                self.remove(&self.path(PLACES))?;
-                self.remove(&self.path(RECENT_PLACES))?;
-                self.sweep()?;
+                self.forget_places()?;
                 self.stage_once(database, reading)
             }
             staged => staged,
         }
+    }
+
+    /// Removes places that cannot be read. The next snapshot rebuilds them.
+    pub(super) fn forget_places(&self) -> Result<(), ChangeLogError> {
+        self.remove(&self.path(PLACES))?;
+        self.remove(&self.path(RECENT_PLACES))?;
+        self.sweep()
+    }
+
+    /// The key prefixes that the segment after `newest` omits.
+    pub(super) fn left_out(&self, newest: Option<&(SegmentName, Head)>) -> Vec<String> {
+        let as_before = newest.map(|(_, head)| &head.left_out);
+        let left_out = self.log.left_out.as_ref().or(as_before);
+        left_out.cloned().unwrap_or_default()
     }
 
     fn stage_once(
@@ -283,33 +313,21 @@ impl Writer {
         database: &dyn ReadAt,
         reading: &Reading,
     ) -> Result<Staged, ChangeLogError> {
-        let mut taken = Taken::default();
         let newest = self.newest()?;
         let database = Database::open(database)?;
         if self.is_earlier(&database, reading, newest.as_ref())? {
-            if let Some((name, _)) = newest.filter(|_| reading.is_snapshot) {
-                self.renew_places(&database, &name)?;
-            }
-            let files = Vec::new();
-            return Ok(Staged { files, taken });
+            return Ok(Staged {
+                files: Vec::new(),
+                taken: Taken::default(),
+                next: None,
+            });
         }
         let start = Start::of(&database, reading.cluster_id, newest.as_ref())?;
-        if let Some((name, _)) = &newest {
-            taken.is_new_life = name.life != start.life;
-            if !taken.is_new_life && name.to < start.after {
-                taken.gap = Some((name.to.main(), start.after.main()));
-            }
-        }
-        let left_out = match (&self.log.left_out, &newest) {
-            (Some(left_out), _) => left_out.clone(),
-            (None, Some((_, head))) => head.left_out.clone(),
-            (None, None) => Vec::new(),
-        };
         let mut places = match self.places(|places| start.fits(places)) {
             Some(places) => places,
-            None if reading.is_snapshot => self.build_places(&database, start.life, start.after)?,
-            None => return Err(ChangeLogError::NeedsSnapshot),
+            None => self.build_places(&database, start.life, start.after)?,
         };
+        let stored_up_to = places.up_to();
         let allowance = Allowance::of(self.share.for_new_bytes(&self.log)?);
         let mut new = Vec::new();
         let mut create = || {
@@ -317,50 +335,40 @@ impl Writer {
             new.push(path);
             Ok(file)
         };
-        let mut progress = |bytes| self.monitor.advance(bytes);
         let heads = start.take(
-            &database,
+            (&database, reading.at),
             &mut places,
             Writing {
-                now: reading.at,
-                left_out: &left_out,
+                left_out: &self.left_out(newest.as_ref()),
                 level: LEVEL,
             },
-            &mut progress,
+            &|| scratch_file::create_beside(self.log.dir()),
+            &mut |bytes| self.monitor.advance(bytes),
             &mut create,
         );
         let heads = heads.map_err(|error| self.explained(error.into(), &allowance));
         let heads = heads.inspect_err(|_| self.discard(&new))?;
-        taken.records = heads.iter().map(|head| head.records).sum();
-        if heads.is_empty() {
-            // Reported with the next change.
-            (taken.gap, taken.is_new_life) = (None, false);
-        }
+        let revision = database.revision()?;
+        let (taken, next) = match heads.last().and_then(|head| Some((head.name()?, head))) {
+            Some((name, head)) => {
+                let records = heads.iter().map(|head| head.records).sum();
+                let taken = Taken::new(newest.as_ref(), &start, records);
+                (taken, Start::after_segment(&name, head))
+            }
+            // A gap or a new cluster is reported with the next change.
+            None => (Taken::default(), start.unchanged_at(revision, reading.at)),
+        };
         let mut files: Vec<_> = heads
             .iter()
             .filter_map(Head::name)
             .zip(new)
             .map(|(name, path)| (path, self.path(&name.to_string())))
             .collect();
-        if !files.is_empty() {
+        if places.up_to() != stored_up_to {
             files.push(self.write_places(&places)?);
         }
-        Ok(Staged { files, taken })
-    }
-
-    /// Makes lost places from an earlier snapshot, so that the member can be read before the next backup.
-    fn renew_places(
-        &self,
-        database: &Database<'_>,
-        newest: &SegmentName,
-    ) -> Result<(), ChangeLogError> {
-        let fits =
-            |places: &Places<'_>| places.life() == newest.life && places.up_to() <= newest.to;
-        if self.places(fits).is_none() {
-            let up_to = Position::end_of(database.revision()?);
-            self.build_places(database, newest.life, up_to)?;
-        }
-        Ok(())
+        let next = Some((revision, next));
+        Ok(Staged { files, taken, next })
     }
 
     /// Whether the log has all of this database: the member was read after the snapshot of a backup, and before that was complete.
@@ -413,7 +421,7 @@ impl Writer {
         }
     }
 
-    fn discard(&self, files: &[PathBuf]) {
+    pub(super) fn discard(&self, files: &[PathBuf]) {
         for path in files {
             // What stays is removed by the next writer.
             let _ = self.remove(path);
@@ -433,7 +441,10 @@ impl Writer {
     }
 
     /// Writes what has changed of the places, or all of them.
-    fn write_places(&self, places: &Places<'_>) -> Result<(PathBuf, PathBuf), ChangeLogError> {
+    pub(super) fn write_places(
+        &self,
+        places: &Places<'_>,
+    ) -> Result<(PathBuf, PathBuf), ChangeLogError> {
         let name = if places.is_long() {
             PLACES
         } else {

@@ -13,6 +13,7 @@ pub(crate) mod pem_file;
 mod socket;
 mod trust;
 mod v2_api;
+mod watch;
 mod writes;
 
 pub use crate::member::alarm::{Alarm, AlarmKind};
@@ -23,6 +24,9 @@ use crate::member::error::{STALL_TIMEOUT, hint};
 pub use crate::member::metrics::{Metrics, local_metrics, peer_metrics};
 pub use crate::member::trust::Trust;
 pub(crate) use crate::member::v2_api::has_v2_keys;
+pub(crate) use crate::member::watch::Watch;
+pub use crate::member::watch::WatchError;
+use prost::Message;
 use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
@@ -79,6 +83,8 @@ pub struct Status {
     pub revision: i64,
     /// The raft index of the newest entry that it has applied. 0 if it does not say it.
     pub applied_index: u64,
+    /// The Raft term of that entry.
+    pub term: u64,
 }
 
 /// A member of the cluster, as the asked member knows it.
@@ -204,6 +210,7 @@ impl MemberClient {
             learner: response.is_learner,
             revision: header.revision,
             applied_index: response.raft_applied_index,
+            term: header.raft_term,
         })
     }
 
@@ -233,6 +240,7 @@ impl MemberClient {
         let request = api::RangeRequest {
             key: b"\0".to_vec(),
             limit: 1,
+            revision: 0,
             serializable: false,
             count_only: true,
         };
@@ -256,6 +264,7 @@ impl MemberClient {
         let request = api::RangeRequest {
             key: key.into(),
             limit: 1,
+            revision: 0,
             serializable: true,
             count_only: false,
         };
@@ -263,7 +272,9 @@ impl MemberClient {
         let mut client = KvClient::new(self.channel.clone());
         let answer = client.range(request).await;
         let answer = answer.map_err(|status| self.refused(status))?.into_inner();
-        Ok(answer.kvs.into_iter().next().map(|found| found.value))
+        let found = answer.kvs.first();
+        let found = found.and_then(|encoded| api::KeyValue::decode(encoded.as_slice()).ok());
+        Ok(found.map(|found| found.value))
     }
 
     /// Starts to stream the member's database. The member forces a commit, and keeps old pages

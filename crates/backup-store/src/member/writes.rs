@@ -1,12 +1,10 @@
 //! What was changed since a revision.
 
 use super::api::event::EventType;
-use super::api::watch_client::WatchClient;
-use super::api::watch_request::RequestUnion;
+use super::watch::WatchError;
 use super::{MemberClient, MemberError, api};
+use prost::Message;
 use std::time::Duration;
-use tonic::Request;
-use tonic::codegen::tokio_stream::{self, StreamExt};
 
 /// How long to read changes. With more of them than this, a backup is old.
 const READ_WITHIN: Duration = Duration::from_secs(30);
@@ -61,38 +59,26 @@ impl MemberClient {
         last: i64,
         mut is_like_this: impl FnMut(&api::Event) -> bool,
     ) -> Result<bool, MemberError> {
-        let create = api::WatchCreateRequest {
-            // All keys.
-            key: b"\0".to_vec(),
-            range_end: b"\0".to_vec(),
-            start_revision: first,
-            fragment: true,
-        };
-        let create = api::WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
-        // etcd ends the watch when the client sends no more.
-        let requests = tokio_stream::once(create).chain(tokio_stream::pending());
-        let mut request = Request::new(requests);
-        self.authorize(&mut request);
-        let mut client = WatchClient::new(self.channel.clone());
-        let refused = |status| self.refused(status);
-        let mut answers = client.watch(request).await.map_err(refused)?.into_inner();
-        // Each revision has a change, so the last one comes.
-        while let Some(answer) = answers.message().await.map_err(refused)? {
-            let is_compacted = answer.canceled || answer.compact_revision > 0;
-            if is_compacted || !answer.events.iter().all(&mut is_like_this) {
+        let mut responses = self.open_watch(first, true).await?;
+        // Every revision has at least one event, so the last one is always reached.
+        loop {
+            let response = match responses.next().await {
+                Ok(response) => response,
+                Err(WatchError::Member(error)) => return Err(error),
+                Err(_) => return Ok(false),
+            };
+            if !response.events.iter().all(&mut is_like_this) {
                 return Ok(false);
             }
-            let reached = answer.events.last().and_then(revision_of);
-            if !answer.fragment && reached >= Some(last) {
+            let reached = response.events.last().and_then(revision_of);
+            if !response.fragment && reached >= Some(last) {
                 return Ok(true);
             }
         }
-        Ok(false)
     }
 }
 
 fn revision_of(event: &api::Event) -> Option<i64> {
-    event.kv.as_ref().map(|key| key.mod_revision)
+    let record = api::KeyValue::decode(event.kv.clone()).ok()?;
+    Some(record.mod_revision)
 }

@@ -7,7 +7,7 @@ use crate::disk::scratch_file::ScratchDir;
 use crate::repository::Repository;
 use crate::timeline::{self, AtTime, Timeline};
 use change_log::{History, Kind, Life, Mark};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::{is_terminating, written_at};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -44,11 +44,14 @@ pub(super) struct Part {
 impl Part {
     /// How many changes there were in a minute around a revision.
     pub(super) fn in_a_minute(&self, revision: i64) -> i64 {
-        let around = self.history.time_of(revision);
-        let (Some(after), Some(until)) = (around.after, around.until) else {
+        let Some(until) = self.history.time_of(revision).until else {
             return 0;
         };
-        let seconds = until.at.duration_since(after.at).as_secs().max(1);
+        let minute = SignedDuration::from_mins(1);
+        let earlier = until.at.saturating_sub(minute).unwrap_or(until.at);
+        let around = self.history.revisions_at(earlier);
+        let after = around.after.or(around.until).unwrap_or(until);
+        let seconds = until.at.duration_since(after.at).max(minute).as_secs();
         (until.revision - after.revision).saturating_mul(60) / seconds
     }
 
@@ -271,13 +274,14 @@ impl Part {
         self.history.versions(prefix, after, to, &mut |version| {
             let record = version.record;
             let value = record.value();
-            let until = || self.history.time_of(record.revision.main).until;
+            let around = self.history.time_of(record.revision.main);
             let in_value = value.and_then(written_at);
             let before = last.replace((record.key.to_vec(), in_value));
             let is_stale = before.is_some_and(|(key, at)| key == record.key && at >= in_value);
             // A deletion that waits for finalizers is written without a new time, too.
             let is_marked = value.is_some_and(is_terminating);
             let written = in_value.filter(|_| !is_stale && !is_marked);
+            let written = written.or(around.second());
             each(Change {
                 key: record.key,
                 life: 0,
@@ -286,7 +290,7 @@ impl Part {
                 value,
                 is_exact: written.is_some(),
                 is_deletion: record.kind == Kind::Deletion,
-                at: written.or_else(|| until().map(|mark| mark.at)),
+                at: written.or(around.until.map(|mark| mark.at)),
                 version: record.content().version,
             })
         })?;

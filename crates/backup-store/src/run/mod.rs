@@ -41,5 +41,7 @@ pub use events::RunEvent;
 pub use prune::{Pruned, history_cost, planned_forgetting, planned_removals, prune, remove_all};
 pub use runner::{Finished, Runner};
 pub use settings::RunSettings;
+pub(crate) use source::Source;
 pub(crate) use source::defragmentation::Defragmentation;
-pub(crate) use source::file::FileSource;
+pub(crate) use source::stream::StreamSource;
+pub(crate) use space_guard::SpaceGuard;

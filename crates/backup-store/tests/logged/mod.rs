@@ -51,7 +51,6 @@ pub(crate) fn take_later(
     let reading = Reading {
         cluster_id: CLUSTER,
         at: at(minute),
-        is_snapshot: true,
     };
     let writer = loop {
         match log.writer(Some(reserve_bytes), at(now), Arc::new(Silent)) {

@@ -220,8 +220,8 @@ impl Log {
         });
         let mut places = Places::open(table(&all), recent.as_deref().map(table)).unwrap();
         self.reads += 1;
+        let now = Timestamp::from_second(1_800_000_000 + self.reads * 60).unwrap();
         let writing = Writing {
-            now: Timestamp::from_second(1_800_000_000 + self.reads * 60).unwrap(),
             left_out: &[],
             level: 1,
         };
@@ -231,7 +231,14 @@ impl Log {
             Ok(Shared(files.last().unwrap().clone()))
         };
         let heads = start
-            .take(&database, &mut places, writing, &mut go_on, &mut create)
+            .take(
+                (&database, now),
+                &mut places,
+                writing,
+                &scratch,
+                &mut go_on,
+                &mut create,
+            )
             .unwrap();
         for (head, file) in heads.into_iter().zip(&files) {
             let name = head.name().unwrap();

@@ -1,16 +1,17 @@
-//! Keeps the change log: after each backup from its snapshot, and from the member if the next backup takes longer than etcd keeps history.
+//! Keeps the change log up to date from a watch on the member. While there is no watch, the log reads
+//! each new backup instead.
 //!
-//! No run waits for this, and none fails because of it.
+//! No backup fails because of the change log.
 
-use super::kept::KeptBackup;
+use super::catch_up_limit::CatchUpLimit;
 use super::observed::Observed;
 use super::origin::ORIGIN;
-use super::readings::{READ_EVERY, Readings};
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::stop::{Stop, UntilStopped};
+use backup_plan::agenda::retry_delay;
 use backup_plan::record::Trigger;
 use backup_store::change_log::{
-    ChangeLog, ChangeLogError, Taken, Wishes, read_backup, read_member, taken_at, tidy,
+    ChangeLog, ChangeLogError, Connected, Follower, Taken, Wishes, read_backup, tidy,
 };
 use backup_store::disk::Disk;
 use backup_store::progress::{SharedMonitor, Silent};
@@ -20,19 +21,24 @@ use jiff::Timestamp;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::{Mutex, Notify};
 
-/// How often the server looks whether a command asks for the newest changes.
-const LOOK_FOR_WISHES: Duration = Duration::from_secs(1);
+/// How often the server checks the member, and whether a command is waiting for the newest changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Each flush creates a segment and syncs four times on a disk that etcd may share.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
+/// No further merge begins after this time, so that changes do not wait for long.
+const MERGE_TIME: Duration = Duration::from_secs(10);
+/// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
+const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
 
-const WISHES_AFTER_FAILURE: Duration = Duration::from_secs(5);
-
-/// In a debug build, a test can set it.
-fn read_every() -> Duration {
+/// Tests can shorten the interval in a debug build.
+fn flush_interval() -> Duration {
     #[cfg(debug_assertions)]
     if let Ok(seconds) = std::env::var("LIFEBOAT_TEST_READ_CHANGES_EVERY_S") {
         return Duration::from_secs(seconds.parse().unwrap_or(1));
     }
-    READ_EVERY
+    FLUSH_INTERVAL
 }
 
 pub(crate) struct ChangeLogKeeper<'s> {
@@ -40,258 +46,308 @@ pub(crate) struct ChangeLogKeeper<'s> {
     pub(crate) backup_path: &'s Path,
     pub(crate) stop: &'s Stop,
     pub(crate) observed: &'s Observed,
+    /// Held while a snapshot is read, because the disk may have room for only one at a time.
+    pub(crate) writes: &'s Mutex<()>,
+    /// Asks [`Self::run`] to write the pending changes and return.
+    pub(crate) finish: Notify,
 }
 
-/// What was read last.
-struct Progress {
-    readings: Readings,
-    /// The newest backup that was tried, and the one whose changes are in the log.
-    tried: Option<String>,
-    taken: Option<String>,
-    /// Whether the last try has continued the log.
-    has_continued: bool,
-    /// What commands have asked for.
-    wishes: Wishes,
-    /// After a failure, they wait until then: it can happen again.
-    wishes_from: Instant,
-    /// Whether the newest backup was read a second time, because the member could not be read without it.
-    is_second: bool,
-    /// The last problem, and why the member could not be read. Each is logged once.
-    problem: Option<String>,
-    of_member: Option<String>,
+#[derive(Default)]
+struct State {
+    /// Separate from that of the backups, which must not fail if only this work hangs.
+    disk: Disk,
+    follower: Option<Follower>,
+    /// The newest backup that the log has tried to read.
+    backup: Option<String>,
+    /// Why the log cannot continue without a snapshot.
+    snapshot_reason: Option<String>,
+    limit: CatchUpLimit,
+    /// Why no further snapshot is taken until the log has read a new backup.
+    lasting_problem: Option<String>,
+    /// Whether the current attempt has brought the log up to date.
+    is_current: bool,
+    failures: u32,
+    /// The problem that was logged last, so that it is not logged again.
+    logged: Option<String>,
 }
 
-/// Whether the same reading can succeed soon. Otherwise another try would only cost etcd time.
-fn can_pass(error: &ChangeLogError) -> bool {
-    match error {
-        ChangeLogError::NeedsSnapshot | ChangeLogError::NoRoom { .. } => false,
-        ChangeLogError::Database(problem) => !problem.is_damage(),
-        ChangeLogError::Member(problem) => !matches!(
-            problem,
-            RunError::UnusableFile { .. } | RunError::TooSlow { .. } | RunError::Damaged { .. }
-        ),
-        _ => true,
+/// Why an attempt to follow the member has ended.
+enum Interruption {
+    /// The server is on standby or not ready; the backups report any problem.
+    NotReady,
+    /// A snapshot is needed, and is allowed after this delay.
+    RateLimited(Duration),
+    /// A snapshot is needed, but would fail again with this problem.
+    WaitingForBackup(String),
+    Failed(ChangeLogError),
+}
+
+impl<E: Into<ChangeLogError>> From<E> for Interruption {
+    fn from(error: E) -> Self {
+        Interruption::Failed(error.into())
     }
 }
 
-/// A problem as the log of the server has it. Not for how long a disk hangs: that would be another problem each time.
+/// The text of a problem. It omits how long a disk has hung, so that it is logged only once.
 fn text_of(problem: &ChangeLogError) -> String {
     match problem {
-        ChangeLogError::DiskHangs(hangs) | ChangeLogError::Member(RunError::DiskHangs(hangs)) => {
+        ChangeLogError::DiskHangs(hangs) | ChangeLogError::Snapshot(RunError::DiskHangs(hangs)) => {
             hangs.at_first().to_string()
         }
         problem => problem.to_string(),
     }
 }
 
-/// How old the data of a backup is.
-fn age_of(backup: &KeptBackup) -> Duration {
-    let age = Timestamp::now().duration_since(taken_at(&backup.record));
-    // The clock may have been set back.
-    Duration::try_from(age).unwrap_or_default()
-}
-
 impl ChangeLogKeeper<'_> {
-    /// Never ends.
+    /// Runs until `finish` is notified.
     pub(crate) async fn run(&self) {
-        // Not the one of the runs: they must not wait for this work.
-        let disk = Disk::default();
-        let mut progress = Progress {
-            readings: Readings::new(read_every()),
-            tried: None,
-            taken: None,
-            has_continued: false,
-            wishes: Wishes::default(),
-            wishes_from: Instant::now(),
-            is_second: false,
-            problem: None,
-            of_member: None,
-        };
-        let mut looks = self.observed.repository_reads();
+        let mut state = State::default();
+        tokio::select! {
+            () = self.keep(&mut state) => {}
+            () = self.finish.notified() => {}
+        }
+        close(&mut state).await;
+    }
+
+    async fn keep(&self, state: &mut State) {
+        self.observed.first_look().await;
         loop {
-            let newest = self.observed.newest_backup();
-            let name = newest.as_ref().map(|newest| newest.name.clone());
-            let is_new = name.is_some() && progress.tried != name;
-            let wait = if !self.observed.reports() {
-                // Another server can work on the repository, or this one has not asked yet.
-                read_every()
-            } else if is_new {
-                Duration::ZERO
-            } else {
-                progress.readings.due_in(Instant::now())
+            state.is_current = false;
+            let Err(interruption) = self.follow(state).await;
+            close(state).await;
+            let (delay, problem) = match interruption {
+                Interruption::NotReady | Interruption::Failed(ChangeLogError::Stopped) => {
+                    (POLL_INTERVAL, "the server is not ready".into())
+                }
+                Interruption::RateLimited(delay) => {
+                    let reason = state.snapshot_reason.as_deref().unwrap_or_default();
+                    let seconds = delay.as_secs();
+                    let problem = format!("{reason}; the change log catches up in {seconds} s");
+                    (delay, problem)
+                }
+                Interruption::WaitingForBackup(problem) => (FLUSH_INTERVAL, problem),
+                Interruption::Failed(error) if error.requires_snapshot() => {
+                    state.snapshot_reason = Some(error.to_string());
+                    continue;
+                }
+                // Reconnect at once. A lasting problem shows in the next attempt.
+                Interruption::Failed(ChangeLogError::Paused) => continue,
+                Interruption::Failed(_) if state.is_current => continue,
+                Interruption::Failed(error) => {
+                    state.failures = state.failures.saturating_add(1);
+                    self.report_problem(state, &error);
+                    // Reconnecting soon after a restart of etcd saves a snapshot, and costs it nothing.
+                    let delay = if error.is_refused_connection() {
+                        POLL_INTERVAL
+                    } else {
+                        retry_delay(state.failures, 4 * flush_interval())
+                    };
+                    (delay, text_of(&error))
+                }
             };
-            if !wait.is_zero() && progress.wishes.is_empty() {
-                // The repository is read again after each backup.
-                tokio::select! {
-                    _ = tokio::time::timeout(wait, looks.changed()) => {}
-                    wishes = self.wished(&disk, progress.wishes_from), if self.observed.reports() => {
-                        progress.wishes = wishes;
-                    }
-                }
-                continue;
+            if self.observed.reports() {
+                answer(self.wishes(state).await, Some(problem), &state.disk).await;
             }
-            if is_new {
-                progress.tried = name;
-                progress.is_second = false;
-            }
-            let read = self.read(&mut progress, newest.as_ref(), &disk).await;
-            self.answer(&mut progress, read.as_ref().err(), &disk).await;
-            if let Err(problem) = &read {
-                let can_pass = can_pass(problem);
-                progress.wishes_from = Instant::now() + WISHES_AFTER_FAILURE;
-                progress.readings.failed(Instant::now(), can_pass);
-            }
-            let problem = match read {
-                Err(ChangeLogError::Stopped) => continue,
-                Err(ChangeLogError::NeedsSnapshot) => {
-                    if !progress.is_second && progress.taken.take().is_some() {
-                        progress.is_second = true;
-                        progress.readings.failed(Instant::now(), true);
-                    }
-                    None
-                }
-                // The next backup continues the log. If that is too late, the gap is reported.
-                Err(problem @ ChangeLogError::Member(_)) => {
-                    let problem = text_of(&problem);
-                    if progress.of_member.as_ref() != Some(&problem) {
-                        tracing::info!(
-                            "the change log takes changes only from backups, because the member cannot be read between them: {problem}"
-                        );
-                    }
-                    progress.of_member = Some(problem);
-                    None
-                }
-                Err(problem) => Some(text_of(&problem)),
-                Ok(()) => None,
-            };
-            if problem.is_none() && !progress.has_continued {
-                continue;
-            }
-            if let Some(problem) = problem.as_ref().filter(|_| progress.problem != problem) {
-                tracing::warn!(
-                    "cannot continue the change log: {problem}; trying again. Backups continue"
-                );
-            }
-            progress.problem.clone_from(&problem);
-            self.observed.change_log_ended(problem);
+            self.wait(state, delay).await;
         }
     }
 
-    /// Reads the newest backup, if the log does not have its changes, and the member, if the data of the log is old then. Then tidies the log.
-    async fn read(
-        &self,
-        progress: &mut Progress,
-        newest: Option<&KeptBackup>,
-        disk: &Disk,
-    ) -> Result<(), ChangeLogError> {
-        progress.has_continued = false;
+    /// Waits until the delay has passed, there is a new backup, or a command asks for the newest changes.
+    async fn wait(&self, state: &mut State, delay: Duration) {
+        let until = Instant::now() + delay;
+        let mut reads = self.observed.repository_reads();
+        while Instant::now() < until {
+            let _ = tokio::time::timeout(POLL_INTERVAL, reads.changed()).await;
+            let newest = self.observed.newest_backup().map(|newest| newest.name);
+            let is_new = newest.is_some() && newest != state.backup;
+            if self.observed.reports() && (is_new || !self.wishes(state).await.is_empty()) {
+                return;
+            }
+        }
+    }
+
+    async fn follow(&self, state: &mut State) -> Result<std::convert::Infallible, Interruption> {
+        let log = self.start(state).await?;
+        let mut flushed_at: Option<Instant> = None;
+        while self.observed.reports() {
+            // A command is waiting for the changes that were made before it asked, so this comes first.
+            let wishes = self.wishes(state).await;
+            let Some(follower) = &mut state.follower else {
+                break;
+            };
+            follower.leave_out(self.observed.left_out_of_changes());
+            match follower.sync().await {
+                // The watch stays open. If the member is gone, the connection times out.
+                Err(error) if error.is_slow_member() => {
+                    report(&follower.flush().await?);
+                    answer(wishes, Some(text_of(&error)), &state.disk).await;
+                    follower.follow(POLL_INTERVAL).await?;
+                    continue;
+                }
+                synced => synced?,
+            }
+            let is_due = flushed_at.is_none_or(|at| at.elapsed() >= flush_interval());
+            if is_due || !wishes.is_empty() {
+                report(&follower.flush().await?);
+                answer(wishes, None, &state.disk).await;
+            }
+            if is_due {
+                flushed_at = Some(Instant::now());
+                let tidied = self.tidy(&log, &state.disk).await;
+                follower.resume();
+                (state.is_current, state.failures) = (true, 0);
+                match tidied {
+                    Ok(()) => {
+                        state.logged = None;
+                        self.observed.change_log_ended(None);
+                    }
+                    Err(ChangeLogError::Stopped) => {}
+                    Err(error) => self.report_problem(state, &error),
+                }
+            }
+            if let Some(follower) = &mut state.follower {
+                follower.follow(POLL_INTERVAL).await?;
+            }
+        }
+        Err(Interruption::NotReady)
+    }
+
+    /// Opens the log, and reads the newest backup into it if that is new.
+    async fn open(&self, state: &mut State) -> Result<(Repository, ChangeLog), Interruption> {
+        if !self.observed.reports() {
+            return Err(Interruption::NotReady);
+        }
+        let newest = self.observed.newest_backup();
+        let has_backup = newest.is_some();
+        let unread = newest.filter(|newest| state.backup.as_ref() != Some(&newest.name));
+        if let Some(unread) = &unread {
+            state.backup = Some(unread.name.clone());
+        }
+        let disk = state.disk.clone();
         let path = self.backup_path.to_path_buf();
-        let opening = move || Repository::open(&path);
-        // If it cannot be opened, the runs report it. The first one creates it.
-        let Ok(repository) = disk.run("opening the repository", opening).await? else {
-            return Err(ChangeLogError::NeedsSnapshot);
+        let open = move || {
+            let repository = Repository::open(&path).ok()?;
+            // A new log waits for the first backup rather than take a second snapshot.
+            let can_start = has_backup || ChangeLog::of(&repository).places().is_some();
+            can_start.then_some(repository)
         };
+        let repository = disk.run("opening the repository", open).await?;
+        let repository = repository.ok_or(Interruption::NotReady)?;
         let log = ChangeLog::of(&repository)
             .without(self.observed.left_out_of_changes())
             .reporting_to(Arc::new(|event| tracing::warn!("{event}")));
-        let reserve_bytes = self.node.reserve_bytes();
-        let monitor: SharedMonitor = Arc::new(UntilStopped(self.stop.clone(), Silent));
-        let mut problem = None;
-        let unread = newest.filter(|newest| progress.taken.as_ref() != Some(&newest.name));
-        if let Some(newest) = unread {
-            let backup = (newest.name.as_str(), &newest.record);
-            let now = Timestamp::now;
-            let reading = read_backup(
-                &log,
-                &repository,
-                backup,
-                reserve_bytes,
-                now,
-                disk,
-                &monitor,
-            );
-            match reading.await {
+        if let Some(unread) = unread {
+            let (backup, reserve) = ((&*unread.name, &unread.record), self.node.reserve_bytes());
+            let (monitor, now) = (self.monitor(), Timestamp::now);
+            match read_backup(&log, &repository, backup, reserve, now, &disk, &monitor).await {
+                Ok(taken) if taken.records == 0 => state.lasting_problem = None,
                 Ok(taken) => {
                     report(&taken);
-                    progress.has_continued = true;
-                    progress.taken = Some(newest.name.clone());
-                    progress.readings.taken(Instant::now(), age_of(newest));
+                    (state.snapshot_reason, state.lasting_problem) = (None, None);
+                    // Without a watch, nothing else would apply the log's retention.
+                    if state.failures > 0 {
+                        self.tidy(&log, &disk).await?;
+                    }
                 }
-                Err(error) => problem = Some(error),
+                Err(ChangeLogError::Stopped) => return Err(Interruption::NotReady),
+                // The member has the same changes, unless it has compacted them.
+                Err(error) => self.report_problem(state, &error),
             }
         }
-        let began = Instant::now();
-        let is_due = progress.readings.old_at().is_none_or(|at| at <= began);
-        if is_due || !progress.wishes.is_empty() {
-            match self.read_member(&log, disk, &monitor).await {
-                Ok(taken) => {
-                    report(&taken);
-                    progress.has_continued = true;
-                    // The member also had what the backup has.
-                    progress.taken = newest.map(|newest| newest.name.clone());
-                    progress.is_second = false;
-                    progress.readings.taken(began, Duration::ZERO);
-                    problem = None;
-                }
-                Err(error) => problem = problem.or(Some(error)),
-            }
-        }
-        if problem.is_none() {
-            // Whoever has asked does not wait for the rest.
-            self.answer(progress, None, disk).await;
-        }
-        let tidied = if progress.has_continued {
-            // Merges can take long, and must not hold up the next reading.
-            let until = progress.readings.old_at().unwrap_or(began);
-            tidy(&log, reserve_bytes, Timestamp::now, until, disk, &monitor).await
-        } else {
-            Ok(())
-        };
-        problem.map_or(tidied, Err)
+        Ok((repository, log))
     }
 
-    /// Waits until a command asks for the newest changes.
-    async fn wished(&self, disk: &Disk, from: Instant) -> Wishes {
-        tokio::time::sleep_until(from.into()).await;
-        loop {
-            tokio::time::sleep(LOOK_FOR_WISHES).await;
-            let path = self.backup_path.to_path_buf();
-            let looking = move || {
-                let repository = Repository::open(&path).ok()?;
-                Some(ChangeLog::of(&repository).wishes())
-            };
-            let wishes = disk.run("reading the change log", looking).await;
-            if let Some(wishes) = wishes.ok().flatten().filter(|wishes| !wishes.is_empty()) {
-                return wishes;
-            }
-        }
-    }
-
-    async fn answer(&self, progress: &mut Progress, problem: Option<&ChangeLogError>, disk: &Disk) {
-        let wishes = std::mem::take(&mut progress.wishes);
-        if wishes.is_empty() {
-            return;
-        }
-        let problem = problem.map(text_of);
-        let answering = move || wishes.answer(problem.as_deref());
-        // A disk that hangs shows as no answer.
-        let _ = disk.run("writing the change log", answering).await;
-    }
-
-    async fn read_member(
-        &self,
-        log: &ChangeLog,
-        disk: &Disk,
-        monitor: &SharedMonitor,
-    ) -> Result<Taken, ChangeLogError> {
+    /// Opens a watch that continues the log.
+    async fn start(&self, state: &mut State) -> Result<ChangeLog, Interruption> {
+        let (repository, log) = self.open(state).await?;
+        let (disk, monitor, now) = (state.disk.clone(), self.monitor(), Timestamp::now);
         let node = self.node.clone();
-        let reading = move || node.runs(ORIGIN, Trigger::Schedule);
-        // If the node's files cannot be read, the runs report it.
-        let found = disk.run("reading the node's files", reading).await;
-        let Ok(Ok(found)) = found else {
-            return Err(ChangeLogError::NeedsSnapshot);
+        let discover = move || node.runs(ORIGIN, Trigger::Schedule);
+        let found = disk.run("reading the node's files", discover).await?;
+        let settings = found.map_err(|_| Interruption::NotReady)?.main.into();
+        let Some(reason) = state.snapshot_reason.clone() else {
+            let connected = Connected::new(log.clone(), settings, now, &disk).await?;
+            state.follower = Some(connected.replay().await?);
+            return Ok(log);
         };
-        read_member(log, &found.main, Timestamp::now, disk, monitor).await
+        if let Some(problem) = &state.lasting_problem {
+            return Err(Interruption::WaitingForBackup(problem.clone()));
+        }
+        let delay = state.limit.delay(Instant::now());
+        if delay > MAX_SILENT_DELAY {
+            return Err(Interruption::RateLimited(delay));
+        }
+        tokio::time::sleep(delay).await;
+        let connected = Connected::new(log.clone(), settings, now, &disk).await?;
+        let _turn = match self.writes.try_lock() {
+            Ok(turn) => turn,
+            Err(_) => {
+                let turn = self.writes.lock().await;
+                // The backup that has just ended may have changes that etcd has compacted since.
+                let mut reads = self.observed.repository_reads();
+                self.observed.look_again();
+                let _ = tokio::time::timeout(MAX_SILENT_DELAY, reads.changed()).await;
+                self.open(state).await?;
+                turn
+            }
+        };
+        tracing::info!("the change log is catching up from a snapshot: {reason}");
+        let began = Instant::now();
+        let caught_up = connected.catch_up(&repository, &monitor).await;
+        state.limit.record(began, began.elapsed());
+        let lasting = caught_up.as_ref().err().filter(|error| error.is_lasting());
+        state.lasting_problem = lasting.map(text_of);
+        let (follower, taken) = caught_up?;
+        report(&taken);
+        (state.follower, state.snapshot_reason) = (Some(follower), None);
+        Ok(log)
+    }
+
+    async fn tidy(&self, log: &ChangeLog, disk: &Disk) -> Result<(), ChangeLogError> {
+        let log = log.clone().without(self.observed.left_out_of_changes());
+        let (reserve, until) = (self.node.reserve_bytes(), Instant::now() + MERGE_TIME);
+        tidy(&log, reserve, Timestamp::now, until, disk, &self.monitor()).await
+    }
+
+    fn monitor(&self) -> SharedMonitor {
+        Arc::new(UntilStopped(self.stop.clone(), Silent))
+    }
+
+    /// The requests of commands that are waiting for the newest changes.
+    async fn wishes(&self, state: &State) -> Wishes {
+        let path = self.backup_path.to_path_buf();
+        let list = move || Some(ChangeLog::of(&Repository::open(&path).ok()?).wishes());
+        let wishes = state.disk.run("reading the change log", list).await;
+        wishes.ok().flatten().unwrap_or_default()
+    }
+
+    fn report_problem(&self, state: &mut State, error: &ChangeLogError) {
+        let problem = text_of(error);
+        if state.logged.as_ref() != Some(&problem) {
+            tracing::warn!("cannot continue the change log: {problem}; retrying. Backups continue");
+        }
+        state.logged = Some(problem.clone());
+        self.observed.change_log_ended(Some(problem));
+    }
+}
+
+/// Cancels the watch, and writes the changes that it has delivered.
+async fn close(state: &mut State) {
+    let Some(follower) = state.follower.take() else {
+        return;
+    };
+    match follower.close().await {
+        Ok(taken) => report(&taken),
+        // The next attempt reads these changes again, and reports the problem if it persists.
+        Err(error) => tracing::debug!("cannot write the last changes of the watch: {error}"),
+    }
+}
+
+async fn answer(wishes: Wishes, problem: Option<String>, disk: &Disk) {
+    if !wishes.is_empty() {
+        let answer = move || wishes.answer(problem.as_deref());
+        // If the disk hangs, the command times out and says so.
+        let _ = disk.run("writing the change log", answer).await;
     }
 }
 
@@ -313,23 +369,6 @@ fn report(taken: &Taken) {
 mod tests {
     use super::*;
     use backup_store::disk::DiskHangs;
-
-    #[test]
-    fn what_cannot_pass_soon_does_not_cost_etcd_time_each_minute() {
-        let too_slow = RunError::TooSlow {
-            received_bytes: 1,
-            took: Duration::from_secs(60),
-            waited_for_disk: Duration::ZERO,
-        };
-        let stays = [
-            ChangeLogError::NoRoom { max_bytes: 1 },
-            ChangeLogError::Member(too_slow),
-        ];
-        for error in stays {
-            assert!(!can_pass(&error), "{error}");
-        }
-        assert!(can_pass(&ChangeLogError::Locked));
-    }
 
     #[test]
     fn a_disk_that_hangs_for_long_is_reported_once() {

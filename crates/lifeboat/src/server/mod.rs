@@ -1,6 +1,7 @@
 //! What runs for a long time: the loop of a backup server, its state, and the reports of the server and the operator.
 
 pub(crate) mod beside;
+mod catch_up_limit;
 pub(crate) mod change_log;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod credential;
@@ -30,7 +31,6 @@ pub(crate) mod offsite_target;
 pub(crate) mod operator_metrics;
 pub(crate) mod origin;
 pub(crate) mod plan;
-mod readings;
 pub(crate) mod scrub;
 pub(crate) mod serve;
 #[cfg(feature = "kubernetes")]

@@ -124,7 +124,8 @@ impl Writer {
 
     /// Writes the status to the API server, if it has changed.
     async fn write(&mut self, status: NodeBackupStatus) -> Result<(), kube::Error> {
-        if self.written.as_ref() == Some(&status) {
+        let written = self.written.as_ref();
+        if written.is_some_and(|written| is_current(written, &status)) {
             return Ok(());
         }
         let params = PatchParams::apply(SERVER_MANAGER).force();
@@ -178,6 +179,20 @@ impl Writer {
         self.written = Some(status);
         Ok(())
     }
+}
+
+/// Whether the written status is still good enough. The change log grows every minute, and reporting
+/// each step would only add writes to etcd.
+fn is_current(written: &NodeBackupStatus, status: &NodeBackupStatus) -> bool {
+    let until = |status: &NodeBackupStatus| status.change_log.as_ref()?.until.clone();
+    let time = |status| until(status)?.parse::<jiff::Timestamp>().ok();
+    let times = time(written).zip(time(status));
+    let is_recent = times.is_some_and(|(old, new)| new.duration_since(old).as_mins().abs() < 5);
+    let mut status = status.clone();
+    if let Some(log) = status.change_log.as_mut().filter(|_| is_recent) {
+        log.until = until(written);
+    }
+    *written == status
 }
 
 /// A change that is published as an event.

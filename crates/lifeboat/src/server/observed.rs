@@ -176,7 +176,6 @@ impl Observed {
     }
 
     /// Waits until the repository was read for the first time.
-    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     pub(crate) async fn first_look(&self) {
         let _ = self.repository_reads().wait_for(|looked| *looked).await;
     }

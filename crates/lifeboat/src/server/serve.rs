@@ -31,9 +31,10 @@ use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub(crate) struct Server {
     pub(crate) node: NodeArgs,
@@ -55,6 +56,9 @@ pub(crate) struct Server {
 
 /// How often a server that waits looks whether the other one has ended.
 const SEAT_AGAIN: Duration = Duration::from_secs(5);
+
+/// How long the change log has to write its pending changes when the server stops.
+const LAST_FLUSH_WITHIN: Duration = Duration::from_millis(800);
 
 /// Waits for a change. Without a sender there is none any more.
 async fn changed<T>(receiver: &mut watch::Receiver<T>) {
@@ -85,7 +89,10 @@ impl Server {
                         backup_path: &self.backup_path,
                         stop: &self.stop,
                         observed: &self.observed,
+                        writes: &self.writes,
+                        finish: Notify::new(),
                     };
+                    let mut logging = pin!(beside::go_on("the change log", || change_log.run()));
                     let defragmenter = Defragmenter {
                         node: &self.node,
                         backup_path: &self.backup_path,
@@ -97,9 +104,11 @@ impl Server {
                     tokio::select! {
                         () = self.follow(&settings, &mut plan, &mut requests, &mut seat) => {}
                         () = beside::go_on("reading kept backups again", || scrub.run()) => {}
-                        () = beside::go_on("the change log", || change_log.run()) => {}
+                        () = &mut logging => {}
                         () = beside::go_on("defragmentation", || defragmenter.run()) => {}
                     }
+                    change_log.finish.notify_one();
+                    let _ = tokio::time::timeout(LAST_FLUSH_WITHIN, logging).await;
                 }
                 Plan::Reading => tokio::select! {
                     () = self.stop.wait() => {}

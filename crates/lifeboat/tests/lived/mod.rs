@@ -199,7 +199,6 @@ impl Story {
         let reading = Reading {
             cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap(),
             at: taken_at(record),
-            is_snapshot: true,
         };
         let log = ChangeLog::of(&opened);
         take_into_log(&log, &snapshot(&repository, &newest.name), &reading);
@@ -226,7 +225,6 @@ impl Story {
                 .as_u64()
                 .unwrap(),
             at: self.now(),
-            is_snapshot: true,
         };
         let read = self.server.snapshot("changes.db", &[]);
         let log = ChangeLog::of(&Repository::open(&self.repository()).unwrap());

@@ -78,7 +78,6 @@ pub(crate) fn read_log_of(log: &ChangeLog, cluster_id: u64, snapshot: &Path, min
     let reading = Reading {
         cluster_id,
         at: Timestamp::from_second(1_800_000_000 + minutes * 60).unwrap(),
-        is_snapshot: true,
     };
     take_into_log(log, snapshot, &reading);
 }

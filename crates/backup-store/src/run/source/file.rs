@@ -30,8 +30,7 @@ use backup_plan::record::{Level, SnapshotSource};
 use etcd_file::ReadAt;
 use etcd_file::bolt::Bolt;
 use etcd_file::new_cluster::Facts;
-use etcd_file::snapshot_file::TRAILER_BYTES;
-use ring::digest::{Context, SHA256, digest};
+use ring::digest::{Context, SHA256};
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -49,8 +48,6 @@ const SENT_AHEAD_BYTES: u64 = 2 * WINDOW_BYTES as u64;
 pub(crate) const SMALLEST_DB_BYTES: u64 = 2 * SENT_AHEAD_BYTES;
 /// etcd cannot write to its file during a read, on some filesystems.
 const READ_BYTES: usize = 256 << 10;
-/// For a part of the database. The member cannot reuse pages meanwhile.
-const READ_WITHIN: Duration = Duration::from_secs(10);
 
 /// The file of the member's database.
 pub(crate) struct FileSource<'m> {
@@ -120,66 +117,6 @@ impl FileSource<'_> {
         let (database, facts) = opened.map_err(|problem| self.unusable(problem))?;
         self.check(&facts).await?;
         Ok((transaction, database))
-    }
-
-    /// Reads a part of the database in its place, while the member holds its transaction. A small database is received instead. The result counts
-    /// only if this succeeds.
-    pub(crate) async fn read<T: Send + 'static>(
-        &self,
-        disk: &Disk,
-        monitor: &SharedMonitor,
-        reading: impl FnOnce(&dyn ReadAt, &SharedMonitor) -> T + Send + 'static,
-    ) -> Result<T, RunError> {
-        const READING: &str = "reading the newest changes";
-        if self.db_bytes < SMALLEST_DB_BYTES {
-            let database = self.receive().await?;
-            let read = move |monitor: &SharedMonitor| reading(&database, monitor);
-            return Ok(disk.run_watched(READING, monitor, read).await?);
-        }
-        let began = Instant::now();
-        let (transaction, database) = self.begin(disk).await?;
-        let ended = Ended::of(monitor);
-        let watched: SharedMonitor = ended.clone();
-        let read = move |monitor: &SharedMonitor| reading(&database, monitor);
-        let mut reading = pin!(disk.run_watched(READING, &watched, read));
-        let problem = tokio::select! {
-            read = &mut reading => {
-                let read = read?;
-                transaction.was_open().await?;
-                return Ok(read);
-            }
-            () = self.defragmentation.begins() => RunError::Defragmentation,
-            () = tokio::time::sleep(READ_WITHIN) => RunError::TooSlow {
-                received_bytes: 0,
-                took: began.elapsed(),
-                waited_for_disk: began.elapsed(),
-            },
-        };
-        drop(transaction);
-        ended.is_ended.store(true, Ordering::Relaxed);
-        let _ = reading.await;
-        Err(problem)
-    }
-
-    /// The whole database of a member, if it is small.
-    async fn receive(&self) -> Result<Vec<u8>, RunError> {
-        let mut stream = self.member.snapshot().await?;
-        let mut bytes = Vec::new();
-        while let Some(piece) = stream.next().await? {
-            bytes.extend_from_slice(&piece);
-            if bytes.len() as u64 > 2 * SMALLEST_DB_BYTES {
-                return Err(self.unusable("it has grown while it was read".into()));
-            }
-        }
-        let (data, trailer) = bytes.split_at(bytes.len().saturating_sub(TRAILER_BYTES as usize));
-        if digest(&SHA256, data).as_ref() != trailer {
-            return Err(RunError::Cut {
-                received_bytes: bytes.len() as u64,
-                problem: "its SHA-256 is missing or differs".into(),
-            });
-        }
-        bytes.truncate(data.len());
-        Ok(bytes)
     }
 
     fn unusable(&self, problem: String) -> RunError {

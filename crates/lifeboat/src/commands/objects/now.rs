@@ -6,7 +6,7 @@ use backup_store::repository::Repository;
 use jiff::Timestamp;
 use std::time::Duration;
 
-/// A reading takes less than a second, unless the database is large or the disk is slow.
+/// The server answers within about a second, unless it has to catch up from a snapshot.
 const WITHIN: Duration = Duration::from_secs(15);
 
 /// Makes the change log reach until now, unless it has all that is asked for. `until` is `None` for the newest state.
