@@ -20,7 +20,7 @@ use test_support::etcd_server::Server;
 use test_support::kubernetes::faults::Fault;
 
 /// The keys of these objects are data, such as the names of backups or resources.
-const MAPS: [&str; 3] = ["reasons", "resources", "sha256"];
+const MAPS: [&str; 4] = ["reasons", "resources", "sha256", "writers"];
 /// These contain Kubernetes objects or parts of them.
 const OPAQUE: [&str; 3] = ["object", "metadata", "data"];
 /// Servers compute this at the lowest CPU priority, so it may not be there yet. Its fields are
@@ -261,6 +261,8 @@ impl Scenario {
         for name in ["top", "upgrade-check"] {
             self.json(name, HERE);
         }
+        // The kubelets are too old for this version, which is a finding.
+        self.json("upgrade-check", &format!("{HERE} --to 1.99"));
         for arguments in [WEB, "configmaps -n default"] {
             self.json("get", &format!("{arguments} {HERE}"));
         }
