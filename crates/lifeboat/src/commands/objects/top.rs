@@ -1,7 +1,7 @@
 //! `etcd-lifeboat top`: what fills etcd, and who writes it.
 
 use super::keys::{Archives, Reader};
-use super::line::{Fill, Line, Top};
+use super::line::{Fill, Line, Top, Used};
 use super::log_table::LogFormat;
 use super::print::last_writer;
 use super::roots::{PrefixArgs, name};
