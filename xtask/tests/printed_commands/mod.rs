@@ -10,7 +10,11 @@ const PROGRAMS: &str = "{COMMAND} age aws az bash cat chmod chown cluster-restor
     k0s k3s kops kubeadm kubectl mc mkdir mv oc printf rke2 rm scp sed ssh sudo systemctl tar";
 
 /// The beginnings of literals that only look like commands.
-const PROSE: [&str; 2] = ["k0s stores its data", "etcd-lifeboat {}, {now"];
+const PROSE: [&str; 3] = [
+    "etcd-lifeboat created the CRD",
+    "etcd-lifeboat {}, {now",
+    "k0s stores its data",
+];
 
 /// Stands for a placeholder whose value is only known at run time.
 const VALUE: char = '\u{1}';
