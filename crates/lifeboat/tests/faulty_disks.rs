@@ -313,7 +313,8 @@ fn a_disk_that_hangs_in_mid_stream_holds_neither_etcd_nor_health_nor_the_way_out
         return;
     };
     let server = Server::start(&binaries);
-    fill_with_noise(&server, 400);
+    // The run discards the rest of the stream before it reports the disk.
+    fill_with_noise(&server, 96);
     let idle = open_reads(&server);
     let repository = disk.path().join("backups");
     let logs = TempDir::new().unwrap();
