@@ -8,7 +8,7 @@
 
 use super::error::ChangeLogError;
 use crate::disk::{Disk, scratch_file};
-use crate::member::{Watch, WatchError};
+use crate::member::watch::{Watch, WatchError};
 use crate::repository::Space;
 use change_log::{Mark, WatchedChange};
 use etcd_file::mvcc::Revision;

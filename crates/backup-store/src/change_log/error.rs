@@ -2,7 +2,8 @@
 
 use crate::disk::DiskHangs;
 use crate::disk::size::mib;
-use crate::member::{MemberError, WatchError};
+use crate::member::MemberError;
+use crate::member::watch::WatchError;
 use crate::run::RunError;
 use change_log::{Discontinuity, EdgeError, SegmentError};
 use std::io;

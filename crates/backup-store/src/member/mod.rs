@@ -13,7 +13,7 @@ pub(crate) mod pem_file;
 mod socket;
 mod trust;
 mod v2_api;
-mod watch;
+pub mod watch;
 mod writes;
 
 pub use crate::member::alarm::{Alarm, AlarmKind};
@@ -24,8 +24,6 @@ use crate::member::error::{STALL_TIMEOUT, hint};
 pub use crate::member::metrics::{Metrics, local_metrics, peer_metrics};
 pub use crate::member::trust::Trust;
 pub(crate) use crate::member::v2_api::has_v2_keys;
-pub(crate) use crate::member::watch::Watch;
-pub use crate::member::watch::WatchError;
 use prost::Message;
 use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};

@@ -6,7 +6,7 @@
 {{- $image := .Values.image }}
 {{- with .Values.registry }}{{ $image = printf "%s/%s" (trimSuffix "/" .) (last (splitList "/" $image)) }}{{ end }}
 {{- with .Values.digest }}{{ $image = printf "%s@%s" (first (splitList "@" $image)) . }}{{ end }}
-{{- if and (has $target (list "kubernetes" "microshift")) .Values.crds (not (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "backups.lifeboat.etcd.io")) }}
+{{- if and .Values.crds (not (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "backups.lifeboat.etcd.io")) }}
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -231,7 +231,7 @@ spec:
     subresources:
       status: {}
 {{- end }}
-{{- if and (has $target (list "kubernetes" "microshift")) .Values.crds (not (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "etcdbackups.lifeboat.etcd.io")) }}
+{{- if and .Values.crds (not (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "etcdbackups.lifeboat.etcd.io")) }}
 ---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -1824,6 +1824,47 @@ spec:
   validationActions:
   - Deny
 {{- end }}
+{{- if and (has $target (list "kubernetes" "microshift" "openshift-etcd")) }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: etcd-lifeboat-no-conversion
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: >-
+      request.userInfo.username ==
+      'system:serviceaccount:{{ $namespace }}:etcd-lifeboat-operator'
+    name: the-operator
+  matchConstraints:
+    resourceRules:
+    - apiGroups:
+      - apiextensions.k8s.io
+      apiVersions:
+      - "*"
+      operations:
+      - CREATE
+      - UPDATE
+      resources:
+      - customresourcedefinitions
+  validations:
+  - expression: "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'"
+    message: >-
+      a CRD that the operator of etcd-lifeboat writes must not have a conversion
+      webhook
+{{- end }}
+{{- if and (has $target (list "kubernetes" "microshift" "openshift-etcd")) }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: etcd-lifeboat-no-conversion
+spec:
+  policyName: etcd-lifeboat-no-conversion
+  validationActions:
+  - Deny
+{{- end }}
 {{- if and (has $target (list "kubernetes" "microshift" "openshift-etcd")) .Values.monitoring }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -1862,73 +1903,124 @@ spec:
       - cronjobs
       - jobs
   validations:
-  - expression: >-
-      variables.pod.containers.size() == 1 && !has(variables.pod.initContainers) &&
-      !has(variables.pod.ephemeralContainers)
+  - expression: variables.pod.containers.size() == 1
     message: a pod of etcd-lifeboat must have exactly one container
   - expression: >-
-      variables.pod.containers[0].image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' ||
-      ((variables.pod.containers[0].image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') ||
-      variables.pod.containers[0].image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) &&
-      !variables.pod.containers[0].image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/'))
-    message: "a pod of etcd-lifeboat must use an image of {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}: to use another image, apply the manifests with that image"
-  - expression: "!has(variables.pod.containers[0].command) && has(variables.pod.containers[0].args) && variables.pod.containers[0].args[0] in ['backup-server', 'cluster-backup', 'request-backup', 'volume-server'] && !has(variables.pod.containers[0].lifecycle) && !has(variables.pod.containers[0].livenessProbe) && !has(variables.pod.containers[0].readinessProbe) && !has(variables.pod.containers[0].startupProbe)"
-    message: >-
-      a pod of etcd-lifeboat must run backup-server, cluster-backup, request-backup
-      or volume-server, without lifecycle hooks and probes
+      variables.pod.all(field, field in
+      ["activeDeadlineSeconds","affinity","automountServiceAccountToken","containers","dnsPolicy","enableServiceLinks","hostNetwork","imagePullSecrets","nodeSelector","os","preemptionPolicy","priority","priorityClassName","restartPolicy","schedulerName","securityContext","serviceAccount","serviceAccountName","terminationGracePeriodSeconds","tolerations","topologySpreadConstraints","volumes"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.pod.filter(field, !(field in [\"activeDeadlineSeconds\",\"affinity\",\"automountServiceAccountToken\",\"containers\",\"dnsPolicy\",\"enableServiceLinks\",\"hostNetwork\",\"imagePullSecrets\",\"nodeSelector\",\"os\",\"preemptionPolicy\",\"priority\",\"priorityClassName\",\"restartPolicy\",\"schedulerName\",\"securityContext\",\"serviceAccount\",\"serviceAccountName\",\"terminationGracePeriodSeconds\",\"tolerations\",\"topologySpreadConstraints\",\"volumes\"]))[0])"
   - expression: >-
-      variables.pod.containers[0].args.all(arg, arg in
-      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || !['--host-root', '--config-dir', '--endpoints', '--cacert', '--cert', '--key', '--user', '--kubeconfig', '--context', '--data-dir', '--tls-', '--offsite', '--follow'].exists(flag, arg.startsWith(flag)))
+      variables.container.all(field, field in
+      ["args","env","image","imagePullPolicy","name","resources","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.container.filter(field, !(field in [\"args\",\"env\",\"image\",\"imagePullPolicy\",\"name\",\"resources\",\"securityContext\",\"terminationMessagePath\",\"terminationMessagePolicy\",\"volumeMounts\"]))[0])"
+  - expression: "[variables.container.image].all(image, image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' || ((image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') || image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) && !image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/')))"
+    message: "a pod of etcd-lifeboat must use an image of {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}: to use another image, apply the manifests with that image"
+  - expression: "variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind]"
     message: >-
-      a pod of etcd-lifeboat must not have flags that set the location of etcd, of
-      the cluster or of copies
-  - expression: "!has(variables.pod.containers[0].envFrom) && (!has(variables.pod.containers[0].env) || variables.pod.containers[0].env.all(variable, variable.name in [\"NODE_NAME\",\"MY_JOB_NAME\",\"MY_JOB_UID\",\"MY_POD_NAME\",\"POD_IP\"] && has(variable.valueFrom) && has(variable.valueFrom.fieldRef)))"
+      a pod of etcd-lifeboat must run backup-server in a DaemonSet, volume-server in
+      a StatefulSet, cluster-backup in a Job, or request-backup in a CronJob
+  - expression: >-
+      variables.args.filter(arg, !(arg in
+      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
+    message: >-
+      a pod of etcd-lifeboat must not have flags other than those that the operator
+      sets, or refer to variables in them
+  - expression: >-
+      variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
+      has(variable.valueFrom.fieldRef) &&
+      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"],["POD_IP","status.podIP"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
     message: >-
       a pod of etcd-lifeboat must have no environment variables except NODE_NAME,
-      MY_JOB_NAME, MY_JOB_UID, MY_POD_NAME, POD_IP, each with a fieldRef
+      MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, POD_IP, each with its usual fieldRef
+  - expression: variables.container.terminationMessagePath == '/dev/termination-log'
+    message: a pod of etcd-lifeboat must use the default terminationMessagePath
   - expression: >-
-      variables.pod.containers[0].args[0] != 'request-backup' ||
-      !has(variables.pod.volumes) || variables.pod.volumes.size() == 0
-    message: a pod of etcd-lifeboat that runs request-backup must not have volumes
+      variables.pod.securityContext.?seccompProfile.?type.orValue('') ==
+      'RuntimeDefault'
+    message: a pod of etcd-lifeboat must have the seccomp profile RuntimeDefault
   - expression: >-
-      has(variables.pod.securityContext) &&
-      has(variables.pod.securityContext.seccompProfile) && variables.pod.securityContext.seccompProfile.type == 'RuntimeDefault'
-      && !has(variables.pod.containers[0].securityContext.seccompProfile) &&
-      !(has(variables.pod.shareProcessNamespace) && variables.pod.shareProcessNamespace)
-    message: >-
-      a pod of etcd-lifeboat must have the seccomp profile RuntimeDefault and no
-      shared process namespace
-  - expression: "!(has(variables.pod.hostPID) && variables.pod.hostPID) && !(has(variables.pod.hostIPC) && variables.pod.hostIPC)"
-    message: a pod of etcd-lifeboat must not use hostPID or hostIPC
+      variables.pod.securityContext.all(field, field in
+      ["runAsNonRoot","runAsUser","seLinuxOptions","seccompProfile"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.pod.securityContext.filter(field, !(field in [\"runAsNonRoot\",\"runAsUser\",\"seLinuxOptions\",\"seccompProfile\"]))[0])"
   - expression: >-
-      has(variables.pod.containers[0].securityContext) &&
-      !(has(variables.pod.containers[0].securityContext.privileged) &&
-      variables.pod.containers[0].securityContext.privileged) &&
-      has(variables.pod.containers[0].securityContext.allowPrivilegeEscalation) && !variables.pod.containers[0].securityContext.allowPrivilegeEscalation
-      && has(variables.pod.containers[0].securityContext.readOnlyRootFilesystem) &&
-      variables.pod.containers[0].securityContext.readOnlyRootFilesystem &&
-      has(variables.pod.containers[0].securityContext.capabilities) &&
-      variables.pod.containers[0].securityContext.capabilities.drop == ['ALL'] &&
-      (!has(variables.pod.containers[0].securityContext.capabilities.add) ||
-      variables.pod.containers[0].securityContext.capabilities.add.all(name, name == 'DAC_READ_SEARCH'))
+      variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
+      'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
+    message: a pod of etcd-lifeboat can set only the SELinux type spc_t
+  - expression: >-
+      has(variables.container.securityContext) &&
+      [variables.container.securityContext].all(context, context.all(field, field in
+      ["allowPrivilegeEscalation","capabilities","privileged","readOnlyRootFilesystem"]) &&
+      !context.?privileged.orValue(false) && !context.?allowPrivilegeEscalation.orValue(true) &&
+      context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
+      context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
       a pod of etcd-lifeboat must be unprivileged, must have a read-only root
       filesystem, and can add only the capability DAC_READ_SEARCH
-  - expression: "!has(variables.pod.volumes) || variables.pod.volumes.all(volume, has(volume.persistentVolumeClaim) || (has(volume.hostPath) && volume.hostPath.path in [{{ range .Values.nodeDirectories }}\"{{ . }}\",{{ end }}\"/etc/etcd.env\",\"/etc/kubernetes\",\"/etc/microshift\",\"/etc/rancher\",\"/etc/srv/kubernetes\",\"/etc/ssl/etcd\",\"/srv/kubernetes\",\"/system/secrets/etcd\",\"/var/lib/etcd\",\"/var/lib/etcd-auto-backup\",\"/var/lib/k0s\",\"/var/lib/kubelet\",\"/var/lib/microshift\",\"/var/lib/rancher\"]) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.all(source, has(source.secret) && source.secret.name in [\"etcd-lifeboat-offsite\",\"etcd-lifeboat-metrics-tls\"])))"
+  - expression: >-
+      variables.template.?metadata.?annotations.orValue({}).all(key,
+      !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
     message: >-
-      a pod of etcd-lifeboat can mount only PersistentVolumeClaims and the
-      directories of etcd on its node
-  - expression: "!has(variables.pod.containers[0].volumeMounts) || variables.pod.containers[0].volumeMounts.all(mount, (has(mount.readOnly) && mount.readOnly) || (object.kind == 'StatefulSet' && mount.name == 'volume' && (!has(variables.pod.volumes) || !variables.pod.volumes.exists(volume, volume.name == 'volume'))) || variables.pod.volumes.exists(volume, volume.name == mount.name && (has(volume.persistentVolumeClaim) || (has(volume.hostPath) && volume.hostPath.path == '/var/lib/etcd-auto-backup'))))"
+      a pod of etcd-lifeboat must not have annotations that configure the container
+      runtime
+  - expression: "variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent')"
+    message: >-
+      a pod of etcd-lifeboat must use the service account etcd-lifeboat-agent, or
+      etcd-lifeboat-request in a CronJob
+  - expression: >-
+      object.kind != 'DaemonSet' ||
+      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms,
+      terms.size() > 0 && terms.all(term,
+      term.?matchExpressions.orValue([]).exists(label, label.key in
+      ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] &&
+      label.operator == 'Exists')))
+    message: a pod of etcd-lifeboat that runs backup-server must require a control-plane node
+  - expression: object.kind != 'CronJob' || variables.volumes.size() == 0
+    message: a pod of etcd-lifeboat that runs request-backup must not have volumes
+  - expression: >-
+      variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
+      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite","etcd-lifeboat-metrics-tls"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
+    message: >-
+      a pod of etcd-lifeboat can mount only the directories of etcd on its node, its
+      own Secrets and, in a Job, a PersistentVolumeClaim
+  - expression: >-
+      object.kind != 'StatefulSet' || variables.volumes.all(volume,
+      volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
+    message: >-
+      a pod of etcd-lifeboat that runs volume-server can mount only the directory of
+      the backups and its own volume
+  - expression: >-
+      dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim,
+      claim.metadata.name == 'volume' && claim.metadata.?annotations.orValue({}).all(key, key ==
+      'lifeboat.etcd.io/node') && claim.spec.all(field, field in
+      ["accessModes","resources","storageClassName","volumeMode"]))
+    message: a pod of etcd-lifeboat can claim only a new, empty volume of a StorageClass
+  - expression: >-
+      variables.mounts.all(mount, mount.all(field, field in
+      ["mountPath","mountPropagation","name","readOnly"]))
+    message: >-
+      a pod of etcd-lifeboat must mount whole volumes, without subPath or other
+      options
+  - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-metrics-tls\":\"/metrics-tls\",\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
+    message: a pod of etcd-lifeboat must mount each volume at its usual mountPath
+  - expression: >-
+      variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath
+      in ["/var/lib/etcd-auto-backup","/backups","/volume"])
     message: >-
       a pod of etcd-lifeboat must mount all volumes read-only, except the directory
       of the backups
-  - expression: "!has(variables.pod.serviceAccountName) || variables.pod.serviceAccountName in ['etcd-lifeboat-agent', 'etcd-lifeboat-request']"
-    message: >-
-      a pod of etcd-lifeboat must use the service account etcd-lifeboat-agent or
-      etcd-lifeboat-request
   variables:
-  - expression: "object.kind == 'CronJob' ? object.spec.jobTemplate.spec.template.spec : object.spec.template.spec"
+  - expression: "object.kind == 'CronJob' ? dyn(object).spec.jobTemplate.spec.template : dyn(object).spec.template"
+    name: template
+  - expression: variables.template.spec
     name: pod
+  - expression: variables.pod.containers[0]
+    name: container
+  - expression: variables.container.?args.orValue([])
+    name: args
+  - expression: variables.pod.?volumes.orValue([])
+    name: volumes
+  - expression: variables.container.?volumeMounts.orValue([])
+    name: mounts
 {{- end }}
 {{- if and (has $target (list "kubernetes" "microshift" "openshift-etcd")) }}
 ---
@@ -3359,6 +3451,12 @@ rules:
   - deployments
   verbs:
   - get
+- apiGroups:
+  - lifeboat.etcd.io
+  resources:
+  - backups
+  verbs:
+  - update
 {{- end }}
 {{- if and (has $target (list "openshift")) }}
 ---
@@ -3740,6 +3838,47 @@ spec:
   validationActions:
   - Deny
 {{- end }}
+{{- if and (has $target (list "openshift")) }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: etcd-lifeboat-no-conversion-own-namespace
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: >-
+      request.userInfo.username ==
+      'system:serviceaccount:{{ $namespace }}:etcd-lifeboat-operator'
+    name: the-operator
+  matchConstraints:
+    resourceRules:
+    - apiGroups:
+      - apiextensions.k8s.io
+      apiVersions:
+      - "*"
+      operations:
+      - CREATE
+      - UPDATE
+      resources:
+      - customresourcedefinitions
+  validations:
+  - expression: "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'"
+    message: >-
+      a CRD that the operator of etcd-lifeboat writes must not have a conversion
+      webhook
+{{- end }}
+{{- if and (has $target (list "openshift")) }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: etcd-lifeboat-no-conversion-own-namespace
+spec:
+  policyName: etcd-lifeboat-no-conversion-own-namespace
+  validationActions:
+  - Deny
+{{- end }}
 {{- if and (has $target (list "openshift")) .Values.monitoring }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -3778,73 +3917,124 @@ spec:
       - cronjobs
       - jobs
   validations:
-  - expression: >-
-      variables.pod.containers.size() == 1 && !has(variables.pod.initContainers) &&
-      !has(variables.pod.ephemeralContainers)
+  - expression: variables.pod.containers.size() == 1
     message: a pod of etcd-lifeboat must have exactly one container
   - expression: >-
-      variables.pod.containers[0].image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' ||
-      ((variables.pod.containers[0].image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') ||
-      variables.pod.containers[0].image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) &&
-      !variables.pod.containers[0].image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/'))
-    message: "a pod of etcd-lifeboat must use an image of {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}: to use another image, apply the manifests with that image"
-  - expression: "!has(variables.pod.containers[0].command) && has(variables.pod.containers[0].args) && variables.pod.containers[0].args[0] in ['backup-server', 'cluster-backup', 'request-backup', 'volume-server'] && !has(variables.pod.containers[0].lifecycle) && !has(variables.pod.containers[0].livenessProbe) && !has(variables.pod.containers[0].readinessProbe) && !has(variables.pod.containers[0].startupProbe)"
-    message: >-
-      a pod of etcd-lifeboat must run backup-server, cluster-backup, request-backup
-      or volume-server, without lifecycle hooks and probes
+      variables.pod.all(field, field in
+      ["activeDeadlineSeconds","affinity","automountServiceAccountToken","containers","dnsPolicy","enableServiceLinks","hostNetwork","imagePullSecrets","nodeSelector","os","preemptionPolicy","priority","priorityClassName","restartPolicy","schedulerName","securityContext","serviceAccount","serviceAccountName","terminationGracePeriodSeconds","tolerations","topologySpreadConstraints","volumes"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.pod.filter(field, !(field in [\"activeDeadlineSeconds\",\"affinity\",\"automountServiceAccountToken\",\"containers\",\"dnsPolicy\",\"enableServiceLinks\",\"hostNetwork\",\"imagePullSecrets\",\"nodeSelector\",\"os\",\"preemptionPolicy\",\"priority\",\"priorityClassName\",\"restartPolicy\",\"schedulerName\",\"securityContext\",\"serviceAccount\",\"serviceAccountName\",\"terminationGracePeriodSeconds\",\"tolerations\",\"topologySpreadConstraints\",\"volumes\"]))[0])"
   - expression: >-
-      variables.pod.containers[0].args.all(arg, arg in
-      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || !['--host-root', '--config-dir', '--endpoints', '--cacert', '--cert', '--key', '--user', '--kubeconfig', '--context', '--data-dir', '--tls-', '--offsite', '--follow'].exists(flag, arg.startsWith(flag)))
+      variables.container.all(field, field in
+      ["args","env","image","imagePullPolicy","name","resources","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.container.filter(field, !(field in [\"args\",\"env\",\"image\",\"imagePullPolicy\",\"name\",\"resources\",\"securityContext\",\"terminationMessagePath\",\"terminationMessagePolicy\",\"volumeMounts\"]))[0])"
+  - expression: "[variables.container.image].all(image, image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' || ((image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') || image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) && !image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/')))"
+    message: "a pod of etcd-lifeboat must use an image of {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}: to use another image, apply the manifests with that image"
+  - expression: "variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind]"
     message: >-
-      a pod of etcd-lifeboat must not have flags that set the location of etcd, of
-      the cluster or of copies
-  - expression: "!has(variables.pod.containers[0].envFrom) && (!has(variables.pod.containers[0].env) || variables.pod.containers[0].env.all(variable, variable.name in [\"NODE_NAME\",\"MY_JOB_NAME\",\"MY_JOB_UID\",\"MY_POD_NAME\",\"POD_IP\"] && has(variable.valueFrom) && has(variable.valueFrom.fieldRef)))"
+      a pod of etcd-lifeboat must run backup-server in a DaemonSet, volume-server in
+      a StatefulSet, cluster-backup in a Job, or request-backup in a CronJob
+  - expression: >-
+      variables.args.filter(arg, !(arg in
+      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
+    message: >-
+      a pod of etcd-lifeboat must not have flags other than those that the operator
+      sets, or refer to variables in them
+  - expression: >-
+      variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
+      has(variable.valueFrom.fieldRef) &&
+      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"],["POD_IP","status.podIP"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
     message: >-
       a pod of etcd-lifeboat must have no environment variables except NODE_NAME,
-      MY_JOB_NAME, MY_JOB_UID, MY_POD_NAME, POD_IP, each with a fieldRef
+      MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, POD_IP, each with its usual fieldRef
+  - expression: variables.container.terminationMessagePath == '/dev/termination-log'
+    message: a pod of etcd-lifeboat must use the default terminationMessagePath
   - expression: >-
-      variables.pod.containers[0].args[0] != 'request-backup' ||
-      !has(variables.pod.volumes) || variables.pod.volumes.size() == 0
-    message: a pod of etcd-lifeboat that runs request-backup must not have volumes
+      variables.pod.securityContext.?seccompProfile.?type.orValue('') ==
+      'RuntimeDefault'
+    message: a pod of etcd-lifeboat must have the seccomp profile RuntimeDefault
   - expression: >-
-      has(variables.pod.securityContext) &&
-      has(variables.pod.securityContext.seccompProfile) && variables.pod.securityContext.seccompProfile.type == 'RuntimeDefault'
-      && !has(variables.pod.containers[0].securityContext.seccompProfile) &&
-      !(has(variables.pod.shareProcessNamespace) && variables.pod.shareProcessNamespace)
-    message: >-
-      a pod of etcd-lifeboat must have the seccomp profile RuntimeDefault and no
-      shared process namespace
-  - expression: "!(has(variables.pod.hostPID) && variables.pod.hostPID) && !(has(variables.pod.hostIPC) && variables.pod.hostIPC)"
-    message: a pod of etcd-lifeboat must not use hostPID or hostIPC
+      variables.pod.securityContext.all(field, field in
+      ["runAsNonRoot","runAsUser","seLinuxOptions","seccompProfile"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.pod.securityContext.filter(field, !(field in [\"runAsNonRoot\",\"runAsUser\",\"seLinuxOptions\",\"seccompProfile\"]))[0])"
   - expression: >-
-      has(variables.pod.containers[0].securityContext) &&
-      !(has(variables.pod.containers[0].securityContext.privileged) &&
-      variables.pod.containers[0].securityContext.privileged) &&
-      has(variables.pod.containers[0].securityContext.allowPrivilegeEscalation) && !variables.pod.containers[0].securityContext.allowPrivilegeEscalation
-      && has(variables.pod.containers[0].securityContext.readOnlyRootFilesystem) &&
-      variables.pod.containers[0].securityContext.readOnlyRootFilesystem &&
-      has(variables.pod.containers[0].securityContext.capabilities) &&
-      variables.pod.containers[0].securityContext.capabilities.drop == ['ALL'] &&
-      (!has(variables.pod.containers[0].securityContext.capabilities.add) ||
-      variables.pod.containers[0].securityContext.capabilities.add.all(name, name == 'DAC_READ_SEARCH'))
+      variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
+      'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
+    message: a pod of etcd-lifeboat can set only the SELinux type spc_t
+  - expression: >-
+      has(variables.container.securityContext) &&
+      [variables.container.securityContext].all(context, context.all(field, field in
+      ["allowPrivilegeEscalation","capabilities","privileged","readOnlyRootFilesystem"]) &&
+      !context.?privileged.orValue(false) && !context.?allowPrivilegeEscalation.orValue(true) &&
+      context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
+      context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
       a pod of etcd-lifeboat must be unprivileged, must have a read-only root
       filesystem, and can add only the capability DAC_READ_SEARCH
-  - expression: "!has(variables.pod.volumes) || variables.pod.volumes.all(volume, has(volume.persistentVolumeClaim) || (has(volume.hostPath) && volume.hostPath.path in [{{ range .Values.nodeDirectories }}\"{{ . }}\",{{ end }}\"/etc/etcd.env\",\"/etc/kubernetes\",\"/etc/microshift\",\"/etc/rancher\",\"/etc/srv/kubernetes\",\"/etc/ssl/etcd\",\"/srv/kubernetes\",\"/system/secrets/etcd\",\"/var/lib/etcd\",\"/var/lib/etcd-auto-backup\",\"/var/lib/k0s\",\"/var/lib/kubelet\",\"/var/lib/microshift\",\"/var/lib/rancher\"]) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.all(source, has(source.secret) && source.secret.name in [\"etcd-lifeboat-offsite\",\"etcd-lifeboat-metrics-tls\"])))"
+  - expression: >-
+      variables.template.?metadata.?annotations.orValue({}).all(key,
+      !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
     message: >-
-      a pod of etcd-lifeboat can mount only PersistentVolumeClaims and the
-      directories of etcd on its node
-  - expression: "!has(variables.pod.containers[0].volumeMounts) || variables.pod.containers[0].volumeMounts.all(mount, (has(mount.readOnly) && mount.readOnly) || (object.kind == 'StatefulSet' && mount.name == 'volume' && (!has(variables.pod.volumes) || !variables.pod.volumes.exists(volume, volume.name == 'volume'))) || variables.pod.volumes.exists(volume, volume.name == mount.name && (has(volume.persistentVolumeClaim) || (has(volume.hostPath) && volume.hostPath.path == '/var/lib/etcd-auto-backup'))))"
+      a pod of etcd-lifeboat must not have annotations that configure the container
+      runtime
+  - expression: "variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent')"
+    message: >-
+      a pod of etcd-lifeboat must use the service account etcd-lifeboat-agent, or
+      etcd-lifeboat-request in a CronJob
+  - expression: >-
+      object.kind != 'DaemonSet' ||
+      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms,
+      terms.size() > 0 && terms.all(term,
+      term.?matchExpressions.orValue([]).exists(label, label.key in
+      ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] &&
+      label.operator == 'Exists')))
+    message: a pod of etcd-lifeboat that runs backup-server must require a control-plane node
+  - expression: object.kind != 'CronJob' || variables.volumes.size() == 0
+    message: a pod of etcd-lifeboat that runs request-backup must not have volumes
+  - expression: >-
+      variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
+      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite","etcd-lifeboat-metrics-tls"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
+    message: >-
+      a pod of etcd-lifeboat can mount only the directories of etcd on its node, its
+      own Secrets and, in a Job, a PersistentVolumeClaim
+  - expression: >-
+      object.kind != 'StatefulSet' || variables.volumes.all(volume,
+      volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
+    message: >-
+      a pod of etcd-lifeboat that runs volume-server can mount only the directory of
+      the backups and its own volume
+  - expression: >-
+      dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim,
+      claim.metadata.name == 'volume' && claim.metadata.?annotations.orValue({}).all(key, key ==
+      'lifeboat.etcd.io/node') && claim.spec.all(field, field in
+      ["accessModes","resources","storageClassName","volumeMode"]))
+    message: a pod of etcd-lifeboat can claim only a new, empty volume of a StorageClass
+  - expression: >-
+      variables.mounts.all(mount, mount.all(field, field in
+      ["mountPath","mountPropagation","name","readOnly"]))
+    message: >-
+      a pod of etcd-lifeboat must mount whole volumes, without subPath or other
+      options
+  - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-metrics-tls\":\"/metrics-tls\",\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
+    message: a pod of etcd-lifeboat must mount each volume at its usual mountPath
+  - expression: >-
+      variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath
+      in ["/var/lib/etcd-auto-backup","/backups","/volume"])
     message: >-
       a pod of etcd-lifeboat must mount all volumes read-only, except the directory
       of the backups
-  - expression: "!has(variables.pod.serviceAccountName) || variables.pod.serviceAccountName in ['etcd-lifeboat-agent', 'etcd-lifeboat-request']"
-    message: >-
-      a pod of etcd-lifeboat must use the service account etcd-lifeboat-agent or
-      etcd-lifeboat-request
   variables:
-  - expression: "object.kind == 'CronJob' ? object.spec.jobTemplate.spec.template.spec : object.spec.template.spec"
+  - expression: "object.kind == 'CronJob' ? dyn(object).spec.jobTemplate.spec.template : dyn(object).spec.template"
+    name: template
+  - expression: variables.template.spec
     name: pod
+  - expression: variables.pod.containers[0]
+    name: container
+  - expression: variables.container.?args.orValue([])
+    name: args
+  - expression: variables.pod.?volumes.orValue([])
+    name: volumes
+  - expression: variables.container.?volumeMounts.orValue([])
+    name: mounts
 {{- end }}
 {{- if and (has $target (list "openshift")) }}
 ---
@@ -4224,6 +4414,12 @@ rules:
   - deployments
   verbs:
   - get
+- apiGroups:
+  - lifeboat.etcd.io
+  resources:
+  - backups
+  verbs:
+  - update
 {{- end }}
 {{- if and (has $target (list "openshift-etcd")) }}
 ---
@@ -4288,76 +4484,124 @@ spec:
       - cronjobs
       - jobs
   validations:
-  - expression: >-
-      variables.pod.containers.size() == 1 && !has(variables.pod.initContainers) &&
-      !has(variables.pod.ephemeralContainers)
+  - expression: variables.pod.containers.size() == 1
     message: a pod of etcd-lifeboat must have exactly one container
   - expression: >-
-      variables.pod.containers[0].image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' ||
-      ((variables.pod.containers[0].image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') ||
-      variables.pod.containers[0].image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) &&
-      !variables.pod.containers[0].image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/'))
-    message: "a pod of etcd-lifeboat must use an image of {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}: to use another image, apply the manifests with that image"
-  - expression: "!has(variables.pod.containers[0].command) && has(variables.pod.containers[0].args) && variables.pod.containers[0].args[0] in ['backup-server', 'cluster-backup', 'request-backup', 'volume-server'] && !has(variables.pod.containers[0].lifecycle) && !has(variables.pod.containers[0].livenessProbe) && !has(variables.pod.containers[0].readinessProbe) && !has(variables.pod.containers[0].startupProbe)"
-    message: >-
-      a pod of etcd-lifeboat must run backup-server, cluster-backup, request-backup
-      or volume-server, without lifecycle hooks and probes
+      variables.pod.all(field, field in
+      ["activeDeadlineSeconds","affinity","automountServiceAccountToken","containers","dnsPolicy","enableServiceLinks","hostNetwork","imagePullSecrets","nodeSelector","os","preemptionPolicy","priority","priorityClassName","restartPolicy","schedulerName","securityContext","serviceAccount","serviceAccountName","terminationGracePeriodSeconds","tolerations","topologySpreadConstraints","volumes"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.pod.filter(field, !(field in [\"activeDeadlineSeconds\",\"affinity\",\"automountServiceAccountToken\",\"containers\",\"dnsPolicy\",\"enableServiceLinks\",\"hostNetwork\",\"imagePullSecrets\",\"nodeSelector\",\"os\",\"preemptionPolicy\",\"priority\",\"priorityClassName\",\"restartPolicy\",\"schedulerName\",\"securityContext\",\"serviceAccount\",\"serviceAccountName\",\"terminationGracePeriodSeconds\",\"tolerations\",\"topologySpreadConstraints\",\"volumes\"]))[0])"
   - expression: >-
-      variables.pod.containers[0].args.all(arg, arg in
-      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials"] || !['--host-root', '--config-dir',
-      '--endpoints', '--cacert', '--cert', '--key', '--user', '--kubeconfig',
-      '--context', '--data-dir', '--tls-', '--offsite', '--follow'].exists(flag,
-      arg.startsWith(flag)))
+      variables.container.all(field, field in
+      ["args","env","image","imagePullPolicy","name","resources","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.container.filter(field, !(field in [\"args\",\"env\",\"image\",\"imagePullPolicy\",\"name\",\"resources\",\"securityContext\",\"terminationMessagePath\",\"terminationMessagePolicy\",\"volumeMounts\"]))[0])"
+  - expression: "[variables.container.image].all(image, image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' || ((image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') || image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) && !image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/')))"
+    message: "a pod of etcd-lifeboat must use an image of {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}: to use another image, apply the manifests with that image"
+  - expression: "variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind]"
     message: >-
-      a pod of etcd-lifeboat must not have flags that set the location of etcd, of
-      the cluster or of copies
-  - expression: "!has(variables.pod.containers[0].envFrom) && (!has(variables.pod.containers[0].env) || variables.pod.containers[0].env.all(variable, variable.name in [\"NODE_NAME\",\"MY_JOB_NAME\",\"MY_JOB_UID\",\"MY_POD_NAME\"] && has(variable.valueFrom) && has(variable.valueFrom.fieldRef)))"
+      a pod of etcd-lifeboat must run backup-server in a DaemonSet, volume-server in
+      a StatefulSet, cluster-backup in a Job, or request-backup in a CronJob
+  - expression: >-
+      variables.args.filter(arg, !(arg in
+      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
+    message: >-
+      a pod of etcd-lifeboat must not have flags other than those that the operator
+      sets, or refer to variables in them
+  - expression: >-
+      variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
+      has(variable.valueFrom.fieldRef) &&
+      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
     message: >-
       a pod of etcd-lifeboat must have no environment variables except NODE_NAME,
-      MY_JOB_NAME, MY_JOB_UID, MY_POD_NAME, each with a fieldRef
+      MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, each with its usual fieldRef
+  - expression: variables.container.terminationMessagePath == '/dev/termination-log'
+    message: a pod of etcd-lifeboat must use the default terminationMessagePath
   - expression: >-
-      variables.pod.containers[0].args[0] != 'request-backup' ||
-      !has(variables.pod.volumes) || variables.pod.volumes.size() == 0
-    message: a pod of etcd-lifeboat that runs request-backup must not have volumes
+      variables.pod.securityContext.?seccompProfile.?type.orValue('') ==
+      'RuntimeDefault'
+    message: a pod of etcd-lifeboat must have the seccomp profile RuntimeDefault
   - expression: >-
-      has(variables.pod.securityContext) &&
-      has(variables.pod.securityContext.seccompProfile) && variables.pod.securityContext.seccompProfile.type == 'RuntimeDefault'
-      && !has(variables.pod.containers[0].securityContext.seccompProfile) &&
-      !(has(variables.pod.shareProcessNamespace) && variables.pod.shareProcessNamespace)
-    message: >-
-      a pod of etcd-lifeboat must have the seccomp profile RuntimeDefault and no
-      shared process namespace
-  - expression: "!(has(variables.pod.hostPID) && variables.pod.hostPID) && !(has(variables.pod.hostIPC) && variables.pod.hostIPC)"
-    message: a pod of etcd-lifeboat must not use hostPID or hostIPC
+      variables.pod.securityContext.all(field, field in
+      ["runAsNonRoot","runAsUser","seLinuxOptions","seccompProfile"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.pod.securityContext.filter(field, !(field in [\"runAsNonRoot\",\"runAsUser\",\"seLinuxOptions\",\"seccompProfile\"]))[0])"
   - expression: >-
-      has(variables.pod.containers[0].securityContext) &&
-      !(has(variables.pod.containers[0].securityContext.privileged) &&
-      variables.pod.containers[0].securityContext.privileged) &&
-      has(variables.pod.containers[0].securityContext.allowPrivilegeEscalation) && !variables.pod.containers[0].securityContext.allowPrivilegeEscalation
-      && has(variables.pod.containers[0].securityContext.readOnlyRootFilesystem) &&
-      variables.pod.containers[0].securityContext.readOnlyRootFilesystem &&
-      has(variables.pod.containers[0].securityContext.capabilities) &&
-      variables.pod.containers[0].securityContext.capabilities.drop == ['ALL'] &&
-      (!has(variables.pod.containers[0].securityContext.capabilities.add) ||
-      variables.pod.containers[0].securityContext.capabilities.add.all(name, name == 'DAC_READ_SEARCH'))
+      variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
+      'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
+    message: a pod of etcd-lifeboat can set only the SELinux type spc_t
+  - expression: >-
+      has(variables.container.securityContext) &&
+      [variables.container.securityContext].all(context, context.all(field, field in
+      ["allowPrivilegeEscalation","capabilities","privileged","readOnlyRootFilesystem"]) &&
+      !context.?privileged.orValue(false) && !context.?allowPrivilegeEscalation.orValue(true) &&
+      context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
+      context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
       a pod of etcd-lifeboat must be unprivileged, must have a read-only root
       filesystem, and can add only the capability DAC_READ_SEARCH
-  - expression: "!has(variables.pod.volumes) || variables.pod.volumes.all(volume, has(volume.persistentVolumeClaim) || (has(volume.hostPath) && volume.hostPath.path in [{{ range .Values.nodeDirectories }}\"{{ . }}\",{{ end }}\"/etc/etcd.env\",\"/etc/kubernetes\",\"/etc/microshift\",\"/etc/rancher\",\"/etc/srv/kubernetes\",\"/etc/ssl/etcd\",\"/srv/kubernetes\",\"/system/secrets/etcd\",\"/var/lib/etcd\",\"/var/lib/etcd-auto-backup\",\"/var/lib/k0s\",\"/var/lib/kubelet\",\"/var/lib/microshift\",\"/var/lib/rancher\"]) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.all(source, has(source.secret) && source.secret.name in [\"etcd-lifeboat-offsite\"])))"
+  - expression: >-
+      variables.template.?metadata.?annotations.orValue({}).all(key,
+      !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
     message: >-
-      a pod of etcd-lifeboat can mount only PersistentVolumeClaims and the
-      directories of etcd on its node
-  - expression: "!has(variables.pod.containers[0].volumeMounts) || variables.pod.containers[0].volumeMounts.all(mount, (has(mount.readOnly) && mount.readOnly) || (object.kind == 'StatefulSet' && mount.name == 'volume' && (!has(variables.pod.volumes) || !variables.pod.volumes.exists(volume, volume.name == 'volume'))) || variables.pod.volumes.exists(volume, volume.name == mount.name && (has(volume.persistentVolumeClaim) || (has(volume.hostPath) && volume.hostPath.path == '/var/lib/etcd-auto-backup'))))"
+      a pod of etcd-lifeboat must not have annotations that configure the container
+      runtime
+  - expression: "variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent')"
+    message: >-
+      a pod of etcd-lifeboat must use the service account etcd-lifeboat-agent, or
+      etcd-lifeboat-request in a CronJob
+  - expression: >-
+      object.kind != 'DaemonSet' ||
+      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms,
+      terms.size() > 0 && terms.all(term,
+      term.?matchExpressions.orValue([]).exists(label, label.key in
+      ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] &&
+      label.operator == 'Exists')))
+    message: a pod of etcd-lifeboat that runs backup-server must require a control-plane node
+  - expression: object.kind != 'CronJob' || variables.volumes.size() == 0
+    message: a pod of etcd-lifeboat that runs request-backup must not have volumes
+  - expression: >-
+      variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
+      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
+    message: >-
+      a pod of etcd-lifeboat can mount only the directories of etcd on its node, its
+      own Secrets and, in a Job, a PersistentVolumeClaim
+  - expression: >-
+      object.kind != 'StatefulSet' || variables.volumes.all(volume,
+      volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
+    message: >-
+      a pod of etcd-lifeboat that runs volume-server can mount only the directory of
+      the backups and its own volume
+  - expression: >-
+      dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim,
+      claim.metadata.name == 'volume' && claim.metadata.?annotations.orValue({}).all(key, key ==
+      'lifeboat.etcd.io/node') && claim.spec.all(field, field in
+      ["accessModes","resources","storageClassName","volumeMode"]))
+    message: a pod of etcd-lifeboat can claim only a new, empty volume of a StorageClass
+  - expression: >-
+      variables.mounts.all(mount, mount.all(field, field in
+      ["mountPath","mountPropagation","name","readOnly"]))
+    message: >-
+      a pod of etcd-lifeboat must mount whole volumes, without subPath or other
+      options
+  - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
+    message: a pod of etcd-lifeboat must mount each volume at its usual mountPath
+  - expression: >-
+      variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath
+      in ["/var/lib/etcd-auto-backup","/backups","/volume"])
     message: >-
       a pod of etcd-lifeboat must mount all volumes read-only, except the directory
       of the backups
-  - expression: "!has(variables.pod.serviceAccountName) || variables.pod.serviceAccountName in ['etcd-lifeboat-agent', 'etcd-lifeboat-request']"
-    message: >-
-      a pod of etcd-lifeboat must use the service account etcd-lifeboat-agent or
-      etcd-lifeboat-request
   variables:
-  - expression: "object.kind == 'CronJob' ? object.spec.jobTemplate.spec.template.spec : object.spec.template.spec"
+  - expression: "object.kind == 'CronJob' ? dyn(object).spec.jobTemplate.spec.template : dyn(object).spec.template"
+    name: template
+  - expression: variables.template.spec
     name: pod
+  - expression: variables.pod.containers[0]
+    name: container
+  - expression: variables.container.?args.orValue([])
+    name: args
+  - expression: variables.pod.?volumes.orValue([])
+    name: volumes
+  - expression: variables.container.?volumeMounts.orValue([])
+    name: mounts
 {{- end }}
 {{- if and (not .Values.monitoring) }}
 ---
@@ -4507,74 +4751,122 @@ spec:
       - cronjobs
       - jobs
   validations:
-  - expression: >-
-      variables.pod.containers.size() == 1 && !has(variables.pod.initContainers) &&
-      !has(variables.pod.ephemeralContainers)
+  - expression: variables.pod.containers.size() == 1
     message: a pod of etcd-lifeboat must have exactly one container
   - expression: >-
-      variables.pod.containers[0].image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' ||
-      ((variables.pod.containers[0].image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') ||
-      variables.pod.containers[0].image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) &&
-      !variables.pod.containers[0].image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/'))
-    message: "a pod of etcd-lifeboat must use an image of {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}: to use another image, apply the manifests with that image"
-  - expression: "!has(variables.pod.containers[0].command) && has(variables.pod.containers[0].args) && variables.pod.containers[0].args[0] in ['backup-server', 'cluster-backup', 'request-backup', 'volume-server'] && !has(variables.pod.containers[0].lifecycle) && !has(variables.pod.containers[0].livenessProbe) && !has(variables.pod.containers[0].readinessProbe) && !has(variables.pod.containers[0].startupProbe)"
-    message: >-
-      a pod of etcd-lifeboat must run backup-server, cluster-backup, request-backup
-      or volume-server, without lifecycle hooks and probes
+      variables.pod.all(field, field in
+      ["activeDeadlineSeconds","affinity","automountServiceAccountToken","containers","dnsPolicy","enableServiceLinks","hostNetwork","imagePullSecrets","nodeSelector","os","preemptionPolicy","priority","priorityClassName","restartPolicy","schedulerName","securityContext","serviceAccount","serviceAccountName","terminationGracePeriodSeconds","tolerations","topologySpreadConstraints","volumes"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.pod.filter(field, !(field in [\"activeDeadlineSeconds\",\"affinity\",\"automountServiceAccountToken\",\"containers\",\"dnsPolicy\",\"enableServiceLinks\",\"hostNetwork\",\"imagePullSecrets\",\"nodeSelector\",\"os\",\"preemptionPolicy\",\"priority\",\"priorityClassName\",\"restartPolicy\",\"schedulerName\",\"securityContext\",\"serviceAccount\",\"serviceAccountName\",\"terminationGracePeriodSeconds\",\"tolerations\",\"topologySpreadConstraints\",\"volumes\"]))[0])"
   - expression: >-
-      variables.pod.containers[0].args.all(arg, arg in
-      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials"] || !['--host-root', '--config-dir',
-      '--endpoints', '--cacert', '--cert', '--key', '--user', '--kubeconfig',
-      '--context', '--data-dir', '--tls-', '--offsite', '--follow'].exists(flag,
-      arg.startsWith(flag)))
+      variables.container.all(field, field in
+      ["args","env","image","imagePullPolicy","name","resources","securityContext","terminationMessagePath","terminationMessagePolicy","volumeMounts"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.container.filter(field, !(field in [\"args\",\"env\",\"image\",\"imagePullPolicy\",\"name\",\"resources\",\"securityContext\",\"terminationMessagePath\",\"terminationMessagePolicy\",\"volumeMounts\"]))[0])"
+  - expression: "[variables.container.image].all(image, image == '{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}' || ((image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}:') || image.startsWith('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}@')) && !image.substring(size('{{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}')).contains('/')))"
+    message: "a pod of etcd-lifeboat must use an image of {{ regexReplaceAll ":[^/:]*$" (first (splitList "@" $image)) "" }}: to use another image, apply the manifests with that image"
+  - expression: "variables.args.size() > 0 && variables.args[0] == {'DaemonSet': 'backup-server', 'StatefulSet': 'volume-server', 'Job': 'cluster-backup', 'CronJob': 'request-backup'}[object.kind]"
     message: >-
-      a pod of etcd-lifeboat must not have flags that set the location of etcd, of
-      the cluster or of copies
-  - expression: "!has(variables.pod.containers[0].envFrom) && (!has(variables.pod.containers[0].env) || variables.pod.containers[0].env.all(variable, variable.name in [\"NODE_NAME\",\"MY_JOB_NAME\",\"MY_JOB_UID\",\"MY_POD_NAME\"] && has(variable.valueFrom) && has(variable.valueFrom.fieldRef)))"
+      a pod of etcd-lifeboat must run backup-server in a DaemonSet, volume-server in
+      a StatefulSet, cluster-backup in a Job, or request-backup in a CronJob
+  - expression: >-
+      variables.args.filter(arg, !(arg in
+      ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
+    message: >-
+      a pod of etcd-lifeboat must not have flags other than those that the operator
+      sets, or refer to variables in them
+  - expression: >-
+      variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
+      has(variable.valueFrom.fieldRef) &&
+      [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
     message: >-
       a pod of etcd-lifeboat must have no environment variables except NODE_NAME,
-      MY_JOB_NAME, MY_JOB_UID, MY_POD_NAME, each with a fieldRef
+      MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, each with its usual fieldRef
+  - expression: variables.container.terminationMessagePath == '/dev/termination-log'
+    message: a pod of etcd-lifeboat must use the default terminationMessagePath
   - expression: >-
-      variables.pod.containers[0].args[0] != 'request-backup' ||
-      !has(variables.pod.volumes) || variables.pod.volumes.size() == 0
-    message: a pod of etcd-lifeboat that runs request-backup must not have volumes
+      variables.pod.securityContext.?seccompProfile.?type.orValue('') ==
+      'RuntimeDefault'
+    message: a pod of etcd-lifeboat must have the seccomp profile RuntimeDefault
   - expression: >-
-      has(variables.pod.securityContext) &&
-      has(variables.pod.securityContext.seccompProfile) && variables.pod.securityContext.seccompProfile.type == 'RuntimeDefault'
-      && !has(variables.pod.containers[0].securityContext.seccompProfile) &&
-      !(has(variables.pod.shareProcessNamespace) && variables.pod.shareProcessNamespace)
-    message: >-
-      a pod of etcd-lifeboat must have the seccomp profile RuntimeDefault and no
-      shared process namespace
-  - expression: "!(has(variables.pod.hostPID) && variables.pod.hostPID) && !(has(variables.pod.hostIPC) && variables.pod.hostIPC)"
-    message: a pod of etcd-lifeboat must not use hostPID or hostIPC
+      variables.pod.securityContext.all(field, field in
+      ["runAsNonRoot","runAsUser","seLinuxOptions","seccompProfile"])
+    messageExpression: "'a pod of etcd-lifeboat must not set ' + string(variables.pod.securityContext.filter(field, !(field in [\"runAsNonRoot\",\"runAsUser\",\"seLinuxOptions\",\"seccompProfile\"]))[0])"
   - expression: >-
-      has(variables.pod.containers[0].securityContext) &&
-      !(has(variables.pod.containers[0].securityContext.privileged) &&
-      variables.pod.containers[0].securityContext.privileged) &&
-      has(variables.pod.containers[0].securityContext.allowPrivilegeEscalation) && !variables.pod.containers[0].securityContext.allowPrivilegeEscalation
-      && has(variables.pod.containers[0].securityContext.readOnlyRootFilesystem) &&
-      variables.pod.containers[0].securityContext.readOnlyRootFilesystem &&
-      has(variables.pod.containers[0].securityContext.capabilities) &&
-      variables.pod.containers[0].securityContext.capabilities.drop == ['ALL'] &&
-      (!has(variables.pod.containers[0].securityContext.capabilities.add) ||
-      variables.pod.containers[0].securityContext.capabilities.add.all(name, name == 'DAC_READ_SEARCH'))
+      variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
+      'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
+    message: a pod of etcd-lifeboat can set only the SELinux type spc_t
+  - expression: >-
+      has(variables.container.securityContext) &&
+      [variables.container.securityContext].all(context, context.all(field, field in
+      ["allowPrivilegeEscalation","capabilities","privileged","readOnlyRootFilesystem"]) &&
+      !context.?privileged.orValue(false) && !context.?allowPrivilegeEscalation.orValue(true) &&
+      context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
+      context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
       a pod of etcd-lifeboat must be unprivileged, must have a read-only root
       filesystem, and can add only the capability DAC_READ_SEARCH
-  - expression: "!has(variables.pod.volumes) || variables.pod.volumes.all(volume, has(volume.persistentVolumeClaim) || (has(volume.hostPath) && volume.hostPath.path in [{{ range .Values.nodeDirectories }}\"{{ . }}\",{{ end }}\"/etc/etcd.env\",\"/etc/kubernetes\",\"/etc/microshift\",\"/etc/rancher\",\"/etc/srv/kubernetes\",\"/etc/ssl/etcd\",\"/srv/kubernetes\",\"/system/secrets/etcd\",\"/var/lib/etcd\",\"/var/lib/etcd-auto-backup\",\"/var/lib/k0s\",\"/var/lib/kubelet\",\"/var/lib/microshift\",\"/var/lib/rancher\"]) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.all(source, has(source.secret) && source.secret.name in [\"etcd-lifeboat-offsite\"])))"
+  - expression: >-
+      variables.template.?metadata.?annotations.orValue({}).all(key,
+      !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
     message: >-
-      a pod of etcd-lifeboat can mount only PersistentVolumeClaims and the
-      directories of etcd on its node
-  - expression: "!has(variables.pod.containers[0].volumeMounts) || variables.pod.containers[0].volumeMounts.all(mount, (has(mount.readOnly) && mount.readOnly) || (object.kind == 'StatefulSet' && mount.name == 'volume' && (!has(variables.pod.volumes) || !variables.pod.volumes.exists(volume, volume.name == 'volume'))) || variables.pod.volumes.exists(volume, volume.name == mount.name && (has(volume.persistentVolumeClaim) || (has(volume.hostPath) && volume.hostPath.path == '/var/lib/etcd-auto-backup'))))"
+      a pod of etcd-lifeboat must not have annotations that configure the container
+      runtime
+  - expression: "variables.pod.?serviceAccountName.orValue('') == (object.kind == 'CronJob' ? 'etcd-lifeboat-request' : 'etcd-lifeboat-agent')"
+    message: >-
+      a pod of etcd-lifeboat must use the service account etcd-lifeboat-agent, or
+      etcd-lifeboat-request in a CronJob
+  - expression: >-
+      object.kind != 'DaemonSet' ||
+      [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms,
+      terms.size() > 0 && terms.all(term,
+      term.?matchExpressions.orValue([]).exists(label, label.key in
+      ["node-role.kubernetes.io/control-plane","node-role.kubernetes.io/master","node-role.kubernetes.io/etcd","node-role.kubernetes.io/arbiter"] &&
+      label.operator == 'Exists')))
+    message: a pod of etcd-lifeboat that runs backup-server must require a control-plane node
+  - expression: object.kind != 'CronJob' || variables.volumes.size() == 0
+    message: a pod of etcd-lifeboat that runs request-backup must not have volumes
+  - expression: >-
+      variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
+      [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
+    message: >-
+      a pod of etcd-lifeboat can mount only the directories of etcd on its node, its
+      own Secrets and, in a Job, a PersistentVolumeClaim
+  - expression: >-
+      object.kind != 'StatefulSet' || variables.volumes.all(volume,
+      volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
+    message: >-
+      a pod of etcd-lifeboat that runs volume-server can mount only the directory of
+      the backups and its own volume
+  - expression: >-
+      dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim,
+      claim.metadata.name == 'volume' && claim.metadata.?annotations.orValue({}).all(key, key ==
+      'lifeboat.etcd.io/node') && claim.spec.all(field, field in
+      ["accessModes","resources","storageClassName","volumeMode"]))
+    message: a pod of etcd-lifeboat can claim only a new, empty volume of a StorageClass
+  - expression: >-
+      variables.mounts.all(mount, mount.all(field, field in
+      ["mountPath","mountPropagation","name","readOnly"]))
+    message: >-
+      a pod of etcd-lifeboat must mount whole volumes, without subPath or other
+      options
+  - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
+    message: a pod of etcd-lifeboat must mount each volume at its usual mountPath
+  - expression: >-
+      variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath
+      in ["/var/lib/etcd-auto-backup","/backups","/volume"])
     message: >-
       a pod of etcd-lifeboat must mount all volumes read-only, except the directory
       of the backups
-  - expression: "!has(variables.pod.serviceAccountName) || variables.pod.serviceAccountName in ['etcd-lifeboat-agent', 'etcd-lifeboat-request']"
-    message: >-
-      a pod of etcd-lifeboat must use the service account etcd-lifeboat-agent or
-      etcd-lifeboat-request
   variables:
-  - expression: "object.kind == 'CronJob' ? object.spec.jobTemplate.spec.template.spec : object.spec.template.spec"
+  - expression: "object.kind == 'CronJob' ? dyn(object).spec.jobTemplate.spec.template : dyn(object).spec.template"
+    name: template
+  - expression: variables.template.spec
     name: pod
+  - expression: variables.pod.containers[0]
+    name: container
+  - expression: variables.container.?args.orValue([])
+    name: args
+  - expression: variables.pod.?volumes.orValue([])
+    name: volumes
+  - expression: variables.container.?volumeMounts.orValue([])
+    name: mounts
 {{- end }}
