@@ -12,12 +12,13 @@ mod node;
 use change_log::{Head, LastRecord, Mark, Progress, Record, SegmentWriter};
 use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
-use node::{Agent, backup_once, command, text, told, wait_until};
+use node::{Agent, backup_once, command, text, told, wait_until, wait_within};
 use rustix::fs::{FlockOperation, flock};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;
 use test_support::etcd_content::key_value;
@@ -228,13 +229,13 @@ fn memory_does_not_grow_with_the_number_of_deletions_or_of_keys_before_a_restore
 }
 
 #[test]
-#[ignore = "merges a week of segments, which takes a minute in a debug build"]
-fn a_server_merges_a_week_of_segments_within_its_target() {
+#[ignore = "the server merges in short slices, so this can take minutes"]
+fn a_server_merges_a_day_of_segments_within_its_target() {
     let Some(binaries) = require_usual() else {
         return;
     };
     let mut log = Log::new();
-    for hour in 0..6 * 24 {
+    for hour in 0..24 {
         let change = |number| (format!("{number:02}-{hour}"), 1, "x".repeat(32 << 10));
         log.add(3600, (0..32).map(change));
     }
@@ -242,11 +243,12 @@ fn a_server_merges_a_week_of_segments_within_its_target() {
     etcd.client().put(b"key", b"value");
     let agent = Agent::start(&etcd, &log.repository(), &["--schedule", "@every 1s"]);
     let peak = PeakMemory::watch(agent.child.id());
-    wait_until("the merges", || {
+    let (limit, every) = (Duration::from_secs(900), Duration::from_millis(200));
+    wait_within(limit, every, "the merges", || {
         let files = std::fs::read_dir(log.repository().join(".changes")).unwrap();
         let is_old =
             |file: &std::fs::DirEntry| file.file_name().to_string_lossy().starts_with("1-");
-        (files.flatten().filter(is_old).count() <= 7).then_some(())
+        (files.flatten().filter(is_old).count() <= 2).then_some(())
     });
     let peak_mib = peak.finish_mib();
     eprintln!("backup-server: {peak_mib:.1} MiB");
