@@ -9,6 +9,8 @@ use std::ops::Range;
 const MAX_MERGED: usize = 12;
 /// A watch produces one segment a minute, so this period has as many as one merge takes.
 const SHORT_PERIOD_S: i64 = MAX_MERGED as i64 * 60;
+/// Backups alone produce up to three segments in that period. These are not worth compressing twice.
+const MIN_MERGED_EARLY: usize = 4;
 const HOUR_S: i64 = 3600;
 const DAY_S: i64 = 24 * HOUR_S;
 /// Segments are complete for at least so many days.
@@ -53,7 +55,12 @@ pub struct Merge {
 #[must_use]
 pub fn next_merge(stored: &[Stored], max_bytes: u64) -> Option<Merge> {
     let newest = stored.last()?.name.until.as_second();
-    for (period_s, thins) in [(SHORT_PERIOD_S, false), (HOUR_S, false), (DAY_S, true)] {
+    let levels = [
+        (SHORT_PERIOD_S, MIN_MERGED_EARLY, false),
+        (HOUR_S, 2, false),
+        (DAY_S, 2, true),
+    ];
+    for (period_s, least, thins) in levels {
         let period = |one: &Stored| one.name.until.as_second().div_euclid(period_s);
         let is_over = |one: &Stored| match thins {
             true => (newest.div_euclid(DAY_S) - period(one)).abs() >= COMPLETE_DAYS,
@@ -77,7 +84,7 @@ pub fn next_merge(stored: &[Stored], max_bytes: u64) -> Option<Merge> {
             let has_complete = stored
                 .get(start..end)
                 .is_some_and(|all| all.iter().any(|one| !one.name.is_thinned));
-            if is_over(first) && (more > 0 || thins && has_complete) {
+            if is_over(first) && (end - start >= least || thins && has_complete) {
                 return Some(Merge {
                     segments: start..end,
                     thins,
@@ -167,6 +174,17 @@ mod tests {
         // So the end of one segment is not the end of all.
         let small = settled(segments(0..WEEK), 100 * MIB);
         assert!(small.iter().all(|one| one.bytes <= 100 * MIB));
+    }
+
+    #[test]
+    fn the_segments_of_a_watch_are_merged_before_their_hour_is_over() {
+        let mut all = segments(0..5 * 59);
+        let start = all[0].name.since;
+        for (one, minute) in all.iter_mut().zip(0..) {
+            one.name.since = start + SignedDuration::from_mins(minute);
+            one.name.until = start + SignedDuration::from_mins(minute + 1);
+        }
+        assert_eq!(settled(all, u64::MAX).len(), 4 + 12);
     }
 
     #[test]

@@ -275,8 +275,6 @@ fn policy(statements: &[Value]) -> Value {
     json!({"Version": "2012-10-17", "Statement": statements})
 }
 
-/// JSON as one word for a shell.
-
 #[cfg(test)]
 mod tests {
     use super::*;

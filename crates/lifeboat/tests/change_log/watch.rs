@@ -139,6 +139,7 @@ fn delete_prefix(keys: usize, key_bytes: usize) {
         let client = server.client();
         client.transact_many((0..keys).step_by(125).map(chunk));
         client.compact(put_config_map(server, "compacted"));
+        put_config_map(server, "the first change in the log");
     }) else {
         return;
     };

@@ -372,7 +372,7 @@ mod tests {
         let lease = Lease::acquire(&client, &namespace, "a", group).await;
         let state = Arc::default();
         let mut watches = JoinSet::new();
-        let cache = Cache::start(&client, &namespace, group, true, &state, &mut watches);
+        let cache = Cache::start(&client, &namespace, group, &state, &mut watches);
         let context = Context::new(client, options, cluster, Arc::new(lease), state);
         cache.ready().await;
         let provided = Answer::default();

@@ -240,7 +240,7 @@ mod tests {
     fn no_script_waits_for_our_own_backup_server() {
         let scripts = Scripts::of_node(WAITS, Some(WAITS));
         assert_eq!(scripts, Scripts::of_version(33));
-        let command = scripts.run("disable-etcd.sh");
+        let command = scripts.run("disable-etcd.sh").to_string();
         assert_eq!(
             command,
             r#"bash <(sed 's/"etcd-backup-server"//' /usr/local/bin/disable-etcd.sh)"#
