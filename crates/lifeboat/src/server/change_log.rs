@@ -27,6 +27,8 @@ use tokio::sync::{Mutex, Notify};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Each flush creates a segment and syncs four times on a disk that etcd may share.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
+/// How long the change log has to write its pending changes when the server stops.
+pub(super) const LAST_FLUSH_WITHIN: Duration = Duration::from_secs(3);
 /// No further merge begins after this time, so that changes do not wait for long.
 const MERGE_TIME: Duration = Duration::from_secs(10);
 /// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
@@ -102,11 +104,16 @@ impl ChangeLogKeeper<'_> {
     /// Runs until `finish` is notified.
     pub(crate) async fn run(&self) {
         let mut state = State::default();
-        tokio::select! {
-            () = self.keep(&mut state) => {}
-            () = self.finish.notified() => {}
+        // After a stop signal, the last flush runs while a backup is still ending.
+        let is_finished = tokio::select! {
+            () = self.keep(&mut state) => false,
+            () = self.stop.wait() => false,
+            () = self.finish.notified() => true,
+        };
+        let _ = tokio::time::timeout(LAST_FLUSH_WITHIN, close(&mut state)).await;
+        if !is_finished {
+            self.finish.notified().await;
         }
-        close(&mut state).await;
     }
 
     async fn keep(&self, state: &mut State) {

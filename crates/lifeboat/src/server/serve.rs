@@ -1,7 +1,7 @@
 //! The main loop: waits until a run is due, lets other members go first, makes the backup, tries again after a failure.
 
 use super::beside;
-use super::change_log::ChangeLogKeeper;
+use super::change_log::{ChangeLogKeeper, LAST_FLUSH_WITHIN};
 use super::defragment::Defragmenter;
 use super::failed::{Failed, explained};
 use super::kept::has_come;
@@ -56,9 +56,6 @@ pub(crate) struct Server {
 
 /// How often a server that waits looks whether the other one has ended.
 const SEAT_AGAIN: Duration = Duration::from_secs(5);
-
-/// How long the change log has to write its pending changes when the server stops.
-const LAST_FLUSH_WITHIN: Duration = Duration::from_millis(800);
 
 /// Waits for a change. Without a sender there is none any more.
 async fn changed<T>(receiver: &mut watch::Receiver<T>) {

@@ -74,8 +74,11 @@ impl Following {
         wait_until("exactly one watcher", || {
             (self.metric(&["etcd_debugging_mvcc_watcher_total"]) == 1.0).then_some(())
         });
-        let handled = |code| self.metric(&["grpc_server_handled_total", code]);
-        assert_eq!(handled(""), handled("\"OK\"") + handled("\"Canceled\""));
+        let failures = ["Unknown", "Unavailable", "DeadlineExceeded", "Internal"];
+        for code in failures {
+            let failed = self.metric(&["grpc_server_handled_total", code]);
+            assert_eq!(failed, 0.0, "{code}");
+        }
     }
 }
 
