@@ -293,7 +293,19 @@ impl Drop for Operator {
 }
 
 pub(crate) fn get(cluster: &Cluster, object: &[&str]) -> Option<Value> {
-    cluster.get(object)
+    cluster.get(object).or_else(|| {
+        // Like kubectl, resolve the short name to our own group if the legacy CRD does not exist.
+        let (&("backup" | "backups"), rest) = object.split_first()? else {
+            return None;
+        };
+        if cluster
+            .get(&["crd", "backups.config.openshift.io"])
+            .is_some()
+        {
+            return None;
+        }
+        cluster.get(&[&["backups.lifeboat.etcd.io"], rest].concat())
+    })
 }
 
 /// A condition: whether it holds, its reason and its message.
