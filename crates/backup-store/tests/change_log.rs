@@ -7,6 +7,8 @@
 )]
 
 mod logged;
+#[path = "change_log/requests.rs"]
+mod requests;
 #[path = "change_log/watch.rs"]
 mod watch;
 

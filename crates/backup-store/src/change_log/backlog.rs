@@ -157,9 +157,12 @@ impl Backlog {
                     end = spill(&shared, &dir, &disk) => end,
                 };
                 let mut queue = shared.queue();
-                // What follows a lost chunk is of no use, and after an overflow a snapshot is faster.
-                if queue.is_spilling || matches!(end, ChangeLogError::FellBehind) {
+                if matches!(end, ChangeLogError::FellBehind) {
+                    // After an overflow, a snapshot is faster.
                     *queue = Queue::default();
+                } else if std::mem::take(&mut queue.is_spilling) {
+                    // What follows a lost chunk is of no use.
+                    queue.newest = None;
                 }
                 queue.end = Some(end);
                 shared.readable.notify_one();

@@ -35,6 +35,8 @@ pub enum ChangeLogError {
     Discontinuity(#[from] Discontinuity),
     #[error("the member has not reached the end of the change log yet")]
     MemberBehind,
+    #[error("the member cannot reach a quorum, so the cluster may have newer changes")]
+    NoQuorum,
     #[error(
         "the new changes do not fit on the disk: they can use {} now. Free some space",
         mib(*.max_bytes)
@@ -94,12 +96,14 @@ impl ChangeLogError {
         }
     }
 
-    /// Whether the member has not answered in time, for example during a defragmentation.
+    /// Whether the watch is still open, but the member has no quorum or does not answer in time, for
+    /// example during a defragmentation.
     #[must_use]
-    pub fn is_slow_member(&self) -> bool {
+    pub fn is_stalled_member(&self) -> bool {
         matches!(
             self,
-            ChangeLogError::Watch(WatchError::Member(MemberError::NoAnswer { .. }))
+            ChangeLogError::NoQuorum
+                | ChangeLogError::Watch(WatchError::Member(MemberError::NoAnswer { .. }))
         )
     }
 

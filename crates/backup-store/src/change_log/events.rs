@@ -20,6 +20,8 @@ pub enum ChangeLogEvent {
         since: Timestamp,
         max_bytes: u64,
     },
+    /// Changes were written without the TTL of this many leases.
+    LeasesUnknown { count: usize, problem: String },
 }
 
 impl fmt::Display for ChangeLogEvent {
@@ -41,6 +43,10 @@ impl fmt::Display for ChangeLogEvent {
                 f,
                 "the change log begins at {since} now: it can use {} of this disk, and older changes did not fit. To keep seven days, free some space or use a larger disk",
                 mib(*max_bytes)
+            ),
+            ChangeLogEvent::LeasesUnknown { count, problem } => write!(
+                f,
+                "the change log lacks the TTL of {count} of the newest leases: {problem}. If no backup has such a lease, a point-in-time restore lets its keys expire after a minute"
             ),
         }
     }

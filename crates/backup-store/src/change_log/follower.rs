@@ -15,6 +15,7 @@ use super::append::End;
 use super::backlog::{Backlog, MAX_REPLAYED};
 use super::directory::ChangeLog;
 use super::error::ChangeLogError;
+use super::events::ChangeLogEvent;
 use super::settings::FollowSettings;
 use super::snapshot::Download;
 use super::writer::{Reading, Taken, Writer};
@@ -33,6 +34,12 @@ const MAX_SILENCE: Duration = Duration::from_secs(5);
 /// How long a change may wait in the backlog. The API server compacts revisions after five minutes, and
 /// a snapshot has to be taken before that if the log cannot keep up.
 const MAX_LAG: Duration = Duration::from_secs(120);
+/// etcd counts a lease lookup that the leader does not answer as a failed request, even if we cancel it
+/// (`leaseTimeToLive` in `server/etcdserver/v3_server.go`). Its alert rule fires if a five-minute window
+/// contains failures for five minutes, so two failures must be further apart than that.
+const LEASE_LOOKUP_PAUSE: Duration = Duration::from_secs(7 * 60);
+/// How long closing waits for the member to receive the cancellation of the watch.
+const CANCEL_WITHIN: Duration = Duration::from_millis(500);
 /// A backup holds the lock briefly when it removes old segments to make room.
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_RETRY: Duration = Duration::from_millis(100);
@@ -111,6 +118,8 @@ impl Connected {
         let download = Download::prepare(repository, &self.settings, db_bytes, &disk).await?;
         let backlog = self.watch(None).await?;
         self.status = self.member.status().await?;
+        // Changes that arrive during the snapshot are processed late, but their times are exact.
+        let live_after = self.agreed_revision(&self.status).await;
         let (log, reserve_bytes, now) = (self.log.clone(), self.settings.reserve_bytes, self.now);
         let writer =
             move |monitor: &SharedMonitor| lock(&log, reserve_bytes, now(), monitor.clone());
@@ -121,8 +130,17 @@ impl Connected {
         let read = download.read(&self.member, &self.log, reading, writer, monitor);
         let read = read.await?;
         let continuity = Continuity::after_snapshot(read.revision);
-        let follower = self.into_follower(backlog, continuity, read.next, read.end);
+        let mut follower = self.into_follower(backlog, continuity, read.next, read.end);
+        follower.live_after = live_after;
         Ok((follower, read.taken))
+    }
+
+    /// The cluster's revision, or `None` if the member cannot reach a quorum.
+    async fn agreed_revision(&self, status: &Status) -> Option<i64> {
+        if status.leader == 0 {
+            return None;
+        }
+        self.member.agreed_revision().await.ok().flatten()
     }
 
     async fn watch(&self, start_revision: Option<i64>) -> Result<Backlog, ChangeLogError> {
@@ -145,7 +163,8 @@ impl Connected {
             end,
             resumed_at: Instant::now(),
             live_after: None,
-            can_look_up_leases: true,
+            has_leader: true,
+            failed_lease_lookup: None,
             is_disconnected: false,
             taken: Taken::default(),
         }
@@ -168,8 +187,8 @@ fn lock(
     Err(ChangeLogError::Locked)
 }
 
-/// A watch that continues the log. After a canceled call, or an error other than a slow
-/// member ([`ChangeLogError::is_slow_member`]), only [`Self::close`] may be used.
+/// A watch that continues the log. After a canceled call, or an error other than a stalled
+/// member ([`ChangeLogError::is_stalled_member`]), only [`Self::close`] may be used.
 pub struct Follower {
     connected: Connected,
     backlog: Backlog,
@@ -181,8 +200,10 @@ pub struct Follower {
     /// The cluster's revision when the member was last known to have rejoined it. Up to there, the member
     /// may be applying changes long after they were made. `None` while it may be cut off.
     live_after: Option<i64>,
-    /// Only the leader can answer lease lookups. After a failure they pause until the next status.
-    can_look_up_leases: bool,
+    /// Only the leader can answer lease lookups.
+    has_leader: bool,
+    /// When the last lease lookup failed, and why.
+    failed_lease_lookup: Option<(Instant, String)>,
     is_disconnected: bool,
     /// What has been written since it was last reported.
     taken: Taken,
@@ -219,27 +240,29 @@ impl Follower {
     /// would wait for it until its request timeout (`stopServers` in `server/embed/etcd.go`).
     ///
     /// # Errors
-    /// The watch has ended, or the log cannot be written.
+    /// The watch has ended, the log cannot be written, or the member may lack changes of the cluster.
     pub async fn sync(&mut self) -> Result<(), ChangeLogError> {
         if self.is_disconnected {
             return Err(WatchError::Canceled("the connection was lost".into()).into());
         }
         let status = self.connected.member.status().await;
         let status = status.inspect_err(|error| self.note_failure(error))?;
-        self.can_look_up_leases = status.leader != 0;
-        if status.leader == 0 {
-            self.live_after = None;
-        } else if self.live_after.is_none() {
-            self.live_after = self.connected.member.agreed_revision().await.ok().flatten();
+        self.has_leader = status.leader != 0;
+        if !self.has_leader || self.live_after.is_none() {
+            self.live_after = self.connected.agreed_revision(&status).await;
         }
         // The client reconnects transparently, so the status only counts while the watch is still open.
-        while !self.continuity.has_reached(status.revision) || self.backlog.has_ended() {
+        let revision = status.revision.max(self.live_after.unwrap_or_default());
+        while !self.continuity.has_reached(revision) || self.backlog.has_ended() {
             let change = self.backlog.next(Instant::now() + MAX_SILENCE).await?;
             self.process(change.ok_or(ChangeLogError::FellBehind)?)
                 .await?;
         }
         self.connected.status = status;
-        Ok(())
+        for lease in self.batch.unknown_leases() {
+            self.look_up_lease(lease).await;
+        }
+        self.live_after.map(drop).ok_or(ChangeLogError::NoQuorum)
     }
 
     /// Writes the processed changes to disk, and returns what has been written since the last call.
@@ -247,14 +270,11 @@ impl Follower {
     /// # Errors
     /// The log cannot be written.
     pub async fn flush(&mut self) -> Result<Taken, ChangeLogError> {
-        for lease in self.batch.unknown_leases() {
-            self.look_up_lease(lease).await;
-        }
         self.write().await?;
         Ok(std::mem::take(&mut self.taken))
     }
 
-    /// Cancels the watch, and writes the processed changes without contacting the member again.
+    /// Cancels the watch, and writes the processed changes.
     ///
     /// # Errors
     /// The log cannot be written.
@@ -266,6 +286,11 @@ impl Follower {
             && self.process(change).await.is_ok()
         {}
         self.write().await?;
+        if !self.is_disconnected {
+            // A round trip delivers the cancellation. If the process exits first, etcd can count the
+            // watch as `Unavailable` (gRPC: `mapRecvMsgError` in `transport/handler_server.go`).
+            let _ = tokio::time::timeout(CANCEL_WITHIN, self.connected.member.status()).await;
+        }
         Ok(self.taken)
     }
 
@@ -301,7 +326,7 @@ impl Follower {
     }
 
     fn note_failure(&mut self, error: &MemberError) {
-        (self.live_after, self.can_look_up_leases) = (None, false);
+        (self.live_after, self.has_leader) = (None, false);
         if matches!(
             error,
             MemberError::Closed { .. } | MemberError::Stalled { .. }
@@ -334,10 +359,12 @@ impl Follower {
     /// The log continues even if this fails, because the last changes before a quorum loss matter more
     /// than the TTL of a lease.
     async fn look_up_lease(&mut self, lease: i64) {
-        if self.can_look_up_leases && !self.is_disconnected {
+        let is_over = |(at, _): &mut (Instant, String)| at.elapsed() > LEASE_LOOKUP_PAUSE;
+        self.failed_lease_lookup.take_if(is_over);
+        if self.has_leader && self.failed_lease_lookup.is_none() && !self.is_disconnected {
             match self.connected.member.lease_ttl(lease).await {
                 Ok(ttl_s) => self.batch.set_lease_ttl(lease, ttl_s),
-                Err(_) => self.can_look_up_leases = false,
+                Err(error) => self.failed_lease_lookup = Some((Instant::now(), error.to_string())),
             }
         }
     }
@@ -345,6 +372,15 @@ impl Follower {
     async fn write(&mut self) -> Result<(), ChangeLogError> {
         if self.batch.is_empty() {
             return Ok(());
+        }
+        let count = self.batch.unknown_leases().len();
+        if count > 0 {
+            let problem = match &self.failed_lease_lookup {
+                Some((_, problem)) => problem.clone(),
+                None => "the member cannot reach its leader".into(),
+            };
+            let event = ChangeLogEvent::LeasesUnknown { count, problem };
+            self.connected.log.report(event);
         }
         let empty = WatchBatch::new(self.batch.start());
         let batch = std::mem::replace(&mut self.batch, empty);

@@ -32,5 +32,5 @@ pub use events::ChangeLogEvent;
 pub use follower::{Connected, Follower};
 pub use settings::FollowSettings;
 pub(crate) use upkeep::is_of_no_use;
-pub use wish::{Newest, Wishes};
+pub use wish::{ANSWER_WITHIN, Newest, Wishes};
 pub use writer::{Reading, Staged, Taken, Writer};

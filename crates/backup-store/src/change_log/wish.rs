@@ -1,18 +1,20 @@
 //! Lets a command ask the running server for the newest changes, which it otherwise writes to disk only
 //! once a minute.
 //!
-//! A wish is an empty file beside the segments. The server removes it when the log is up to date, or writes into it why it could not.
+//! A wish is an empty file beside the segments, which the command keeps locked while it waits. The
+//! server removes the file when the log is up to date, or writes into it why it is not. Nothing else
+//! may remove the file of a waiting command, which would take that for success.
 
 use super::directory::ChangeLog;
 use crate::disk::durable_file;
-use crate::repository::{Repository, Seat};
+use crate::repository::{Repository, RepositoryError, Seat, lock_file};
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const WISH: &str = ".wish-";
-/// No command waits for so long.
-const OLD: Duration = Duration::from_secs(600);
+/// The server answers within about a second, unless it has to catch up from a snapshot.
+pub const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 /// How often the command looks for the answer.
 const LOOK_EVERY: Duration = Duration::from_millis(30);
 
@@ -32,31 +34,31 @@ pub enum Newest {
 pub struct Wishes(Vec<PathBuf>);
 
 impl ChangeLog {
-    /// Removes answers that nobody has read.
-    pub(super) fn forget_old_wishes(&self) {
-        let entries = std::fs::read_dir(self.dir()).into_iter().flatten();
-        for entry in entries.flatten() {
-            let name = entry.file_name();
-            let age = entry.metadata().and_then(|wish| wish.modified());
-            let age = age.ok().and_then(|at| at.elapsed().ok());
-            if name.as_encoded_bytes().starts_with(WISH.as_bytes())
-                && age.is_some_and(|age| age > OLD)
-            {
-                let _ = durable_file::remove_file(&entry.path());
+    /// Removes answers that no command is waiting for anymore.
+    pub(super) fn remove_abandoned_answers(&self) {
+        for (path, bytes) in self.wish_files() {
+            if bytes > 0 && lock_file::is_locked(&path).is_ok_and(|is_locked| !is_locked) {
+                let _ = durable_file::remove_file(&path);
             }
         }
     }
 
-    /// Those that nobody has answered.
+    /// The requests that have not been answered.
     #[must_use]
     pub fn wishes(&self) -> Wishes {
+        let unanswered = self.wish_files().filter(|(_, bytes)| *bytes == 0);
+        Wishes(unanswered.map(|(path, _)| path).collect())
+    }
+
+    /// The path and size of each wish.
+    fn wish_files(&self) -> impl Iterator<Item = (PathBuf, u64)> {
         let entries = std::fs::read_dir(self.dir()).into_iter().flatten();
-        let wishes = entries.flatten().filter(|entry| {
+        entries.flatten().filter_map(|entry| {
             let name = entry.file_name();
             let is_wish = name.as_encoded_bytes().starts_with(WISH.as_bytes());
-            is_wish && entry.metadata().is_ok_and(|wish| wish.len() == 0)
-        });
-        Wishes(wishes.map(|wish| wish.path()).collect())
+            let metadata = is_wish.then(|| entry.metadata().ok())??;
+            Some((entry.path(), metadata.len()))
+        })
     }
 
     /// Asks the server to read the newest changes, and waits for it.
@@ -73,17 +75,20 @@ impl ChangeLog {
             Err(error) => return unknown(&error),
         };
         let wish = self.dir().join(format!("{WISH}{}", id.as_str()));
-        match durable_file::create(&wish) {
-            Ok(_) => {}
+        let _lock = match lock_file::lock(&wish) {
+            Ok(lock) => lock,
             // The first backup creates the log.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Newest::NoServer,
+            Err(RepositoryError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                return Newest::NoServer;
+            }
             Err(error) => return unknown(&error),
-        }
+        };
         let asked = Instant::now();
         let answer = loop {
             match std::fs::read_to_string(&wish) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Newest::Known,
                 Err(error) => break error.to_string(),
+                Ok(problem) if problem == "\0" => break "its disk cannot be written".into(),
                 Ok(problem) if !problem.is_empty() => break problem,
                 Ok(_) if asked.elapsed() >= within => {
                     break format!("the server did not answer within {} s", within.as_secs());
@@ -102,16 +107,20 @@ impl Wishes {
         self.0.is_empty()
     }
 
-    /// The member was read, or could not be.
+    /// Reports that the log is up to date, or the problem that prevents it.
     pub fn answer(&self, problem: Option<&str>) {
         for wish in &self.0 {
-            let written = problem.filter(|_| wish.exists()).map(|problem| {
-                let mut wish = durable_file::open_to_append(wish)?;
-                durable_file::append(&mut wish, problem.as_bytes())
-            });
-            // A full disk has no room for an answer. Then the log shows that it is old.
-            if !matches!(written, Some(Ok(()))) {
+            let Some(problem) = problem else {
                 let _ = durable_file::remove_file(wish);
+                continue;
+            };
+            // The command may have given up already.
+            let file = wish.exists().then(|| durable_file::open_to_append(wish));
+            if let Some(Ok(mut file)) = file
+                && durable_file::append(&mut file, problem.as_bytes()).is_err()
+            {
+                // A full disk has no room for the text, but a hole needs none.
+                let _ = durable_file::set_len(&file, 1);
             }
         }
     }

@@ -166,7 +166,7 @@ impl ChangeLog {
             _lock: lock,
         };
         writer.sweep()?;
-        self.forget_old_wishes();
+        self.remove_abandoned_answers();
         Ok(writer)
     }
 }

@@ -183,8 +183,8 @@ impl MemberClient {
         Ok(Some(response.into_inner().granted_ttl).filter(|ttl_s| *ttl_s > 0))
     }
 
-    /// etcd's alert rules count a request that exceeds its deadline as a failure, but usually not
-    /// one that the client cancels.
+    /// etcd's alert rules count a request that exceeds its deadline as a failure, but not a
+    /// range request that the client cancels.
     fn without_deadline<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         self.authorize(&mut request);

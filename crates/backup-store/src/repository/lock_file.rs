@@ -22,7 +22,7 @@ pub(crate) fn lock(path: &Path) -> Result<Option<File>, RepositoryError> {
 }
 
 /// Whether another process has locked a file. Creates nothing.
-pub(super) fn is_locked(path: &Path) -> Result<bool, RepositoryError> {
+pub(crate) fn is_locked(path: &Path) -> Result<bool, RepositoryError> {
     let file = match open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),

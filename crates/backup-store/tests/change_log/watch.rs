@@ -1,41 +1,49 @@
 //! A log that is fed by a watch is compared with one that is fed by snapshots of the same member.
 
-use crate::logged::log_in;
+use crate::logged::{log_in, observed_in};
 use backup_store::change_log::{
-    ChangeLog, ChangeLogError, Connected, FollowSettings, Follower, Reading,
+    ChangeLog, ChangeLogError, ChangeLogEvent, Connected, FollowSettings, Follower, Reading,
 };
 use backup_store::disk::Disk;
 use backup_store::member::Connection;
-use backup_store::progress::{SharedMonitor, Silent};
+use backup_store::progress::{Monitor, SharedMonitor, Silent};
 use backup_store::repository::Repository;
 use change_log::{Head, Kind};
 use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
-use std::sync::Arc;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 use tempfile::TempDir;
 use test_support::etcd_binaries::{VERSIONS, require, require_usual};
 use test_support::etcd_client::{Change, Client};
-use test_support::etcd_server::Server;
+use test_support::etcd_server::{Options, Server};
 use tokio::runtime::Runtime;
 
 /// A log that follows a server.
 struct Watched {
     dir: TempDir,
+    log: ChangeLog,
+    events: Arc<Mutex<Vec<ChangeLogEvent>>>,
     runtime: Runtime,
     endpoint: String,
 }
 
 impl Watched {
     fn new(server: &Server) -> Self {
+        let dir = TempDir::new().unwrap();
+        let (log, events) = observed_in(dir.path());
         Watched {
-            dir: TempDir::new().unwrap(),
+            dir,
+            log,
+            events,
             runtime: Runtime::new().unwrap(),
             endpoint: server.endpoint.clone(),
         }
     }
 
     fn log(&self) -> ChangeLog {
-        log_in(self.dir.path())
+        self.log.clone()
     }
 
     async fn connect(&self) -> Connected {
@@ -53,9 +61,12 @@ impl Watched {
     }
 
     fn catch_up(&self) -> Follower {
+        self.catch_up_with(&(Arc::new(Silent) as SharedMonitor))
+    }
+
+    fn catch_up_with(&self, monitor: &SharedMonitor) -> Follower {
         let repository = Repository::open(self.dir.path()).unwrap();
-        let monitor: SharedMonitor = Arc::new(Silent);
-        let caught_up = async { self.connect().await.catch_up(&repository, &monitor).await };
+        let caught_up = async { self.connect().await.catch_up(&repository, monitor).await };
         self.runtime.block_on(caught_up).unwrap().0
     }
 
@@ -269,4 +280,86 @@ fn a_burst_is_buffered_on_disk_while_the_log_is_busy() {
     revisions.sort_unstable();
     revisions.dedup();
     assert_eq!(revisions, Vec::from_iter(2..=revision));
+}
+
+/// Changes a key twice, more than a second apart, as soon as the snapshot has begun to arrive.
+struct WritesDuringSnapshot {
+    client: Client,
+    revisions: OnceLock<[i64; 2]>,
+}
+
+impl Monitor for WritesDuringSnapshot {
+    fn step(&self, _: &'static str, _: u64) {}
+
+    fn advance(&self, bytes: u64) -> ControlFlow<()> {
+        let put = |()| {
+            std::thread::sleep(Duration::from_millis(1100));
+            self.client.put(b"key", b"value")
+        };
+        if bytes > 0 {
+            // The client cannot block on a thread of the follower's runtime.
+            let write = || *self.revisions.get_or_init(|| [(); 2].map(put));
+            std::thread::scope(|scope| scope.spawn(write).join().unwrap());
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+#[test]
+fn changes_that_arrive_during_a_catch_up_keep_their_exact_time() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    server.client().put(b"key", b"first");
+    let watched = Watched::new(&server);
+    let writes = Arc::new(WritesDuringSnapshot {
+        client: server.client(),
+        revisions: OnceLock::new(),
+    });
+    let mut follower = watched.catch_up_with(&(writes.clone() as SharedMonitor));
+    watched.flush(&mut follower);
+    let (history, _) = watched.log().history(None).unwrap();
+    let revisions = writes.revisions.get().unwrap();
+    let [first, second] = revisions.map(|revision| history.time_of(revision).second().unwrap());
+    assert!(first < second, "{first} {second}");
+}
+
+#[test]
+fn a_lost_quorum_is_reported_and_a_failed_lease_lookup_is_not_repeated() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let members = Server::start_cluster(&binaries, &Options::default(), 3);
+    let (own, others) = members.split_first().unwrap();
+    let watched = Watched::new(own);
+    let mut follower = watched.catch_up();
+    let put_with_lease = |lease| {
+        own.client().grant_lease(lease, 3600);
+        let put = Change::Put(b"key".into(), b"value".into(), lease);
+        own.client().transact([put])
+    };
+    let revision = put_with_lease(1);
+    others.iter().for_each(|member| member.signal("-STOP"));
+    let status = || own.etcdctl(&["endpoint", "status", "-w", "json"]).stdout;
+    while !String::from_utf8_lossy(&status()).contains("no leader") {}
+    // The follower has not noticed the loss yet, so it asks for the lease.
+    let follow = follower.follow(Duration::from_secs(1));
+    watched.runtime.block_on(follow).unwrap();
+    let error = watched.runtime.block_on(follower.sync()).unwrap_err();
+    assert!(matches!(error, ChangeLogError::NoQuorum), "{error}");
+    watched.runtime.block_on(follower.flush()).unwrap();
+    let (newest, _) = segments(&watched.log()).pop().unwrap();
+    assert_eq!(newest.name().unwrap().to.complete(), revision);
+
+    others.iter().for_each(|member| member.signal("-CONT"));
+    while own.client().try_put(b"elected", b"").is_none() {}
+    put_with_lease(2);
+    watched.flush(&mut follower);
+    let events = watched.events.lock().unwrap();
+    let is_unknown = |event| matches!(event, &ChangeLogEvent::LeasesUnknown { count: 1, .. });
+    assert!(
+        events.len() == 2 && events.iter().all(is_unknown),
+        "{events:?}"
+    );
 }

@@ -176,6 +176,7 @@ impl ChangeLogKeeper<'_> {
     async fn follow(&self, state: &mut State) -> Result<std::convert::Infallible, Interruption> {
         let log = self.start(state).await?;
         let mut flushed_at: Option<Instant> = None;
+        let mut stalled_since: Option<Instant> = None;
         while self.observed.reports() {
             // A command is waiting for the changes that were made before it asked, so this comes first.
             let wishes = self.wishes(state).await;
@@ -185,14 +186,19 @@ impl ChangeLogKeeper<'_> {
             follower.leave_out(self.observed.left_out_of_changes());
             match follower.sync().await {
                 // The watch stays open. If the member is gone, the connection times out.
-                Err(error) if error.is_slow_member() => {
+                Err(error) if error.is_stalled_member() => {
                     report(&follower.flush().await?);
                     answer(wishes, Some(text_of(&error)), &state.disk).await;
                     follower.follow(POLL_INTERVAL).await?;
+                    // Elections and defragmentations are no problem unless a flush is missed.
+                    if stalled_since.get_or_insert_with(Instant::now).elapsed() > flush_interval() {
+                        self.report_problem(state, &error);
+                    }
                     continue;
                 }
                 synced => synced?,
             }
+            stalled_since = None;
             let is_due = flushed_at.is_none_or(|at| at.elapsed() >= flush_interval());
             if is_due || !wishes.is_empty() {
                 report(&follower.flush().await?);

@@ -10,21 +10,21 @@ use std::process::Command;
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;
 use test_support::etcd_client::Change;
-use test_support::etcd_server::Server;
+use test_support::etcd_server::{Options, Server};
 
 const CATCHING_UP: &str = "the change log is catching up from a snapshot";
-const CONFIG_MAP: &str = "/registry/configmaps/shop/web";
+pub(crate) const CONFIG_MAP: &str = "/registry/configmaps/shop/web";
 
 /// A backup server that cannot see etcd's data directory, with a watch that is up to date.
-struct Following {
-    agent: Agent,
-    server: Server,
-    repository: PathBuf,
+pub(crate) struct Following {
+    pub(crate) agent: Agent,
+    pub(crate) server: Server,
+    pub(crate) repository: PathBuf,
     _dir: TempDir,
 }
 
 impl Following {
-    fn start(prepare: impl FnOnce(&Server)) -> Option<Self> {
+    pub(crate) fn start(prepare: impl FnOnce(&Server)) -> Option<Self> {
         let server = Server::start(&require_usual()?);
         put_config_map(&server, "first");
         prepare(&server);
@@ -43,7 +43,7 @@ impl Following {
     }
 
     /// Asks for the newest changes, as every command does, until the server has them.
-    fn wait_until_current(&self) {
+    pub(crate) fn wait_until_current(&self) {
         let (_, revision) = self.server.client().member_id_and_revision();
         wait_until("the newest changes", || {
             let output = lifeboat(&log_command(&self.repository));
@@ -82,7 +82,7 @@ impl Following {
     }
 }
 
-fn put_config_map(server: &Server, value: &str) -> i64 {
+pub(crate) fn put_config_map(server: &Server, value: &str) -> i64 {
     let object = serde_json::json!({
         "kind": "ConfigMap",
         "apiVersion": "v1",
@@ -231,4 +231,36 @@ fn the_last_changes_are_written_when_etcd_or_the_server_stops() {
     assert_eq!(following.snapshots(), 0.0);
     assert_eq!(following.agent.terminate(), Some(0));
     assert_eq!(logged(&repository), Some(revision));
+}
+
+#[test]
+fn a_member_without_a_quorum_is_not_reported_as_up_to_date() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let mut members = Server::start_cluster(&binaries, &Options::default(), 2);
+    put_config_map(&members[0], "first");
+    let dir = TempDir::new().unwrap();
+    let repository = dir.path().join("backups");
+    let flush_often = |command: &mut Command| {
+        command.env("LIFEBOAT_TEST_READ_CHANGES_EVERY_S", "1");
+    };
+    let agent = Agent::start_as(
+        flush_often,
+        &members[0],
+        &repository,
+        dir.path(),
+        &ONE_BACKUP,
+    );
+    let is_known = || {
+        let output = lifeboat(&log_command(&repository));
+        (output.status.success() && !told(&output).contains("not known yet")).then_some(())
+    };
+    wait_until("the newest changes", is_known);
+    members[1].crash();
+    agent.wait_for("cannot continue the change log: the member cannot reach a quorum");
+    let output = told(&lifeboat(&log_command(&repository)));
+    assert!(output.contains("cannot reach a quorum"), "{output}");
+    members[1].start_again(&binaries);
+    wait_until("the quorum", is_known);
 }
