@@ -7,6 +7,8 @@
 )]
 
 mod node;
+#[path = "change_log/unrecorded.rs"]
+mod unrecorded;
 #[path = "change_log/watch.rs"]
 mod watch;
 

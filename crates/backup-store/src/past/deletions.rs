@@ -106,7 +106,7 @@ fn is_together(one: Option<Timestamp>, other: Option<Timestamp>) -> bool {
     apart.is_some_and(|apart| apart <= TOGETHER)
 }
 
-/// A sort key of the revision before a deletion, its time, and whether it counts by itself.
+/// A sort key of the revision before a deletion, its time, and whether it counts on its own.
 fn newest_first(deletion: &Deletion, is_sure: bool) -> Vec<u8> {
     let at = deletion.at.map_or(i64::MIN, Timestamp::as_microsecond);
     [deletion.before, at, is_sure.into()]

@@ -1,7 +1,7 @@
 //! Which backup and which part of the change log know the state of a moment.
 
 use super::error::PastError;
-use crate::timeline::{AtTime, KnownBackup, Moment, Timeline};
+use crate::timeline::{AtTime, KnownBackup, Moment, Timeline, Unrecorded};
 use change_log::{Life, SegmentName, known_to};
 use jiff::Timestamp;
 use std::path::Path;
@@ -54,22 +54,26 @@ pub(super) struct Sources {
     pub(super) segments: Vec<SegmentName>,
 }
 
-/// The moment that a person means.
+/// The requested state, or the last known one before it together with the reason.
 pub(super) fn moment(
     timeline: &Timeline,
     when: When,
     about: About<'_>,
     root: &Path,
-) -> Result<Moment, PastError> {
+) -> Result<(Moment, Option<Unrecorded>), PastError> {
     let nothing = || PastError::Nothing(root.into());
     let running = timeline.running().ok_or_else(nothing)?;
     let newest = timeline.newest_of(running).ok_or_else(nothing)?;
     match when {
-        When::Newest => Ok(newest),
+        When::Newest => Ok((newest, None)),
         When::Time(time) => {
             let key = about.key();
             match timeline.at(time, about.prefixes(&key))? {
-                AtTime::Is(moment) | AtTime::After(moment, _) => Ok(moment),
+                // The newest state is the answer. A command warns separately if the log is behind.
+                AtTime::Is(moment) | AtTime::After(moment, Unrecorded::NotYet) => {
+                    Ok((moment, None))
+                }
+                AtTime::After(moment, why) => Ok((moment, Some(why))),
                 AtTime::Earlier { first } => Err(PastError::TooEarly {
                     wanted: time.to_string(),
                     first: first.ok_or_else(nothing)?,
@@ -83,11 +87,11 @@ pub(super) fn moment(
         When::Logged { life, revision } => {
             let life = timeline.life_in_log(life).ok_or_else(nothing)?;
             let known = timeline.at_revision(life, revision)?;
-            known.ok_or_else(nothing)
+            Ok((known.ok_or_else(nothing)?, None))
         }
         When::Revision(revision) => {
             let known = timeline.at_revision(running, revision)?;
-            Ok(known.unwrap_or(Moment { revision, ..newest }))
+            Ok((known.unwrap_or(Moment { revision, ..newest }), None))
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::change_log::{is_of_no_use, taken_at};
 use crate::disk::scratch_file;
 use crate::repository::Repository;
 use crate::restore::Source;
-use crate::timeline::{Life, Timeline};
+use crate::timeline::{Life, Timeline, Unrecorded};
 use change_log::places::Places;
 use change_log::{History, MAX_RECORD_BYTES, Record, State, known_to};
 use etcd_file::bolt::Bolt;
@@ -27,6 +27,8 @@ pub struct Past {
     pub at: Option<Timestamp>,
     /// Which life it was, if it is not the running one.
     pub life: Option<Life>,
+    /// Why this is an earlier state than the requested one, if it may be.
+    pub unrecorded: Option<Unrecorded>,
     source: Source,
     /// The revision of the backup that is read. If it is that of the moment, the backup alone knows everything.
     backup_revision: i64,
@@ -156,7 +158,7 @@ impl Past {
         about: About<'_>,
     ) -> Result<Self, PastError> {
         let timeline = Timeline::of(repository, &repository.entries()?)?;
-        let moment = moment(&timeline, when, about, repository.root())?;
+        let (moment, unrecorded) = moment(&timeline, when, about, repository.root())?;
         let sources = sources(&timeline, &moment, about);
         let Sources { backup, segments } = sources.ok_or(PastError::NoBackup { at: moment.at })?;
         let history = timeline.history_of(&segments);
@@ -179,6 +181,7 @@ impl Past {
             revision,
             at: Some(at),
             life: timeline.life_of(&moment),
+            unrecorded,
             source: Source::open(&backup.path)?,
             backup_revision: backup.revision,
             history,
@@ -200,6 +203,7 @@ impl Past {
             revision,
             at: record.map(taken_at),
             life: None,
+            unrecorded: None,
             backup_revision: revision,
             source,
             history: History::of(Vec::new()),
@@ -312,7 +316,11 @@ impl Past {
             Some(place) => {
                 if let Some(stored) = self.record_at(place)?.filter(|stored| is_of(stored, key)) {
                     let _ = pass(&stored, each);
-                    return Ok(Unsure::default());
+                    // The places know nothing of a deletion that is missing from the log.
+                    return Ok(Unsure {
+                        missing: self.missing.clone(),
+                        ..Unsure::default()
+                    });
                 }
                 // Another key has the same hash.
             }

@@ -7,9 +7,9 @@ use super::nearest::{nearest_text, text_of};
 use super::point::{FoundPoint, Lost, RestorePoint, Wanted};
 use super::reach::{Span, spans, spans_from};
 use super::source::Source;
-use crate::change_log::{ChangeLogError, taken_at};
+use crate::change_log::{ANSWER_WITHIN, ChangeLog, ChangeLogError, Newest, taken_at};
 use crate::repository::{Entry, Repository};
-use crate::timeline::{ALL, AtTime, Moment, Timeline};
+use crate::timeline::{ALL, AtTime, Moment, Timeline, Unrecorded};
 use change_log::History;
 use jiff::Timestamp;
 use std::path::Path;
@@ -202,6 +202,18 @@ impl Finding<'_> {
     }
 }
 
+/// If the wanted point is beyond the end of the log, asks a running server to write the changes that it
+/// still has in memory. Returns whether the server has confirmed that the log has all changes up to there.
+fn request_newest_changes(repository: &Repository, wanted: Wanted) -> bool {
+    let log = ChangeLog::of(repository);
+    let last = log.stored().ok().and_then(|all| Some(all.last()?.name));
+    let is_beyond_log = match wanted {
+        Wanted::Time(time) => time <= Timestamp::now() && last.is_none_or(|last| time > last.until),
+        Wanted::Revision(revision) => last.is_none_or(|last| revision > last.to.complete()),
+    };
+    is_beyond_log && log.read_now(repository, ANSWER_WITHIN) == Newest::Known
+}
+
 /// Finds what a moment is restored from. `root` is the repository with the change log. The backup is the one that a person named, or the best one that can be
 /// of the cluster.
 ///
@@ -214,6 +226,7 @@ pub fn find_point(
     can_be_of_cluster: &dyn Fn(&Path) -> bool,
 ) -> Result<FoundPoint, RestoreError> {
     let repository = Repository::open(root)?;
+    let is_confirmed = request_newest_changes(&repository, wanted);
     let mut entries = repository.entries()?;
     let named = backup.map(named).transpose()?;
     if named.is_none() {
@@ -242,13 +255,17 @@ pub fn find_point(
         named,
         damage: None,
     };
-    let mut why = "no backup leads to it";
+    let mut why = String::from("no backup leads to it");
     let found = match wanted {
         Wanted::Revision(revision) => finding.find_revision(revision)?,
         Wanted::Time(time) => match finding.timeline.at(time, ALL)? {
             AtTime::Is(moment) => finding.find(&moment)?.map(|found| found.point),
+            // etcd has been idle since.
+            AtTime::After(moment, Unrecorded::NotYet) if is_confirmed => {
+                finding.find(&moment)?.map(|found| found.point)
+            }
             AtTime::After(_, problem) => {
-                why = problem;
+                why = problem.to_string();
                 None
             }
             AtTime::Earlier { .. } => None,
@@ -258,7 +275,7 @@ pub fn find_point(
         wanted: text_of(wanted),
         why: match &finding.damage {
             Some(damage) => format!("{why}: {damage}"),
-            None => why.into(),
+            None => why,
         },
         nearest: {
             let spans = finding.spans();

@@ -4,7 +4,7 @@ use super::error::TimelineError;
 use super::exact_time::last_until;
 use super::known::Timeline;
 use super::life::Moment;
-use change_log::{History, Mark, SegmentName};
+use change_log::{History, Life as LogLife, Mark, SegmentName};
 use jiff::{SignedDuration, Timestamp};
 
 /// Times of the log are known to the second.
@@ -15,11 +15,22 @@ const SECOND: SignedDuration = SignedDuration::from_secs(1);
 pub(crate) enum AtTime {
     Is(Moment),
     /// Something is missing between this moment and the time.
-    After(Moment, &'static str),
+    After(Moment, Unrecorded),
     /// All that is known is from later.
     Earlier {
         first: Option<Timestamp>,
     },
+}
+
+/// Why the state at a time is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unrecorded {
+    #[error("the change log does not have this time yet")]
+    NotYet,
+    #[error("etcd was restored or emptied at about this time")]
+    Reset,
+    #[error("changes of this time are missing from the change log")]
+    Gap,
 }
 
 /// What was seen of the cluster.
@@ -28,6 +39,17 @@ struct Sight {
     at: Timestamp,
     revision: i64,
     life: usize,
+    /// `None` for a backup.
+    in_log: Option<LogLife>,
+}
+
+impl Sight {
+    /// Two histories that fork after the newest backup both belong to that backup's life, and only
+    /// the log can tell them apart.
+    fn has_history_of(&self, other: &Sight) -> bool {
+        let in_log = self.in_log.zip(other.in_log);
+        self.life == other.life && in_log.is_none_or(|(own, other)| own == other)
+    }
 }
 
 impl Timeline {
@@ -50,12 +72,14 @@ impl Timeline {
             at: name.until,
             revision: name.to.complete(),
             life: *life,
+            in_log: Some(name.life),
         });
         let backup = self.backups.iter().rfind(|backup| backup.at <= time);
         let backup = backup.map(|backup| Sight {
             at: backup.at,
             revision: backup.revision,
             life: backup.life,
+            in_log: None,
         });
         let seen = [logged, backup].into_iter().flatten();
         // The log is read from backups, too.
@@ -72,13 +96,11 @@ impl Timeline {
             return Ok(AtTime::Is(moment(last.at)));
         }
         let why = match self.next_after(time) {
-            None => "the change log does not have this time yet",
-            Some(next) if next.life != last.life => {
-                "etcd was restored or emptied at about this time"
-            }
+            None => Unrecorded::NotYet,
+            Some(next) if !next.has_history_of(&last) => Unrecorded::Reset,
             // Nothing has changed between, or the log has all of it. That of an empty etcd begins before the first revision.
             Some(next) if next.revision <= last.revision => return Ok(AtTime::Is(moment(time))),
-            Some(_) => "changes of this time are missing from the change log",
+            Some(_) => Unrecorded::Gap,
         };
         Ok(AtTime::After(moment(last.at), why))
     }
@@ -89,11 +111,13 @@ impl Timeline {
             at: name.since,
             revision: name.after.main(),
             life: *life,
+            in_log: Some(name.life),
         });
         let backups = self.backups.iter().map(|backup| Sight {
             at: backup.at,
             revision: backup.revision,
             life: backup.life,
+            in_log: None,
         });
         let later = logged.chain(backups).filter(|sight| sight.at > time);
         later.min_by_key(|sight| (sight.at, sight.revision))

@@ -18,6 +18,7 @@ mod link;
 mod text;
 
 pub(crate) use at_time::AtTime;
+pub use at_time::Unrecorded;
 pub use error::TimelineError;
 pub(crate) use exact_time::ALL;
 pub use known::Timeline;

@@ -234,6 +234,7 @@ mod tests {
             revision: 7,
             at: None,
             life: None,
+            unrecorded: None,
         };
         let object = Line::Object {
             revision: 5,

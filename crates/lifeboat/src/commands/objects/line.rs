@@ -22,6 +22,9 @@ pub(crate) enum Line {
         /// Which earlier life of the cluster it is of, if not of the running one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         life: Option<String>,
+        /// Why the state at the requested time is unknown, if this is only the last one before it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        unrecorded: Option<String>,
     },
     Object {
         revision: i64,
@@ -62,6 +65,12 @@ pub(crate) enum Line {
 #[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_zero(number: &u64) -> bool {
     *number == 0
+}
+
+/// The warning for an answer that is older than the requested time.
+pub(crate) fn earlier_state(why: &str) -> String {
+    let why = crate::cli::output::one_line(why);
+    format!("warning: this is the last known state before the requested time, because {why}")
 }
 
 /// Why objects can be missing.
@@ -106,6 +115,7 @@ impl Line {
     pub(crate) fn missing(&self) -> u64 {
         match self {
             Line::Unsure { count, .. } => *count,
+            Line::AsOf { unrecorded, .. } => unrecorded.is_some().into(),
             Line::Gap { .. } | Line::Incomplete { .. } => 1,
             _ => 0,
         }

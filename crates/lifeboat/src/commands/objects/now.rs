@@ -1,13 +1,9 @@
 //! What was changed or deleted a moment ago: the running server is asked to read it, before a command answers.
 
 use crate::cli::output;
-use backup_store::change_log::{ChangeLog, Newest};
+use backup_store::change_log::{ANSWER_WITHIN, ChangeLog, Newest};
 use backup_store::repository::Repository;
 use jiff::Timestamp;
-use std::time::Duration;
-
-/// The server answers within about a second, unless it has to catch up from a snapshot.
-const WITHIN: Duration = Duration::from_secs(15);
 
 /// Makes the change log reach until now, unless it has all that is asked for. `until` is `None` for the newest state.
 pub(super) fn catch_up(repository: &Repository, until: Option<Timestamp>) {
@@ -17,7 +13,7 @@ pub(super) fn catch_up(repository: &Repository, until: Option<Timestamp>) {
     if until.is_some_and(is_known) {
         return;
     }
-    if let Newest::Unknown(problem) = log.read_now(repository, WITHIN) {
+    if let Newest::Unknown(problem) = log.read_now(repository, ANSWER_WITHIN) {
         let since = reach().map_or_else(String::new, |reach| {
             format!(" since {}", super::print::local(reach.until))
         });

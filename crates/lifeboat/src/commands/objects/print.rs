@@ -2,7 +2,7 @@
 
 #[cfg(feature = "kubernetes")]
 use super::jsonpath::Template;
-use super::line::{Line, incomplete};
+use super::line::{Line, earlier_state, incomplete};
 use crate::cli::exit_code;
 use crate::cli::output;
 use anyhow::Context;
@@ -177,8 +177,16 @@ impl Printer {
             return write(&(serde_json::to_string(&line)? + "\n"));
         }
         match line {
-            Line::AsOf { revision, at, life } => {
+            Line::AsOf {
+                revision,
+                at,
+                life,
+                unrecorded,
+            } => {
                 self.at = at;
+                if let Some(why) = unrecorded {
+                    output::note(&earlier_state(&why));
+                }
                 if let Some(life) = life {
                     output::note(&format!(
                         "of an earlier life of the cluster, because etcd was restored or emptied since: {}",

@@ -72,6 +72,7 @@ pub(super) fn read(
         revision: past.revision,
         at: past.at,
         life: past.life.as_ref().map(ToString::to_string),
+        unrecorded: past.unrecorded.map(|why| why.to_string()),
     });
     // `kubectl lifeboat` shows the reason of a node that has sent nothing.
     let mut each = |line| {

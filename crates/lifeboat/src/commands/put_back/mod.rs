@@ -138,7 +138,7 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
             "{unchecked} of these objects were not checked by the API server, because their namespace does not exist yet, or their type"
         ));
     }
-    for problem in &past.problems {
+    for problem in past.warning.iter().chain(&past.problems) {
         output::note(problem);
     }
     if let Some(earlier) =

@@ -1,6 +1,6 @@
 //! What the nodes answer, as objects.
 
-use crate::commands::objects::line::{Line, incomplete};
+use crate::commands::objects::line::{Line, earlier_state, incomplete};
 use jiff::Timestamp;
 use kubernetes_objects::put_back::Id;
 use serde_json::Value;
@@ -12,6 +12,8 @@ pub(super) struct Past {
     pub(super) at: Option<Timestamp>,
     /// The same moment, if it is of the running life.
     pub(super) revision: Option<i64>,
+    /// Set if the objects may be older than requested.
+    pub(super) warning: Option<String>,
     /// What could not be read.
     pub(super) problems: Vec<String>,
 }
@@ -23,11 +25,13 @@ impl Past {
             objects: Vec::new(),
             at: None,
             revision: None,
+            warning: None,
             problems: Vec::new(),
         };
         let mut known = BTreeSet::new();
         for answer in answers {
             joined.at = joined.at.max(answer.at);
+            joined.warning = joined.warning.or(answer.warning);
             joined.problems.extend(answer.problems);
             let objects = answer.objects.into_iter();
             let new = objects.filter(|object| known.insert(Id::of(object)));
@@ -41,11 +45,18 @@ impl Past {
             objects: Vec::new(),
             at: None,
             revision: None,
+            warning: None,
             problems: Vec::new(),
         };
         for line in lines {
             match line {
-                Line::AsOf { at, revision, life } => {
+                Line::AsOf {
+                    at,
+                    revision,
+                    life,
+                    unrecorded,
+                } => {
+                    past.warning = unrecorded.as_deref().map(earlier_state);
                     past.at = at;
                     past.revision = Some(revision).filter(|_| life.is_none());
                 }
