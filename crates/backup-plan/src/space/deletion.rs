@@ -85,7 +85,7 @@ pub enum Stays {
     #[error("{0}: this command never deletes them, because the cluster or its data would be lost")]
     Never(String),
     #[error(
-        "{0}: this command does not know what is lost with them, so it does not delete all of them. Delete those that you do not need with kubectl: while etcd is full, this works for objects without finalizers"
+        "{0}: this command does not know what is lost with them, so it does not delete all of them. If you mean a report, add its API group, as in policyreports.wgpolicyk8s.io. Otherwise delete those that you do not need with kubectl: while etcd is full, this works for objects without finalizers"
     )]
     Unknown(String),
 }

@@ -3,6 +3,7 @@
 use super::keys::{Archives, Reader};
 use super::line::{Fill, Line, Top, Used};
 use super::log_table::LogFormat;
+use super::now::catch_up;
 use super::print::last_writer;
 use super::roots::{PrefixArgs, name};
 use super::tally::{Counts, Group, OTHERS, Tally};
@@ -40,7 +41,7 @@ pub(crate) struct Args {
     prefix: PrefixArgs,
 }
 
-/// `chosen` has the objects of the API server that a person names.
+/// `chosen` has the objects of the API server that the user named.
 fn group_of(key: &[u8], chosen: Option<&Selection>) -> Group {
     let root = match chosen {
         Some(chosen) => chosen.roots.first().map(String::as_str),
@@ -77,6 +78,7 @@ pub(super) fn print(top: Top, format: LogFormat) -> anyhow::Result<u8> {
 
 /// What fills etcd, by the newest backup and the change log. What has most is first.
 pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Result<Top> {
+    catch_up(repository, None);
     let _turn = crate::memory::take_turn()?;
     let scratch = ScratchDir::new(repository.root());
     let mut tally = Tally::new(&scratch);

@@ -303,7 +303,7 @@ pub(super) async fn delete(
     )?;
     back_up
         .await
-        .context("there is no proven backup, so nothing was deleted")?;
+        .context("there is no verified backup, so nothing was deleted")?;
     let mut problems = Vec::new();
     for flood in &floods {
         let kind = flood.deletion.kind();
@@ -356,7 +356,7 @@ fn table(floods: &[Flood], known: &[Deletable]) -> String {
     output::table(["TO DELETE", "SIZE", "WITH FINALIZERS: STAY", "KIND"], rows)
 }
 
-/// Says how the objects come back.
+/// Says how to restore the objects.
 pub(super) fn tell_way_back(floods: &[Flood]) {
     let kinds = floods.iter().filter(|flood| flood.deletion.comes_back);
     let lines: Vec<_> = kinds
@@ -367,8 +367,13 @@ pub(super) fn tell_way_back(floods: &[Flood]) {
         .collect();
     if !lines.is_empty() {
         output::note(&format!(
-            "\nTo bring the deleted objects back, when there is room for them:{}",
+            "\nTo restore the deleted objects when there is room for them:{}",
             lines.concat()
         ));
+    }
+    if floods.iter().any(|flood| !flood.deletion.comes_back) {
+        output::note(
+            "\nEvents cannot be restored, but you can still read them:\n  kubectl lifeboat get events -A --at before-deletion",
+        );
     }
 }

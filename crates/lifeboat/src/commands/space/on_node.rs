@@ -12,7 +12,7 @@ use crate::cli::flags::node::NodeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use crate::commands::cluster_restore::terminal::Terminal;
-use crate::commands::objects::line::Used;
+use crate::commands::objects::line::Top;
 use crate::commands::objects::roots::PrefixArgs;
 use crate::commands::objects::top;
 use backup_plan::record::{ON_DEMAND, Trigger};
@@ -173,21 +173,20 @@ fn is_of_live_data(error: &RecoveryError) -> bool {
 }
 
 /// What fills etcd, if there is a backup on this node.
-fn what_fills(place: &Place) -> Vec<Used> {
-    let repository = Repository::open(&place.backup_path);
-    let read = repository
-        .map_err(Into::into)
-        .and_then(|all| top::read(&all, &PrefixArgs::default()));
-    read.map(|top| top.all).unwrap_or_default()
+fn what_fills(place: &Place) -> Option<Top> {
+    let repository = Repository::open(&place.backup_path).ok()?;
+    top::read(&repository, &PrefixArgs::default()).ok()
 }
 
-/// What fills etcd is read from the newest backup, which takes a while if it is large.
+/// What fills etcd is read from the newest backup and the change log, which takes a while if it is large.
 fn report(place: &Place, mut facts: Facts, done: &Done, limits: Limits) -> Report {
     let (mut objects, mut at) = (Vec::new(), None);
     if let Some((_, record)) = newest_of(place, &facts) {
         let has_all = facts.revision == Some(record.snapshot.reached_revision());
-        at = (!has_all).then_some(record.started_at);
-        objects = what_fills(place);
+        if let Some(top) = what_fills(place) {
+            at = (!has_all).then_some(top.until.max(record.started_at));
+            objects = top.all;
+        }
         facts.live = (!objects.is_empty()).then(|| Live {
             keys: objects.iter().map(|used| used.objects).sum(),
             bytes: objects.iter().map(|used| used.bytes).sum(),
