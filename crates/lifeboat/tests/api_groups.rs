@@ -245,6 +245,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
 
     // And back, with a command that is killed again and again.
     let before = [OWN, OWN_REQUESTS].map(|all| get(&cluster, &[all]).unwrap());
+    let mut has_switched = false;
     for write in 1.. {
         let killed = command(&["move-resources", "--back", "--yes"])
             .env("KUBECONFIG", cluster.outside_kubeconfig())
@@ -258,7 +259,17 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
         }
         let backups = |all: &str| get(&cluster, &[all, "default"]).is_some();
         assert!(backups(OWN) || backups(OLD), "killed at write {write}");
+        // The operator must be able to update the servers while the move is incomplete.
+        if told(&killed).contains("in force") && !std::mem::replace(&mut has_switched, true) {
+            wait_until("the copy to control the DaemonSet", || {
+                let set = get(&cluster, &SET)?;
+                let mut owners = set["metadata"]["ownerReferences"].as_array()?.iter();
+                let controller = owners.find(|owner| owner["controller"] == true)?;
+                (controller["apiVersion"] == "config.openshift.io/v1alpha1").then_some(())
+            });
+        }
     }
+    assert!(has_switched);
     for (all, before) in [OLD, OLD_REQUESTS].iter().zip(&before) {
         check_kept(&cluster, all, before);
     }

@@ -15,7 +15,7 @@ use cluster_api::resources::Backup;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::{Client, Resource, ResourceExt};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -103,7 +103,24 @@ impl Context {
         let params = PatchParams::apply(FIELD_MANAGER).force();
         let patch = Patch::Apply(object);
         let name = object.name_any();
-        self.write(api.patch(&name, &params, &patch)).await?;
+        match self.write(api.patch(&name, &params, &patch)).await {
+            // An interrupted move between API groups can leave the original `Backup` as the controller.
+            // An object can have only one, and an apply cannot remove what the move has written.
+            Err(kube::Error::Api(status)) if status.code == 422 => {
+                let named = ListParams::default().fields(&format!("metadata.name={name}"));
+                let live = api.list_metadata(&named).await?;
+                let mut owners = live.iter().flat_map(ResourceExt::owner_references);
+                let wanted = object.owner_references();
+                if !owners.any(|owner| owner.kind == "Backup" && !wanted.contains(owner)) {
+                    return Err(kube::Error::Api(status));
+                }
+                let owners = Patch::Merge(json!({"metadata": {"ownerReferences": wanted}}));
+                self.write(api.patch(&name, &PatchParams::default(), &owners))
+                    .await?;
+                self.write(api.patch(&name, &params, &patch)).await?;
+            }
+            applied => drop(applied?),
+        }
         Ok(())
     }
 
