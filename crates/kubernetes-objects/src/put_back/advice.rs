@@ -15,7 +15,7 @@ pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
     let command = ShellCommand::new("kubectl lifeboat put-back")
         .arg(&item.id.name)
         .flag("-A --yes");
-    Some(format!("its objects come back with: {command}"))
+    Some(format!("to restore its objects, run: {command}"))
 }
 
 /// A controller makes the token of such a Secret.
@@ -32,7 +32,7 @@ pub(super) fn objects_of_namespace(item: &Item, ids: &BTreeSet<Id>) -> Option<St
         let command = ShellCommand::new("kubectl lifeboat put-back")
             .arg(&item.id)
             .flag("--yes");
-        format!("its objects come back with: {command}")
+        format!("to restore its objects, run: {command}")
     })
 }
 

@@ -148,16 +148,16 @@ fn reach_of(repository: &Repository) -> String {
     }
 }
 
-/// How full each etcd was at its newest proven backup, as lines, and what to do.
+/// How full each etcd was at its newest verified backup, as lines, and what to do.
 fn space_of(listed: &[Listed]) -> (String, Vec<String>) {
     let (mut text, mut warnings) = (String::new(), Vec::new());
     let mut known = BTreeSet::new();
-    let mut proven: Vec<_> = listed
+    let mut verified: Vec<_> = listed
         .iter()
         .filter(|line| line.verified.contains(&Level::Content))
         .collect();
-    proven.sort_by_key(|line| line.provenance != Some(Provenance::Local));
-    for newest in proven.into_iter().filter(|line| known.insert(&line.etcd)) {
+    verified.sort_by_key(|line| line.provenance != Some(Provenance::Local));
+    for newest in verified.into_iter().filter(|line| known.insert(&line.etcd)) {
         let bytes = newest.size_bytes.unwrap_or_default();
         let space = newest.space.as_ref();
         let etcd = newest.etcd.as_ref();

@@ -267,7 +267,7 @@ pub(super) async fn earlier_deletion(
         .arg(format!("namespace/{name}"))
         .option("--at", before);
     Some(format!(
-        "namespace {name} was deleted before that, too. What it had then comes back with: {command}"
+        "namespace {name} was also deleted earlier. To restore its contents from that time, run: {command}"
     ))
 }
 
@@ -308,7 +308,7 @@ pub(super) async fn emptied_before(
         .option("-n", name);
     (!deleted.is_empty()).then(|| {
         format!(
-            "{} more were deleted in the hour before that. To bring them back, too: {command}",
+            "{} more were deleted in the hour before that. To restore them too, run: {command}",
             deleted.len()
         )
     })

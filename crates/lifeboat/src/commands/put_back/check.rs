@@ -123,7 +123,7 @@ async fn name_missing(api: &mut Api, plan: &mut Plan) {
                 .option("-n", &item.id.namespace)
                 .flag("--yes");
             item.notes.push(format!(
-                "its pods do NOT START without {names}. Bring it back first: {command}"
+                "its pods do NOT START without {names}. Restore it first: {command}"
             ));
         }
     }
