@@ -239,7 +239,11 @@ mod tests {
                     for run in 0..50 {
                         // Each has a clock of its own, so nearly every line ends a day.
                         let now = start + SignedDuration::from_hours(24 * (run + writer));
-                        logbook.write(now, |_| vec![failure("x")]).unwrap();
+                        // The lock is not fair, so a writer can time out on a slow disk.
+                        while let Err(error) = logbook.write(now, |_| vec![failure("x")]) {
+                            let is_busy = matches!(error, RepositoryError::Io { what: "lock", .. });
+                            assert!(is_busy, "{error}");
+                        }
                     }
                 });
             }

@@ -119,7 +119,7 @@ impl Connected {
         let backlog = self.watch(None).await?;
         self.status = self.member.status().await?;
         // Changes that arrive during the snapshot are processed late, but their times are exact.
-        let live_after = self.agreed_revision(&self.status).await;
+        let live_after = self.agreed_revision(&self.status).await?;
         let (log, reserve_bytes, now) = (self.log.clone(), self.settings.reserve_bytes, self.now);
         let writer =
             move |monitor: &SharedMonitor| lock(&log, reserve_bytes, now(), monitor.clone());
@@ -136,11 +136,11 @@ impl Connected {
     }
 
     /// The cluster's revision, or `None` if the member cannot reach a quorum.
-    async fn agreed_revision(&self, status: &Status) -> Option<i64> {
+    async fn agreed_revision(&self, status: &Status) -> Result<Option<i64>, MemberError> {
         if status.leader == 0 {
-            return None;
+            return Ok(None);
         }
-        self.member.agreed_revision().await.ok().flatten()
+        self.member.agreed_revision().await
     }
 
     async fn watch(&self, start_revision: Option<i64>) -> Result<Backlog, ChangeLogError> {
@@ -220,6 +220,14 @@ impl Follower {
         self.resumed_at = Instant::now();
     }
 
+    /// Whether etcd's history does not continue the log, but no segment shows that yet. A gap or a new
+    /// history is only recorded together with the next change.
+    #[must_use]
+    pub fn has_unrecorded_break(&self) -> bool {
+        let start = self.batch.start();
+        self.end.is_some_and(|end| end != (start.life, start.after))
+    }
+
     /// Processes changes as they arrive, for this long.
     ///
     /// # Errors
@@ -249,7 +257,8 @@ impl Follower {
         let status = status.inspect_err(|error| self.note_failure(error))?;
         self.has_leader = status.leader != 0;
         if !self.has_leader || self.live_after.is_none() {
-            self.live_after = self.connected.agreed_revision(&status).await;
+            let agreed = self.connected.agreed_revision(&status).await;
+            self.live_after = agreed.inspect_err(|error| self.note_failure(error))?;
         }
         // The client reconnects transparently, so the status only counts while the watch is still open.
         let revision = status.revision.max(self.live_after.unwrap_or_default());

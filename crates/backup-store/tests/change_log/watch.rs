@@ -13,7 +13,7 @@ use etcd_file::mvcc::Revision;
 use jiff::Timestamp;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use test_support::etcd_binaries::{VERSIONS, require, require_usual};
 use test_support::etcd_client::{Change, Client};
@@ -325,6 +325,14 @@ fn changes_that_arrive_during_a_catch_up_keep_their_exact_time() {
     assert!(first < second, "{first} {second}");
 }
 
+fn wait_until(is_done: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !is_done() {
+        assert!(start.elapsed() < Duration::from_secs(120), "timed out");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
 #[test]
 fn a_lost_quorum_is_reported_and_a_failed_lease_lookup_is_not_repeated() {
     let Some(binaries) = require_usual() else {
@@ -342,7 +350,7 @@ fn a_lost_quorum_is_reported_and_a_failed_lease_lookup_is_not_repeated() {
     let revision = put_with_lease(1);
     others.iter().for_each(|member| member.signal("-STOP"));
     let status = || own.etcdctl(&["endpoint", "status", "-w", "json"]).stdout;
-    while !String::from_utf8_lossy(&status()).contains("no leader") {}
+    wait_until(|| String::from_utf8_lossy(&status()).contains("no leader"));
     // The follower has not noticed the loss yet, so it asks for the lease.
     let follow = follower.follow(Duration::from_secs(1));
     watched.runtime.block_on(follow).unwrap();
@@ -353,7 +361,7 @@ fn a_lost_quorum_is_reported_and_a_failed_lease_lookup_is_not_repeated() {
     assert_eq!(newest.name().unwrap().to.complete(), revision);
 
     others.iter().for_each(|member| member.signal("-CONT"));
-    while own.client().try_put(b"elected", b"").is_none() {}
+    wait_until(|| own.client().try_put(b"elected", b"").is_some());
     put_with_lease(2);
     watched.flush(&mut follower);
     let events = watched.events.lock().unwrap();

@@ -33,6 +33,8 @@ pub(super) const LAST_FLUSH_WITHIN: Duration = Duration::from_secs(3);
 const MERGE_TIME: Duration = Duration::from_secs(10);
 /// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
 const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
+const UNRECORDED: &str =
+    "etcd was restored or has compacted its history, and has not been written to since";
 
 /// Tests can shorten the interval in a debug build.
 fn flush_interval() -> Duration {
@@ -184,32 +186,29 @@ impl ChangeLogKeeper<'_> {
                 break;
             };
             follower.leave_out(self.observed.left_out_of_changes());
-            match follower.sync().await {
+            let stall = match follower.sync().await {
+                Ok(()) => None,
                 // The watch stays open. If the member is gone, the connection times out.
-                Err(error) if error.is_stalled_member() => {
-                    report(&follower.flush().await?);
-                    answer(wishes, Some(text_of(&error)), &state.disk).await;
-                    follower.follow(POLL_INTERVAL).await?;
-                    // Elections and defragmentations are no problem unless a flush is missed.
-                    if stalled_since.get_or_insert_with(Instant::now).elapsed() > flush_interval() {
-                        self.report_problem(state, &error);
-                    }
-                    continue;
-                }
-                synced => synced?,
-            }
-            stalled_since = None;
+                Err(error) if error.is_stalled_member() => Some(error),
+                Err(error) => return Err(error.into()),
+            };
+            let has_just_stalled = stall.is_some() && stalled_since.is_none();
+            stalled_since = stall.as_ref().and(stalled_since.or(Some(Instant::now())));
             let is_due = flushed_at.is_none_or(|at| at.elapsed() >= flush_interval());
-            if is_due || !wishes.is_empty() {
+            if is_due || has_just_stalled || !wishes.is_empty() {
                 report(&follower.flush().await?);
-                answer(wishes, None, &state.disk).await;
+                let unrecorded = follower.has_unrecorded_break().then(|| UNRECORDED.into());
+                let problem = stall.as_ref().map(text_of).or(unrecorded);
+                answer(wishes, problem, &state.disk).await;
             }
             if is_due {
                 flushed_at = Some(Instant::now());
                 let tidied = self.tidy(&log, &state.disk).await;
                 follower.resume();
                 (state.is_current, state.failures) = (true, 0);
-                match tidied {
+                // An election or a short defragmentation is not a problem.
+                let is_lasting = stalled_since.is_some_and(|at| at.elapsed() >= flush_interval());
+                match stall.filter(|_| is_lasting).map_or(tidied, Err) {
                     Ok(()) => {
                         state.logged = None;
                         self.observed.change_log_ended(None);

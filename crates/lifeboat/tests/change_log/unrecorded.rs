@@ -31,11 +31,6 @@ fn restore(following: &Following, point: [&str; 2]) -> Output {
     run(following, &[&restore[..], &point].concat())
 }
 
-fn start_server_again(following: &mut Following) {
-    following.agent = Agent::start(&following.server, &following.repository, &ONE_BACKUP);
-    following.wait_until_current();
-}
-
 #[test]
 fn restore_reaches_changes_that_are_still_in_memory_and_an_idle_period_after_them() {
     let Some(following) = Following::start(|_| {}) else {
@@ -64,8 +59,19 @@ fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
     client.delete(CONFIG_MAP.as_bytes(), b"");
     let in_gap = quiet_second();
     client.compact(client.put(b"other", b"in the gap"));
+    following.agent = Agent::start(&following.server, &following.repository, &ONE_BACKUP);
+    // Without a further change, the log cannot record the gap. That is not an idle period.
+    wait_until("the catch-up", || {
+        let newest = get(&following, &[]);
+        newest
+            .contains("has not been written to since")
+            .then_some(())
+    });
+    let output = restore(&following, ["--to", &in_gap]);
+    assert!(!output.status.success(), "{}", told(&output));
+
     client.put(b"other", b"after the gap");
-    start_server_again(&mut following);
+    following.wait_until_current();
     let newest = get(&following, &[]);
     assert!(newest.contains("missing from the change log"), "{newest}");
     let earlier = get(&following, &["--at", &in_gap]);
@@ -99,7 +105,8 @@ fn a_discarded_history_is_not_restored_for_a_time_after_etcd_was_set_back() {
     following.server.start_again(&binaries);
     put_config_map(&following.server, "current");
     let time = quiet_second();
-    start_server_again(&mut following);
+    following.agent = Agent::start(&following.server, &following.repository, &ONE_BACKUP);
+    following.wait_until_current();
     let output = restore(&following, ["--to", &time]);
     assert!(!output.status.success(), "{}", told(&output));
     let found = get(&following, &["--at", &time]);

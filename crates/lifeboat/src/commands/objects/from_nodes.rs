@@ -93,10 +93,17 @@ impl NodesArgs {
                 Err(problem) => problems.push(problem),
             }
         }
-        match best {
-            Some((_, lines)) => Ok(lines),
-            None => bail!(problems.join("\n")),
+        let Some((_, lines)) = best else {
+            bail!(problems.join("\n"));
+        };
+        if let Some(Line::AsOf {
+            outdated: Some(warning),
+            ..
+        }) = lines.first()
+        {
+            output::note(&output::one_line(warning));
         }
+        Ok(lines)
     }
 }
 
@@ -235,6 +242,7 @@ mod tests {
             at: None,
             life: None,
             unrecorded: None,
+            outdated: None,
         };
         let object = Line::Object {
             revision: 5,

@@ -25,6 +25,9 @@ pub(crate) enum Line {
         /// Why the state at the requested time is unknown, if this is only the last one before it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         unrecorded: Option<String>,
+        /// The node's warning that it lacks the newest changes, which the plugin repeats.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        outdated: Option<String>,
     },
     Object {
         revision: i64,
@@ -115,6 +118,10 @@ impl Line {
     pub(crate) fn missing(&self) -> u64 {
         match self {
             Line::Unsure { count, .. } => *count,
+            // A gap has a known end, but a node that is cut off can be hours behind.
+            Line::AsOf {
+                outdated: Some(_), ..
+            } => 2,
             Line::AsOf { unrecorded, .. } => unrecorded.is_some().into(),
             Line::Gap { .. } | Line::Incomplete { .. } => 1,
             _ => 0,

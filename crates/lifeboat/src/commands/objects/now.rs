@@ -5,20 +5,24 @@ use backup_store::change_log::{ANSWER_WITHIN, ChangeLog, Newest};
 use backup_store::repository::Repository;
 use jiff::Timestamp;
 
-/// Makes the change log reach until now, unless it has all that is asked for. `until` is `None` for the newest state.
-pub(super) fn catch_up(repository: &Repository, until: Option<Timestamp>) {
+/// Brings the change log up to date, unless it already reaches `until`, which is `None` for the newest
+/// state. If the server cannot do that, prints a warning and returns it.
+pub(super) fn catch_up(repository: &Repository, until: Option<Timestamp>) -> Option<String> {
     let log = ChangeLog::of(repository);
     let reach = || log.reach().ok().flatten();
     let is_known = |until| reach().is_some_and(|reach| until <= reach.until);
     if until.is_some_and(is_known) {
-        return;
+        return None;
     }
-    if let Newest::Unknown(problem) = log.read_now(repository, ANSWER_WITHIN) {
-        let since = reach().map_or_else(String::new, |reach| {
-            format!(" since {}", super::print::local(reach.until))
-        });
-        output::note(&format!(
-            "changes{since} are not known yet, because the server could not read them: {problem}"
-        ));
-    }
+    let Newest::Unknown(problem) = log.read_now(repository, ANSWER_WITHIN) else {
+        return None;
+    };
+    let since = reach().map_or_else(String::new, |reach| {
+        format!(" since {}", super::print::local(reach.until))
+    });
+    let warning = format!(
+        "changes{since} are not known yet, because the server could not read them: {problem}"
+    );
+    output::note(&warning);
+    Some(warning)
 }

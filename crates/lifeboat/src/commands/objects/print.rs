@@ -182,6 +182,7 @@ impl Printer {
                 at,
                 life,
                 unrecorded,
+                ..
             } => {
                 self.at = at;
                 if let Some(why) = unrecorded {

@@ -51,10 +51,11 @@ pub(super) fn read(
     each_line: &mut dyn FnMut(Line) -> ControlFlow<()>,
 ) -> anyhow::Result<()> {
     let place = ObjectSource::open(args)?;
+    let mut outdated = None;
     if let Some(repository) = place.repository() {
         let at = when.at.as_deref().filter(|at| *at != BEFORE_DELETION);
         let until = at.map(|at| moment(at, &Zoned::now())).transpose()?;
-        catch_up(repository, until);
+        outdated = catch_up(repository, until);
     }
     let Before {
         when,
@@ -73,6 +74,7 @@ pub(super) fn read(
         at: past.at,
         life: past.life.as_ref().map(ToString::to_string),
         unrecorded: past.unrecorded.map(|why| why.to_string()),
+        outdated,
     });
     // `kubectl lifeboat` shows the reason of a node that has sent nothing.
     let mut each = |line| {

@@ -55,6 +55,7 @@ impl Past {
                     revision,
                     life,
                     unrecorded,
+                    ..
                 } => {
                     past.warning = unrecorded.as_deref().map(earlier_state);
                     past.at = at;

@@ -41,7 +41,7 @@ pub(super) struct Report {
     /// What fills etcd, by the newest backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) objects: Vec<Used>,
-    /// When the backup was made that says so, if more was written since.
+    /// The time that `objects` describes, if etcd was written to after the newest backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) objects_at: Option<Timestamp>,
 }
@@ -167,7 +167,7 @@ impl Report {
             text += &format!("\n{}", objects_table(&self.objects));
             if let Some(at) = self.objects_at {
                 text += &format!(
-                    "These are the objects of {}. What was written or deleted since is not in this table: --free makes a new backup first\n",
+                    "These are the objects of {}. Later changes are not in this table.\n",
                     local(at)
                 );
             }
