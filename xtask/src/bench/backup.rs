@@ -1,6 +1,6 @@
 //! A backup, beside etcdctl and etcdutl.
 
-use super::cost::{Cost, measure, median, print_medians};
+use super::cost::{Cost, ProcessCpu, measure, median, print_medians};
 use super::filled::filled_server;
 use super::mounted::{Mounted, pieces};
 use super::programs::{self, Programs};
@@ -71,7 +71,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     // etcd is still busy with the last large transactions.
     std::thread::sleep(Duration::from_secs(IDLE_S));
     let idle_mib = database_mib(&server)?;
-    let idle = ServerCpu::of(&server)?;
+    let idle = ProcessCpu::of(server.pid())?;
     load.latencies();
     std::thread::sleep(Duration::from_secs(IDLE_S));
     let load_cpu = idle.used()? / IDLE_S as f64;
@@ -175,7 +175,7 @@ fn in_turns<'t>(
         // What the other ones have left to write is not of this one.
         run_command(&mut Command::new("sync"))?;
         load.latencies();
-        let cpu = ServerCpu::of(server)?;
+        let cpu = ProcessCpu::of(server.pid())?;
         let before_mib = database_mib(server)?;
         let mut all = Vec::new();
         for mut command in commands() {
@@ -256,39 +256,6 @@ fn print_latencies(name: &str, puts: Puts) {
         "| {name} | {} | {:.1} ms | {:.1} ms | {:.1} ms | {:.1} ms |",
         puts.number, puts.p50_ms, puts.p99_ms, puts.p999_ms, puts.worst_ms
     );
-}
-
-/// What a server has used of the CPU since then.
-struct ServerCpu {
-    pid: u32,
-    ticks: f64,
-}
-
-impl ServerCpu {
-    fn of(server: &Server) -> Result<Self> {
-        let pid = server.pid();
-        Ok(ServerCpu {
-            pid,
-            ticks: Self::ticks(pid)?,
-        })
-    }
-
-    /// Seconds since then.
-    fn used(&self) -> Result<f64> {
-        const TICKS_PER_S: f64 = 100.0;
-        Ok((Self::ticks(self.pid)? - self.ticks) / TICKS_PER_S)
-    }
-
-    /// User and system time, fields 14 and 15 of `/proc/PID/stat`.
-    fn ticks(pid: u32) -> Result<f64> {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        let (_, fields) = stat.rsplit_once(") ").context("a stat line")?;
-        let field = |index: usize| -> Result<f64> {
-            let field = fields.split(' ').nth(index).context("a stat field")?;
-            Ok(field.parse()?)
-        };
-        Ok(field(11)? + field(12)?)
-    }
 }
 
 /// A client that writes all the time.

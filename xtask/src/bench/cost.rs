@@ -92,3 +92,35 @@ pub(super) fn print_medians(costs: Vec<(&str, Vec<Cost>)>) {
         );
     }
 }
+
+/// The CPU time that a process has used since this value was created.
+pub(super) struct ProcessCpu {
+    pid: u32,
+    ticks: f64,
+}
+
+impl ProcessCpu {
+    pub(super) fn of(pid: u32) -> Result<Self> {
+        Ok(ProcessCpu {
+            pid,
+            ticks: Self::ticks(pid)?,
+        })
+    }
+
+    /// In seconds.
+    pub(super) fn used(&self) -> Result<f64> {
+        const TICKS_PER_S: f64 = 100.0;
+        Ok((Self::ticks(self.pid)? - self.ticks) / TICKS_PER_S)
+    }
+
+    /// User and system time, fields 14 and 15 of `/proc/PID/stat`.
+    fn ticks(pid: u32) -> Result<f64> {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        let (_, fields) = stat.rsplit_once(") ").context("a stat line")?;
+        let field = |index: usize| -> Result<f64> {
+            let field = fields.split(' ').nth(index).context("a stat field")?;
+            Ok(field.parse()?)
+        };
+        Ok(field(11)? + field(12)?)
+    }
+}

@@ -1,5 +1,6 @@
 //! Peak memory of a backup server, and of the commands that run in its pod, with a large etcd.
 
+use super::cost::ProcessCpu;
 use super::programs::{self, Programs};
 use anyhow::{Context, Result, bail, ensure};
 use change_log::{SegmentName, known_to};
@@ -79,12 +80,21 @@ pub(super) fn run(args: &Args) -> Result<()> {
     write_cluster(&etcd);
     write_objects(&etcd, args, 0..args.keys, 1);
 
+    let (started, etcd_cpu) = (Instant::now(), ProcessCpu::of(etcd.pid())?);
     let mut bench = Bench::start(lifeboat, &etcd, scratch.path())?;
+    let server_cpu = ProcessCpu::of(bench.server.0.id())?;
     let server_peak = PeakMemory::watch(bench.server.0.id());
     let before_burst = revision();
     bench.wait_for("the first backup", |bench| {
         bench.count_logged("backup made") > 0
     })?;
+    println!(
+        "the first backup of {} MiB took {} s, and {:.0} s of CPU time in the server and {:.0} s in etcd",
+        std::fs::metadata(etcd.db())?.len() >> 20,
+        started.elapsed().as_secs(),
+        server_cpu.used()?,
+        etcd_cpu.used()?
+    );
     bench.wait_for("the change log", |bench| bench.log_reaches(before_burst))?;
     let burst_began = (Timestamp::now(), Instant::now());
     write_objects(&etcd, args, (0..args.keys).step_by(10), 2);
@@ -116,20 +126,22 @@ pub(super) fn run(args: &Args) -> Result<()> {
         "{:52} {:>8} {:>9} {:>11}",
         "", "wall s", "peak MiB", "target MiB"
     );
-    bench.measure_commands(&etcd, burst_began.0)?;
     bench.wait_for("a backup after the burst", |bench| {
         bench.count_logged("backup made") > backups
     })?;
     bench.wait_for("the off-site upload", |bench| {
         bench.count_logged("sent_objects") > 0
     })?;
-    let took = burst_began.1.elapsed();
+    let took = started.elapsed();
     bench.report(
         "backup-server",
         took,
         server_peak.finish_mib(),
         SERVER_TARGET_MIB,
     );
+    // Further backups would only slow the commands down.
+    bench.restart_server(&etcd, &["--schedule=@every 8760h"])?;
+    bench.measure_commands(&etcd, burst_began.0)?;
     ensure!(
         bench.missed.is_empty(),
         "missed: {}",
@@ -146,7 +158,23 @@ impl Bench {
         let public_key = output(keygen.args(["offsite", "keygen"]).arg(dir.join("key")))?;
         std::fs::write(dir.join("key.pub"), public_key)?;
         std::fs::create_dir(dir.join("offsite"))?;
-        let mut command = Command::new(&program);
+        Ok(Bench {
+            server: Self::spawn_server(&program, etcd, dir, &[])?,
+            program,
+            dir: dir.into(),
+            missed: Vec::new(),
+        })
+    }
+
+    fn restart_server(&mut self, etcd: &Server, flags: &[&str]) -> Result<()> {
+        self.server.0.kill()?;
+        self.server.0.wait()?;
+        self.server = Self::spawn_server(&self.program, etcd, &self.dir, flags)?;
+        Ok(())
+    }
+
+    fn spawn_server(program: &Path, etcd: &Server, dir: &Path, flags: &[&str]) -> Result<Running> {
+        let mut command = Command::new(program);
         command
             .args(["backup-server", "--listen=127.0.0.1:0", "--min-free=1"])
             .args([
@@ -155,17 +183,13 @@ impl Bench {
                 "--keep-daily=0",
             ])
             .args(member_flags(etcd))
+            .args(flags)
             .arg(format!("--backup-path={}/backups", dir.display()))
             .arg(format!("--offsite=file://{}/offsite", dir.display()))
             .arg(format!("--offsite-recipients={}/key.pub", dir.display()))
             .stdin(Stdio::null())
             .stderr(File::create(dir.join("server.log"))?);
-        Ok(Bench {
-            server: Running(command.spawn()?),
-            program,
-            dir: dir.into(),
-            missed: Vec::new(),
-        })
+        Ok(Running(command.spawn()?))
     }
 
     fn measure_commands(&mut self, etcd: &Server, before_burst: Timestamp) -> Result<()> {
@@ -337,5 +361,9 @@ fn write_objects(etcd: &Server, args: &Args, numbers: impl Iterator<Item = u64>,
         let transaction: Vec<_> = changes.by_ref().take(count).collect();
         (!transaction.is_empty()).then_some(transaction)
     });
-    etcd.client().transact_many(transactions);
+    // etcd times out if too many large transactions wait, especially during a backup.
+    let (client, mut transactions) = (etcd.client(), transactions.peekable());
+    while transactions.peek().is_some() {
+        client.transact_many(transactions.by_ref().take(2));
+    }
 }
