@@ -33,5 +33,7 @@ pub(crate) mod origin;
 pub(crate) mod plan;
 pub(crate) mod scrub;
 pub(crate) mod serve;
+#[cfg(feature = "offsite")]
+mod upload_pause;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod volume_report;

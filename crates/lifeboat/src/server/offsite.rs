@@ -4,6 +4,7 @@
 use super::observed::Observed;
 use super::offsite_plan::{CopyPlan, Wanted};
 use super::offsite_state::{CheckedCopies, CopiedBackup, OffsiteState};
+use super::upload_pause::UploadPause;
 use crate::cli::logged_copy::log_copy;
 use crate::cli::stop::Stop;
 use backup_plan::agenda::retry_delay;
@@ -42,10 +43,10 @@ pub(crate) struct Copies {
     pub(crate) writes: Arc<Mutex<()>>,
 }
 
-/// Waits as long as a backup is made, and ends after a signal or when something else is wanted.
+/// Pauses an upload while a backup runs, and ends it after a signal or when the settings change.
 struct Between {
     stop: Stop,
-    writes: Arc<Mutex<()>>,
+    pause: UploadPause,
     wanted: watch::Receiver<Wanted>,
     /// When something else is more important.
     until: Option<Instant>,
@@ -63,9 +64,7 @@ impl Monitor for Between {
     fn step(&self, _: &'static str, _: u64) {}
 
     fn advance(&self, _: u64) -> ControlFlow<()> {
-        while !self.must_end() && self.writes.try_lock().is_err() {
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        self.pause.wait_unless(|| self.must_end());
         if self.must_end() {
             return ControlFlow::Break(());
         }
@@ -193,7 +192,7 @@ impl Copies {
     fn between(&self, until: Option<Instant>) -> Between {
         Between {
             stop: self.stop.clone(),
-            writes: self.writes.clone(),
+            pause: UploadPause::new(self.writes.clone()),
             wanted: self.wanted.clone(),
             until,
         }

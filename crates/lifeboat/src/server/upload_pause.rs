@@ -1,0 +1,54 @@
+//! An upload pauses while a backup runs, because both read the same disk. The total pause is limited:
+//! backups of a large database can follow each other without a break, and the upload would never finish.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+const STEP: Duration = Duration::from_millis(50);
+/// Five minutes, the default interval between backups.
+const MAX_STEPS: u32 = 5 * 60 * 20;
+
+/// The pauses of one upload.
+pub(super) struct UploadPause {
+    /// Locked while a backup runs.
+    writes: Arc<Mutex<()>>,
+    steps_left: AtomicU32,
+}
+
+impl UploadPause {
+    pub(super) fn new(writes: Arc<Mutex<()>>) -> Self {
+        let steps_left = AtomicU32::new(MAX_STEPS);
+        UploadPause { writes, steps_left }
+    }
+
+    /// Blocks until no backup runs, the upload has used up its pauses, or `must_end` returns true.
+    pub(super) fn wait_unless(&self, must_end: impl Fn() -> bool) {
+        let take_step = || {
+            self.steps_left
+                .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))
+        };
+        while !must_end() && self.writes.try_lock().is_err() && take_step().is_ok() {
+            std::thread::sleep(STEP);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_continues_when_backups_leave_no_break() {
+        let pause = UploadPause::new(Arc::default());
+        pause.steps_left.store(3, Relaxed);
+        pause.wait_unless(|| false);
+        assert_eq!(pause.steps_left.load(Relaxed), 3);
+        let _backup = pause.writes.try_lock().unwrap();
+        for _ in 0..2 {
+            pause.wait_unless(|| false);
+            assert_eq!(pause.steps_left.load(Relaxed), 0);
+        }
+    }
+}
