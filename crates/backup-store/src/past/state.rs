@@ -316,11 +316,12 @@ impl Past {
             Some(place) => {
                 if let Some(stored) = self.record_at(place)?.filter(|stored| is_of(stored, key)) {
                     let _ = pass(&stored, each);
-                    // The places know nothing of a deletion that is missing from the log.
-                    return Ok(Unsure {
-                        missing: self.missing.clone(),
-                        ..Unsure::default()
-                    });
+                    let mut unsure = Unsure::default();
+                    // Only a later backup rules out a deletion that is missing from the log.
+                    if self.backup_revision < self.revision {
+                        unsure.missing.clone_from(&self.missing);
+                    }
+                    return Ok(unsure);
                 }
                 // Another key has the same hash.
             }

@@ -147,9 +147,10 @@ fn delete_prefix(keys: usize, key_bytes: usize) {
         return;
     };
     let snapshots = following.snapshots();
-    let client = following.server.client();
-    client.delete(b"/registry/events/", b"/registry/events0");
-    let (_, deleted_at) = client.member_id_and_revision();
+    let deleted_at = following.server.client().member_id_and_revision().1 + 1;
+    // On a slow machine the request times out, but etcd still applies it.
+    let delete = ["del", "--prefix", "/registry/events/"];
+    let _ = following.server.etcdctl(&delete);
     following.agent.wait_for("many keys were deleted at once");
     put_config_map(&following.server, "after the deletion");
     following.wait_until_current();
@@ -177,7 +178,7 @@ fn a_deletion_that_is_too_large_for_the_watch_is_read_from_one_snapshot() {
 }
 
 #[test]
-#[ignore = "takes minutes with a debug build"]
+#[ignore = "takes minutes, and needs --release on a slow machine"]
 fn the_deletion_of_a_prefix_with_600_000_keys_leaves_no_gap() {
     delete_prefix(600_000, 40);
 }
