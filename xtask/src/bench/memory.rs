@@ -40,7 +40,7 @@ pub(super) struct Args {
         value_name = "BYTES"
     )]
     object_bytes: usize,
-    /// The largest supported database: 4 million keys in 8 GiB. Needs 30 GB of disk space
+    /// The largest supported database: 4 million keys in 8 GiB. Needs at least 35 GB of disk space
     #[arg(long)]
     largest: bool,
     /// The binary to measure, instead of a new build
@@ -141,7 +141,15 @@ pub(super) fn run(args: &Args) -> Result<()> {
     );
     // Further backups would only slow the commands down.
     bench.restart_server(&etcd, &["--schedule=@every 8760h"])?;
+    let (restarted, server_peak) = (Instant::now(), PeakMemory::watch(bench.server.0.id()));
     bench.measure_commands(&etcd, burst_began.0)?;
+    let (took, peak_mib) = (restarted.elapsed(), server_peak.finish_mib());
+    bench.report(
+        "backup-server, during the commands",
+        took,
+        peak_mib,
+        SERVER_TARGET_MIB,
+    );
     ensure!(
         bench.missed.is_empty(),
         "missed: {}",

@@ -46,7 +46,7 @@ impl fmt::Display for ChangeLogEvent {
             ),
             ChangeLogEvent::LeasesUnknown { count, problem } => write!(
                 f,
-                "the change log lacks the TTL of {count} of the newest leases: {problem}. If no backup has such a lease, a point-in-time restore lets its keys expire after a minute"
+                "the change log lacks the TTL of {count} of the newest leases: {problem}. If no backup has such a lease, a point-in-time restore lets its keys expire after a minute. If this recurs, check the health of etcd's leader"
             ),
         }
     }

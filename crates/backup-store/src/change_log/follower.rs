@@ -119,7 +119,7 @@ impl Connected {
         let backlog = self.watch(None).await?;
         self.status = self.member.status().await?;
         // Changes that arrive during the snapshot are processed late, but their times are exact.
-        let live_after = self.agreed_revision(&self.status).await?;
+        let live_after = self.member.agreed_revision_given(&self.status).await?;
         let (log, reserve_bytes, now) = (self.log.clone(), self.settings.reserve_bytes, self.now);
         let writer =
             move |monitor: &SharedMonitor| lock(&log, reserve_bytes, now(), monitor.clone());
@@ -133,14 +133,6 @@ impl Connected {
         let mut follower = self.into_follower(backlog, continuity, read.next, read.end);
         follower.live_after = live_after;
         Ok((follower, read.taken))
-    }
-
-    /// The cluster's revision, or `None` if the member cannot reach a quorum.
-    async fn agreed_revision(&self, status: &Status) -> Result<Option<i64>, MemberError> {
-        if status.leader == 0 {
-            return Ok(None);
-        }
-        self.member.agreed_revision().await
     }
 
     async fn watch(&self, start_revision: Option<i64>) -> Result<Backlog, ChangeLogError> {
@@ -257,7 +249,7 @@ impl Follower {
         let status = status.inspect_err(|error| self.note_failure(error))?;
         self.has_leader = status.leader != 0;
         if !self.has_leader || self.live_after.is_none() {
-            let agreed = self.connected.agreed_revision(&status).await;
+            let agreed = self.connected.member.agreed_revision_given(&status).await;
             self.live_after = agreed.inspect_err(|error| self.note_failure(error))?;
         }
         // The client reconnects transparently, so the status only counts while the watch is still open.

@@ -119,8 +119,9 @@ impl Wishes {
             if let Some(Ok(mut file)) = file
                 && durable_file::append(&mut file, problem.as_bytes()).is_err()
             {
-                // A full disk has no room for the text, but a hole needs none.
-                let _ = durable_file::set_len(&file, 1);
+                // A full disk has no room for the text, but a hole needs none. Any partial text goes first.
+                let _ =
+                    durable_file::set_len(&file, 0).and_then(|()| durable_file::set_len(&file, 1));
             }
         }
     }

@@ -257,6 +257,18 @@ impl MemberClient {
         }
     }
 
+    /// Like [`Self::agreed_revision`], but sends no request if `status` shows no leader, because etcd
+    /// would count its failure toward an alert.
+    pub(crate) async fn agreed_revision_given(
+        &self,
+        status: &Status,
+    ) -> Result<Option<i64>, MemberError> {
+        match status.leader {
+            0 => Ok(None),
+            _ => self.agreed_revision().await,
+        }
+    }
+
     /// The value of a key as this member has it, without asking the others. `None` if there is none.
     pub async fn own_value(&self, key: &str) -> Result<Option<Vec<u8>>, MemberError> {
         let request = api::RangeRequest {

@@ -135,11 +135,7 @@ impl Runner {
             });
         }
         let peers = member.members().await?;
-        // Without a leader the request can only fail, and etcd would count that against its alert.
-        let mut agreed = match status.leader {
-            0 => None,
-            _ => member.agreed_revision().await?,
-        };
+        let mut agreed = member.agreed_revision_given(&status).await?;
         while agreed.is_none() && defragmentation.is_running().await {
             self.wait_until_over(&defragmentation).await?;
             agreed = member.agreed_revision().await?;

@@ -55,11 +55,15 @@ fn a_full_disk_does_not_turn_a_problem_into_success() {
     let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
         return;
     };
+    let problem = "a problem that needs several blocks ".repeat(4000);
     let newest = request(disk.path(), |_, wishes| {
         disk.leave_free(0);
-        wishes.answer(Some(&"a problem that needs several blocks ".repeat(4000)));
+        wishes.answer(Some(&problem));
     });
-    assert!(matches!(newest, Newest::Unknown(_)), "{newest:?}");
+    let Newest::Unknown(reason) = newest else {
+        panic!("{newest:?}");
+    };
+    assert!(reason.len() < problem.len(), "the disk was not full");
 }
 
 #[test]

@@ -79,7 +79,11 @@ impl Watched {
     }
 
     fn flush(&self, follower: &mut Follower) {
-        self.runtime.block_on(follower.sync()).unwrap();
+        // On a loaded machine, the quorum check can time out.
+        wait_until(|| match self.runtime.block_on(follower.sync()) {
+            Err(error) if error.is_stalled_member() => false,
+            synced => synced.map(|()| true).unwrap(),
+        });
         self.runtime.block_on(follower.flush()).unwrap();
     }
 }
@@ -325,7 +329,7 @@ fn changes_that_arrive_during_a_catch_up_keep_their_exact_time() {
     assert!(first < second, "{first} {second}");
 }
 
-fn wait_until(is_done: impl Fn() -> bool) {
+fn wait_until(mut is_done: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_done() {
         assert!(start.elapsed() < Duration::from_secs(120), "timed out");

@@ -373,7 +373,7 @@ pub(super) fn tell_way_back(floods: &[Flood]) {
     }
     if floods.iter().any(|flood| !flood.deletion.comes_back) {
         output::note(
-            "\nEvents cannot be restored, but you can still read them:\n  kubectl lifeboat get events -A --at before-deletion",
+            "\nEvents cannot be restored, but you can still read them as of a time before the deletion:\n  kubectl lifeboat get events -A --at 10m",
         );
     }
 }

@@ -166,10 +166,7 @@ impl Report {
         if !self.objects.is_empty() {
             text += &format!("\n{}", objects_table(&self.objects));
             if let Some(at) = self.objects_at {
-                text += &format!(
-                    "These are the objects of {}. Later changes are not in this table.\n",
-                    local(at)
-                );
+                text += &format!("This table shows the objects as of {}.\n", local(at));
             }
         }
         if !self.steps.is_empty() {
