@@ -182,9 +182,10 @@ impl Scenario {
     fn observe_plugin(&mut self) {
         self.run_ok("runbook");
         self.json("status", "");
-        for name in ["status", "list", "top", "upgrade-check", "space"] {
+        for name in ["status", "list", "top", "upgrade-check"] {
             self.plugin_json(name, "");
         }
+        self.observe_space(&format!("{PLUGIN} space"), "");
         self.plugin_json("get", WEB);
         self.plugin_json("get", "configmaps -n default");
         self.plugin_json("log", "configmaps -n default --patch");
@@ -280,9 +281,19 @@ impl Scenario {
             let output = self.run(&format!("{name} {arguments} {HERE}"));
             self.note(&name, &output);
         }
-        self.json("space", &format!("$NODE {HERE}"));
+        self.observe_space("space", &format!("$NODE {HERE}"));
         let retention = "--type RetentionNumber --max-number-of-backups 1 --dry-run";
         self.json("prune-backups", &format!("{HERE} {retention}"));
+    }
+
+    /// `objects_at` is reported only if etcd has changed since the newest backup.
+    fn observe_space(&mut self, name: &str, arguments: &str) {
+        wait_until("a report that is older than etcd's data", || {
+            let label = format!("changed={}", jiff::Timestamp::now().as_millisecond());
+            let change = ["label", "--overwrite", "namespace", "default", &label];
+            let _ = self.cluster.kubectl_ok(&change);
+            self.json(name, arguments).get("objects_at").cloned()
+        });
     }
 
     fn observe_offsite(&mut self) {
