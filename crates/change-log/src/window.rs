@@ -147,8 +147,14 @@ impl<'s, 'f> Window<'s, 'f> {
             Some((block + 1, 0))
         };
         if let Some(records) = bytes.get(start..end).filter(|records| !records.is_empty()) {
+            // A buffer that grows a little with each refill leaves holes that are too small for the
+            // next one, so a window that will be refilled gets its full size at once.
+            let capacity = match self.rest {
+                Some(_) => shared.window_bytes.min(self.segment.max_block_bytes()),
+                None => records.len(),
+            };
             self.bytes.clear();
-            self.bytes.reserve_exact(records.len());
+            self.bytes.reserve_exact(capacity);
             self.bytes.extend_from_slice(records);
             self.current = RecordPlace::at(&self.bytes, 0).map(Current::InWindow);
         }
