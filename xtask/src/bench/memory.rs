@@ -18,9 +18,9 @@ use xtask::command::{output, target_dir};
 
 const SERVER_TARGET_MIB: f64 = 64.0;
 const COMMAND_TARGET_MIB: f64 = 48.0;
-/// The API server compacts what is older than this, so a change that is not in the log by then can
-/// be lost.
-const COMPACTED_AFTER: Duration = Duration::from_secs(300);
+/// The API server compacts what is older than this, so a change can be lost unless a watch has
+/// delivered it, or a snapshot has started, by then.
+const COMPACTED_AFTER_S: i64 = 300;
 const PATIENCE: Duration = Duration::from_secs(3600);
 const NAMESPACES: u64 = 500;
 /// Below the 1.5 MiB that etcd accepts in a request.
@@ -107,8 +107,14 @@ pub(super) fn run(args: &Args) -> Result<()> {
     })?;
     let (took, segments) = (burst_began.1.elapsed(), bench.segments());
     let has_gap = known_to(&segments, before_burst) < after_burst;
+    // A segment ends at the time when its source was read from etcd.
+    let mut with_burst = segments
+        .iter()
+        .filter(|one| one.to.complete() >= after_burst);
+    let read_at = with_burst.next().context("no segment has the burst")?.until;
+    let read_after_s = read_at.duration_since(burst_began.0).as_secs();
     println!(
-        "database of {} MiB; the burst was in the change log after {} s, {}; {} segments",
+        "database of {} MiB; the burst was read from etcd after {read_after_s} s and in the change log after {} s, {}; {} segments",
         std::fs::metadata(etcd.db())?.len() >> 20,
         took.as_secs(),
         if has_gap {
@@ -118,7 +124,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
         },
         segments.len()
     );
-    if has_gap || took > COMPACTED_AFTER {
+    if has_gap || read_after_s > COMPACTED_AFTER_S {
         bench.missed.push("no gap in the change log".into());
     }
 
@@ -203,8 +209,9 @@ impl Bench {
     fn measure_commands(&mut self, etcd: &Server, before_burst: Timestamp) -> Result<()> {
         let time = before_burst.to_string();
         for line in [
-            "top",
+            // It needs the most, so it runs before the server has merged the segments of the burst.
             "space",
+            "top",
             "log all -A",
             // What the plugin runs for `put-back --undo`, `diff` and `put-back`.
             "log all -A --limit=65535 -o lines",
