@@ -276,7 +276,8 @@ impl Load {
             let mut number = 0u64;
             while !stopped.load(Ordering::Relaxed) {
                 let start = Instant::now();
-                client.put(format!("/load/{}", number % 1000).as_bytes(), &[7; 500]);
+                // Unlike `put`, this survives a timeout, which counts as a slow put.
+                client.put_unless_full(format!("/load/{}", number % 1000).as_bytes(), &[7; 500]);
                 if let Ok(mut taking) = taking.lock() {
                     taking.push(start.elapsed());
                 }
