@@ -101,7 +101,19 @@ tests:
       - {series: 'etcd_lifeboat_unreadable_backups{instance="node-1"}', values: '0x5 3x30'}
       - {series: 'etcd_lifeboat_backups_in_memory{instance="node-1"}', values: '0x5 1x30'}
       - {series: 'etcd_lifeboat_archive_complete{instance="node-1"}', values: '1x5 0x30'}
+      - {series: 'etcd_lifeboat_not_restorable_backups{instance="node-1"}', values: '0x5 2x5 0x25'}
     alert_rule_test:
+      - {eval_time: 5m, alertname: EtcdLifeboatBackupNotRestorable}
+      - eval_time: 6m
+        alertname: EtcdLifeboatBackupNotRestorable
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: node-1}
+            exp_annotations:
+              summary: The newest backup of etcd on node-1 is not restorable
+              description: >-
+                etcd has a CORRUPT alarm, or a downgrade is in progress. Earlier verified backups are retained. For a diagnosis,
+                run etcd-lifeboat cluster-restore on the node.
+      - {eval_time: 12m, alertname: EtcdLifeboatBackupNotRestorable}
       - {eval_time: 10m, alertname: EtcdLifeboatBackupsUnreadable}
       - eval_time: 11m
         alertname: EtcdLifeboatBackupsUnreadable

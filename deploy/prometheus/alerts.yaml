@@ -118,6 +118,15 @@ groups:
           description: >-
             Their record or files are damaged or missing. They do not count as backups. Check the disk. To see their names,
             run etcd-lifeboat list on the node.
+      - alert: EtcdLifeboatBackupNotRestorable
+        expr: etcd_lifeboat_not_restorable_backups > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The newest backup of etcd on {{ $labels.instance }} is not restorable
+          description: >-
+            etcd has a CORRUPT alarm, or a downgrade is in progress. Earlier verified backups are retained. For a diagnosis,
+            run etcd-lifeboat cluster-restore on the node.
       - alert: EtcdLifeboatBackupsInMemory
         expr: etcd_lifeboat_backups_in_memory == 1
         labels:

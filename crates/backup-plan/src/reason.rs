@@ -42,6 +42,8 @@ reasons! {
     File = "file",
     /// The member's own database is damaged.
     Damaged = "damaged",
+    /// A restore would refuse the snapshot, for example because of a `CORRUPT` alarm.
+    NotRestorable = "not-restorable",
     /// The member lags behind the cluster.
     Behind = "behind",
     /// There is not enough space on the disk.

@@ -114,6 +114,10 @@ pub struct Record {
     /// Which records are missing from the snapshot. Its content is not verified then, and the backup does not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incomplete: Option<String>,
+    /// Why a restore would refuse the snapshot, although it is intact. `verified` then lacks
+    /// `content`, so that earlier versions do not count the backup either.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_restorable: Option<String>,
     /// What the disk has damaged since the backup was made. It has no verified levels then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
@@ -167,10 +171,18 @@ impl Record {
         }
     }
 
-    /// Why the backup does not count as proven: what the disk has damaged, or which records are missing.
+    /// Why the backup does not count as verified.
     #[must_use]
     pub fn problem(&self) -> Option<&str> {
-        self.damage.as_deref().or(self.incomplete.as_deref())
+        self.damage.as_deref().or(self.flaw())
+    }
+
+    /// What was already wrong with the snapshot when etcd sent it.
+    #[must_use]
+    pub fn flaw(&self) -> Option<&str> {
+        self.incomplete
+            .as_deref()
+            .or(self.not_restorable.as_deref())
     }
 
     /// The text of the record, with its own SHA-256.

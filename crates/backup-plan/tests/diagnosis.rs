@@ -7,12 +7,14 @@
 )]
 
 use backup_plan::restore::diagnosis::{
-    Advice, BackupFacts, DiskState, MemberState, NodeFacts, PeerFacts, PeerState, Situation,
-    Unfinished, advise,
+    BackupFacts, CorruptAlarm, DiskState, MemberState, NodeFacts, PeerFacts, PeerState, Situation,
+    Unfinished, advise, needs_options,
 };
 use backup_plan::restore::journal::{Operation, Step};
+use backup_plan::restore::options::{RecoveryOption, RecoverySource, Verdict};
 use backup_plan::restore::way_back::WayBack;
 use jiff::Timestamp;
+use shell_command::ShellCommand;
 
 fn facts() -> NodeFacts {
     let peer = |name: &str| PeerFacts {
@@ -34,7 +36,16 @@ fn facts() -> NodeFacts {
         }),
         in_other_cluster: Vec::new(),
         serves_older_data: false,
-        can_use_disk: true,
+        options: vec![RecoveryOption::new(
+            RecoverySource::Backup {
+                backup: "2026-11-22_031500".into(),
+            },
+            Some(100),
+            Verdict::Verified,
+        )],
+        corrupt_alarms: Vec::new(),
+        etcd_error: None,
+        etcdctl: ShellCommand::new("etcdctl"),
     }
 }
 
@@ -108,7 +119,7 @@ fn with_a_quorum_nothing_is_restored() {
 }
 
 #[test]
-fn without_a_quorum_the_best_backup_is_proposed_with_all_that_must_be_stood_down() {
+fn without_a_quorum_the_best_option_is_proposed_with_all_that_must_be_stood_down() {
     let advice = advise(&with_peer(PeerState::Answers));
     assert_eq!(advice.situation, Situation::QuorumLost);
     assert_eq!(
@@ -116,7 +127,7 @@ fn without_a_quorum_the_best_backup_is_proposed_with_all_that_must_be_stood_down
         [
             "on node2: etcd-lifeboat cluster-restore --stand-down",
             "on node3, unless it is destroyed: etcd-lifeboat cluster-restore --stand-down",
-            "etcd-lifeboat cluster-restore 2026-11-22_031500 --without MEMBERS-THAT-ARE-OFF-OR-STOOD-DOWN"
+            "etcd-lifeboat cluster-restore --newest --without MEMBERS-THAT-ARE-OFF-OR-STOOD-DOWN"
         ]
     );
     assert!(advice.text.contains("of the 3 members"), "{}", advice.text);
@@ -132,46 +143,57 @@ fn without_a_quorum_the_best_backup_is_proposed_with_all_that_must_be_stood_down
     let next = advise(&stopped).next;
     assert_eq!(
         next,
-        ["etcd-lifeboat cluster-restore 2026-11-22_031500 --without node2,node3"]
+        ["etcd-lifeboat cluster-restore --newest --without node2,node3"]
     );
-    let disk = |revision, corrupt, removed| {
-        let disk = DiskState::Readable {
-            revision,
-            unapplied_entries: 0,
-            last_term: 3,
-            last_index: 300,
-            learner: false,
-            removed,
-            corrupt,
-        };
-        advise(&NodeFacts { disk, ..facts() })
-    };
-    let from_disk = |advice: &Advice| advice.next.concat().contains("--from-this-disk");
-    let newer = disk(101, false, false);
     assert!(
-        newer.text.contains("up to revision 101") && from_disk(&newer),
-        "{newer:?}"
+        advice
+            .text
+            .contains("is revision 100, from backup 2026-11-22_031500")
     );
-    assert!(newer.text.contains("term 3, index 300"), "{newer:?}");
-    let older = disk(100, false, false);
-    assert!(
-        !older.text.contains("newer") && !from_disk(&older),
-        "{older:?}"
-    );
-    let corrupt = disk(101, true, false);
-    assert!(corrupt.text.contains("CORRUPT") && !from_disk(&corrupt));
-    let removed = disk(101, false, true);
-    assert!(removed.text.contains("removed from the cluster") && !from_disk(&removed));
     let advice = advise(&NodeFacts {
         member: MemberState::NoQuorum { revision: 1 },
         ..facts()
     });
     assert!(advice.text.contains("needs 2 of 3"), "{}", advice.text);
-    let advice = advise(&NodeFacts {
-        backup: None,
-        ..facts()
-    });
-    assert_eq!(advice.situation, Situation::NothingHere);
+    // A backup that its metadata calls verified is of no use if a restore would refuse it.
+    let mut damaged = facts();
+    damaged.options[0].verdict = Verdict::Rejected("it is corrupt".into());
+    assert_eq!(advise(&damaged).situation, Situation::NothingHere);
+    assert!(needs_options(&damaged) && !needs_options(&with_peer(PeerState::Quorum)));
+}
+
+#[test]
+fn a_corrupt_alarm_is_disarmed_after_the_diverged_member_is_replaced() {
+    let next = |member_id: &str, member: Option<&str>| {
+        let advice = advise(&NodeFacts {
+            member: MemberState::Quorum {
+                learner: false,
+                revision: 100,
+            },
+            corrupt_alarms: vec![CorruptAlarm {
+                member_id: member_id.into(),
+                member: member.map(String::from),
+                is_only_member: false,
+            }],
+            ..facts()
+        });
+        assert_eq!(advice.situation, Situation::Corrupt);
+        advice.next
+    };
+    let disarm = "etcdctl alarm disarm";
+    assert_eq!(next("4242", None), [disarm]);
+    assert_eq!(
+        next("0", None),
+        ["etcdctl endpoint hashkv --cluster", disarm]
+    );
+    assert_eq!(
+        next("4242", Some("node2")),
+        [
+            "on node2: etcd-lifeboat cluster-restore --stand-down",
+            "on node2: etcd-lifeboat cluster-restore --join",
+            disarm
+        ]
+    );
 }
 
 #[test]
@@ -262,7 +284,7 @@ fn what_was_begun_goes_on_first() {
         advice.next.iter().any(|next| next.contains("--rollback")),
         "{advice:?}"
     );
-    assert!(advice.next.concat().contains("2026-11-22_031500"));
+    assert!(advice.next.concat().contains("--newest"));
     // Somebody deleted the world: the newest backup has that, too.
     if let Some(unfinished) = &mut stood_down.unfinished {
         unfinished.had_quorum = true;
@@ -273,7 +295,7 @@ fn what_was_begun_goes_on_first() {
         next.contains("etcd-lifeboat list") && next.contains("NAME-OF-THE-BACKUP"),
         "{advice:?}"
     );
-    assert!(!next.contains("2026-11-22_031500") && !next.contains("--from-this-disk"));
+    assert!(!next.contains("2026-11-22_031500") && !next.contains("--newest"));
     stood_down.peers.first_mut().unwrap().state = PeerState::Quorum;
     assert_eq!(
         advise(&stood_down).next,
@@ -316,6 +338,7 @@ fn each_state_that_a_crash_leaves_has_a_next_command() {
                         }),
                         member: member.clone(),
                         backup: None,
+                        options: Vec::new(),
                         ..facts()
                     };
                     assert!(!advise(&found).next.is_empty(), "{found:?}");

@@ -7,7 +7,7 @@
 )]
 
 use backup_store::progress::Silent;
-use backup_store::restore::{ChangedKey, Difference, Survivor};
+use backup_store::restore::{Accepted, ChangedKey, Difference, RestoreError, Survived, Survivor};
 use rstest::rstest;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
@@ -54,6 +54,11 @@ fn data_dir(server: &Server) -> PathBuf {
     server.db().ancestors().nth(3).unwrap().into()
 }
 
+fn collect(data_dir: &Path, etcd: &Path, scratch: &Path) -> Result<Survived, RestoreError> {
+    let survivor = Survivor::open(data_dir, None, Accepted::default(), &Silent)?;
+    survivor.collect(scratch, &|| Ok(etcd.into()), &Silent)
+}
+
 fn changes(from: &Path, to: &Path) -> (Vec<ChangedKey>, u64) {
     let difference = Difference::read(from, to, None, &Silent).unwrap();
     let mut changed = Vec::new();
@@ -76,14 +81,9 @@ fn all_that_was_confirmed_is_collected_from_the_disk_of_one_member(
     }
     let (server, confirmed) = survivor(&binaries);
     let scratch = TempDir::new_in(server.dir()).unwrap();
-    let survivor = Survivor {
-        data_dir: data_dir(&server),
-        wal_dir: None,
-        etcd: binaries.etcd.clone(),
-        quota_backend_bytes: None,
-    };
     let before = std::fs::read(server.db()).unwrap();
-    let survived = survivor.collect(&scratch.path().join("replay")).unwrap();
+    let replay = scratch.path().join("replay");
+    let survived = collect(&data_dir(&server), &binaries.etcd, &replay).unwrap();
     println!("{survived:?}");
     assert!(
         survived.replayed_entries > 0,
@@ -101,13 +101,40 @@ fn all_that_was_confirmed_is_collected_from_the_disk_of_one_member(
         before,
         "the old member stays as it is"
     );
-    // Once more, from that: nothing is added.
-    let again = Survivor {
-        data_dir: scratch.path().join("replay"),
-        ..survivor.clone()
+    assert_eq!(survived.wal_problem, None);
+}
+
+/// etcd checks permissions when it applies an entry, so a refused write is in the WAL too.
+#[rstest]
+fn a_replay_applies_users_and_refuses_what_etcd_refused(
+    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+) {
+    let Some(binaries) = require(version) else {
+        return;
     };
-    let again = again.collect(&scratch.path().join("again")).unwrap();
-    assert!(changes(&survived.db, &again.db).0.is_empty());
+    if !rustix::process::geteuid().is_root() {
+        test_support::requirement::skip("a network of its own for etcd needs root");
+        return;
+    }
+    let options = Options {
+        flags: vec![
+            "--backend-batch-interval=1h".into(),
+            "--bcrypt-cost=4".into(),
+        ],
+        ..Options::default()
+    };
+    let mut server = Server::start_with(&binaries, &options);
+    server.client().enable_auth("secret");
+    let root = "--user=root:secret";
+    server.etcdctl_ok(&[root, "user", "add", "guest:secret"]);
+    let refused = server.etcdctl(&["--user=guest:secret", "put", "refused", "value"]);
+    assert!(!refused.status.success());
+    server.etcdctl_ok(&[root, "put", "accepted", "value"]);
+    server.crash();
+    let scratch = server.dir().join("replay");
+    let survived = collect(&data_dir(&server), &binaries.etcd, &scratch).unwrap();
+    assert!(survived.replayed_entries > 0);
+    assert_eq!(survived.revision, 2);
 }
 
 #[test]
@@ -121,14 +148,15 @@ fn a_log_that_cannot_be_replayed_is_refused_with_what_etcd_says() {
     }
     let (server, _) = survivor(&binaries);
     let scratch = TempDir::new_in(server.dir()).unwrap();
-    let survivor = Survivor {
-        data_dir: data_dir(&server),
-        wal_dir: None,
-        etcd: "/bin/false".into(),
-        quota_backend_bytes: None,
-    };
-    let error = survivor.collect(&scratch.path().join("one")).unwrap_err();
-    assert!(error.to_string().contains("etcd ended"), "{error}");
+    let crashing = scratch.path().join("crashing");
+    let script = "#!/bin/sh\necho 'panic: the cause' >&2; seq 100 >&2; exit 2\n";
+    std::fs::write(scratch.path().join("script"), script).unwrap();
+    // A copy by another process, because a forked child can inherit a descriptor that is open for writing.
+    let mut install = std::process::Command::new("install");
+    let installed = install.arg(scratch.path().join("script")).arg(&crashing);
+    assert!(installed.status().unwrap().success());
+    let error = collect(&data_dir(&server), &crashing, &scratch.path().join("one")).unwrap_err();
+    assert!(error.to_string().ends_with("panic: the cause"), "{error}");
     // A flipped byte in the middle of the log.
     let wal = data_dir(&server).join("member/wal");
     let segment = std::fs::read_dir(wal)
@@ -141,10 +169,10 @@ fn a_log_that_cannot_be_replayed_is_refused_with_what_etcd_says() {
     let mut bytes = std::fs::read(&segment).unwrap();
     bytes[600] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
-    let survivor = Survivor {
-        etcd: binaries.etcd.clone(),
-        ..survivor
-    };
-    let error = survivor.collect(&scratch.path().join("two")).unwrap_err();
-    assert!(error.to_string().contains("damaged"), "{error}");
+    let survived = collect(
+        &data_dir(&server),
+        &binaries.etcd,
+        &scratch.path().join("two"),
+    );
+    assert!(survived.unwrap().wal_problem.is_some());
 }

@@ -155,6 +155,32 @@ impl History<'_> {
         Ok(compared > 0)
     }
 
+    /// The revision of a logged change that a database should have, but lacks or has with other
+    /// content.
+    ///
+    /// # Errors
+    /// The database or the log cannot be read.
+    pub fn contradiction(&self, database: &Database<'_>) -> Result<Option<i64>, ChangesError> {
+        let (compacted, revision) = (database.compacted(), database.revision()?);
+        let Some(mut stored) = database.records()? else {
+            return Ok(None);
+        };
+        for (_, segment) in self.opened() {
+            let mut records = segment.records(b"").map_err(in_segment)?;
+            while let Some(record) = records.current() {
+                let is_consistent = match database.record(&mut stored, record.revision)? {
+                    Some((_, own)) => own == record.stored,
+                    None => compacted.includes(record.revision) || record.revision.main > revision,
+                };
+                if !is_consistent {
+                    return Ok(Some(record.revision.main));
+                }
+                records.advance().map_err(in_segment)?;
+            }
+        }
+        Ok(None)
+    }
+
     /// The changes after the end of a database, up to and with revision `to`.
     ///
     /// # Errors

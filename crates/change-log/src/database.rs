@@ -303,11 +303,11 @@ impl<'f> Database<'f> {
         Ok(())
     }
 
-    /// How long these leases live, in seconds.
-    pub(crate) fn leases(
-        &self,
-        ids: impl Iterator<Item = i64>,
-    ) -> Result<BTreeMap<i64, i64>, EdgeError> {
+    /// The TTLs in seconds of those of these leases that exist.
+    ///
+    /// # Errors
+    /// The database cannot be read.
+    pub fn leases(&self, ids: impl Iterator<Item = i64>) -> Result<BTreeMap<i64, i64>, EdgeError> {
         let mut leases = BTreeMap::new();
         let Some(mut bucket) = self.bolt.cursor(LEASE_BUCKET)? else {
             return Ok(leases);

@@ -31,11 +31,10 @@ pub struct Segment<'f> {
     blocks: Vec<Block>,
 }
 
-fn unpack(
+fn read_packed(
     file: &dyn ReadAt,
     offset: u64,
     packed_bytes: u64,
-    max_bytes: usize,
     crc32c: u32,
 ) -> Result<Vec<u8>, SegmentError> {
     let mut packed = vec![0; packed_bytes as usize];
@@ -43,6 +42,17 @@ fn unpack(
     if crc32c::crc32c(&packed) != crc32c {
         return Err(SegmentError::Damaged("a checksum is wrong"));
     }
+    Ok(packed)
+}
+
+fn unpack(
+    file: &dyn ReadAt,
+    offset: u64,
+    packed_bytes: u64,
+    max_bytes: usize,
+    crc32c: u32,
+) -> Result<Vec<u8>, SegmentError> {
+    let packed = read_packed(file, offset, packed_bytes, crc32c)?;
     // The whole capacity counts against a limit on the data segment, even if it is never touched.
     let declared = zstd::zstd_safe::get_frame_content_size(&packed)
         .ok()
@@ -132,6 +142,16 @@ impl<'f> Segment<'f> {
     pub(crate) fn first_block_of(&self, prefix: &[u8]) -> usize {
         let is_before = |block: &Block| &*block.first_key < prefix;
         self.blocks.partition_point(is_before).saturating_sub(1)
+    }
+
+    /// Compares the checksums of all blocks, without decompressing them.
+    ///
+    /// # Errors
+    /// The segment cannot be read, or is corrupt.
+    pub fn verify(&self) -> Result<(), SegmentError> {
+        self.blocks.iter().try_for_each(|block| {
+            read_packed(&*self.file, block.offset, block.packed_bytes, block.crc32c).map(drop)
+        })
     }
 
     /// Decompresses a block. It is empty after the last one.

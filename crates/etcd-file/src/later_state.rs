@@ -3,13 +3,42 @@
 //! Everything before the last revision is marked as compacted, as after a raise of the revision. etcd removes it when it starts. So a change that
 //! another one has replaced can come without its value: etcd only counts it.
 
-use crate::bolt::{Appending, FullPages, Rewrite, RewriteError};
+use crate::bolt::{Appending, Bolt, FullPages, Rewrite, RewriteError};
+use crate::keyspace::KeyspaceError;
 use crate::mvcc::buckets::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
-use crate::mvcc::{RecordKey, Revision};
+use crate::mvcc::{RecordKey, Revision, each_record, user_record};
 use crate::wire;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
+
+/// The opposite direction: removes the changes after a revision, which must not be compacted. Leases
+/// that have ended since get a TTL of `ended_lease_ttl_s`, so that their keys still expire.
+///
+/// # Errors
+/// The database can't be read.
+pub fn go_back<'b, 'f>(
+    bolt: &'b Bolt<'f>,
+    rewrite: &mut Rewrite<'b, 'f>,
+    revision: i64,
+    ended_lease_ttl_s: i64,
+) -> Result<(), KeyspaceError> {
+    let (mut last, mut leases) = (0, BTreeMap::new());
+    let go_on = &mut |_| ControlFlow::Continue(());
+    each_record(bolt, revision, go_on, |key, _, value| {
+        last = key.revision.main;
+        leases.insert(user_record(&key, value)?.lease, ended_lease_ttl_s);
+        Ok::<_, KeyspaceError>(())
+    })?;
+    leases.remove(&0);
+    let end = Revision {
+        main: revision.saturating_add(1),
+        sub: 0,
+    };
+    let records = rewrite.truncating(KEY_BUCKET, &end.to_key())?;
+    Ok(LaterState { records, last }.finish(revision, &leases)?)
+}
 
 /// A database to which changes are added.
 pub struct LaterState<'r, 'b, 'f> {

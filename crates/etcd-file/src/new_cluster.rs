@@ -174,18 +174,7 @@ pub struct Changes {
 pub fn change(rewrite: &mut Rewrite<'_, '_>, changes: &Changes) -> Result<(), RewriteError> {
     let mut meta = rewrite.read(META_BUCKET)?;
     if let Some(members) = &changes.members {
-        let entries = members
-            .iter()
-            .map(|member| (member.key(), member.json()))
-            .collect();
-        rewrite.replace(MEMBERS, entries)?;
-        rewrite.replace(MEMBERS_REMOVED, Entries::new())?;
-        if !rewrite.has_bucket(CLUSTER) {
-            rewrite.replace(CLUSTER, Entries::new())?;
-        }
-        let index = members.len() as u64;
-        meta.insert(CONSISTENT_INDEX.into(), index.to_be_bytes().into());
-        meta.insert(TERM.into(), 1u64.to_be_bytes().into());
+        set_members(rewrite, &mut meta, members)?;
     }
     let mut alarms = rewrite.read(ALARM)?;
     let before = alarms.len();
@@ -199,4 +188,45 @@ pub fn change(rewrite: &mut Rewrite<'_, '_>, changes: &Changes) -> Result<(), Re
         meta.insert(SCHEDULED_COMPACTION.into(), key);
     }
     rewrite.replace(META_BUCKET, meta)
+}
+
+/// Like [`change`] with these members, but keeps all alarms, because they decide which requests etcd
+/// refuses during a replay.
+///
+/// # Errors
+/// The database cannot be read or changed.
+pub fn prepare_replay(
+    rewrite: &mut Rewrite<'_, '_>,
+    members: &[MemberIdentity],
+) -> Result<(), RewriteError> {
+    let mut meta = rewrite.read(META_BUCKET)?;
+    set_members(rewrite, &mut meta, members)?;
+    rewrite.replace(META_BUCKET, meta)
+}
+
+/// Whether a member has raised an alarm.
+///
+/// # Errors
+/// The database cannot be read.
+pub fn has_alarm(rewrite: &Rewrite<'_, '_>, member_id: u64) -> Result<bool, RewriteError> {
+    let alarms = rewrite.read(ALARM)?;
+    let mut alarms = alarms.keys().map(|key| crate::mvcc::start::alarm(key));
+    Ok(alarms.any(|alarm| alarm.is_ok_and(|(member, _)| member == member_id)))
+}
+
+fn set_members(
+    rewrite: &mut Rewrite<'_, '_>,
+    meta: &mut Entries,
+    members: &[MemberIdentity],
+) -> Result<(), RewriteError> {
+    let entries = members.iter().map(|member| (member.key(), member.json()));
+    rewrite.replace(MEMBERS, entries.collect())?;
+    rewrite.replace(MEMBERS_REMOVED, Entries::new())?;
+    if !rewrite.has_bucket(CLUSTER) {
+        rewrite.replace(CLUSTER, Entries::new())?;
+    }
+    let index = members.len() as u64;
+    meta.insert(CONSISTENT_INDEX.into(), index.to_be_bytes().into());
+    meta.insert(TERM.into(), 1u64.to_be_bytes().into());
+    Ok(())
 }

@@ -77,6 +77,7 @@ enum Command {
     #[cfg(feature = "kubernetes")]
     RequestBackup(request_backup::Args),
     Restore(restore::Args),
+    RestoreKeys(Box<commands::raw::restore_keys::Args>),
     #[cfg(feature = "kubernetes")]
     Runbook(runbook::Args),
     Diff(diff::Args),
@@ -129,6 +130,7 @@ impl Command {
             | Command::Logbook(_)
             | Command::PruneBackups(_)
             | Command::Restore(_)
+            | Command::RestoreKeys(_)
             | Command::SendBackup(_)
             | Command::Space(_)
             | Command::Top(_)
@@ -264,6 +266,7 @@ fn main() -> ExitCode {
         #[cfg(feature = "kubernetes")]
         Command::RequestBackup(args) => request_backup::run(args),
         Command::Restore(args) => restore::run(args),
+        Command::RestoreKeys(args) => commands::raw::restore_keys::run(*args),
         #[cfg(feature = "kubernetes")]
         Command::Runbook(args) => runbook::run(args),
         Command::SendBackup(args) => send_backup::run(args),

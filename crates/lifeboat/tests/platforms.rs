@@ -106,6 +106,7 @@ fn expected(kind: Kind) -> Expected {
                 "etc/kubernetes/pki/ca.key",
                 "etc/kubernetes/admin.conf",
                 "var/lib/kubelet/config.yaml",
+                "var/lib/kubelet/instance-config.yaml",
                 "var/lib/kubelet/kubeadm-flags.env",
                 "var/lib/kubelet/pki/kubelet-client-current.pem",
             ],

@@ -328,11 +328,14 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     let found = diagnosis(&nodes, "node1");
     assert_eq!(found["situation"], "quorum-lost", "{found}");
     assert!(
-        found["next"].to_string().contains("--from-this-disk"),
+        found["next"].to_string().contains("--newest")
+            && found["options"][0]["source"] == "database-and-wal"
+            && found["options"][0]["status"] == "verified",
         "{found}"
     );
     // What is on its disk is newer than the backups, and comes back.
     person(&nodes, "node1", "from-disk");
+    person(&nodes, "node1", "newest");
     nodes.step("node1 serves what was on its disk");
     assert!(config_map(&nodes, "before-the-backup") && config_map(&nodes, "after-the-backup"));
     person(&nodes, "node1", "continue");

@@ -447,9 +447,8 @@ fn a_static_pod_whose_etcd_does_not_come_up_gives_way_to_another_restore() {
     assert_eq!(machine.diagnosis().0, "stood-down");
     machine.ok(&format!("test ! -e {MANIFEST}"));
     machine.repair_etcd();
-    // Here, no containerd has the image of etcd, whose program is needed for the disk.
-    let said = machine.refused("--from-this-disk");
-    assert!(said.contains("Restore a backup instead"), "{said}");
+    // No containerd has the image of etcd here, but a member that was stopped cleanly needs no replay.
+    machine.restore("--from-this-disk --plan");
     machine.restore("latest");
     assert_eq!(machine.diagnosis().0, "healthy");
     assert!(machine.has("in-the-backup"));

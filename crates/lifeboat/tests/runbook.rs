@@ -64,7 +64,7 @@ fn a_person_prints_what_to_do_and_learns_when_the_page_is_out_of_date() {
         assert!(page.contains(&format!("| {name} | ")), "{name}: {page}");
     }
     let without = format!(
-        "cluster-restore latest --without {},{}\n",
+        "cluster-restore --newest --without {},{}\n",
         nodes[1], nodes[2]
     );
     assert!(page.contains(&without), "{without}: {page}");

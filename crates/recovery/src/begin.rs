@@ -1,197 +1,24 @@
-//! Begins a restore or a join, and goes on with what was begun.
+//! Begins a join, and continues any operation that was begun.
 
 use super::attachments;
-use super::checks::{
-    check_backup, check_certificates, check_disk, check_node, check_not_begun, check_peers,
-    check_space_for_member,
-};
+use super::checks::{check_certificates, check_node};
 use super::console::{Console, Shown};
-use super::etcd_program;
 use super::logged::log;
-use super::loss;
 use super::node::Node;
-use super::plan::plan_of;
-use super::signs;
 use super::steps::Work;
-use super::survey::{Survey, chosen_backup, survey, survey_with};
+use super::survey::{Survey, survey};
 use super::what_next::{pause_text, text_for_others};
-use crate::error::{Result, bail, failed, problem};
+use crate::error::{Result, bail, failed};
 use backup_plan::platform::control_plane::Component;
-use backup_plan::printable::{one_line, size};
-use backup_plan::restore::diagnosis::{MemberState, PeerState};
-use backup_plan::restore::journal::{Journal, LaterMoment, Operation, Step, Together};
+use backup_plan::restore::diagnosis::MemberState;
+use backup_plan::restore::journal::{Journal, Operation, Step};
 use backup_store::member::MemberClient;
 use backup_store::node::own_address::host_of;
-use backup_store::restore::{FoundPoint, LATEST, Plan, Wanted, choose, find_point, random_id};
+use backup_store::restore::random_id;
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use shell_command::ShellCommand;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-
-/// What a person decides about a restore.
-pub struct RestoreOptions {
-    /// Name of a backup, `latest`, or a path.
-    pub backup: String,
-    /// A later moment, to which the change log leads. `latest` is then the newest backup before it.
-    pub moment: Option<Wanted>,
-    /// Members that are stood down or destroyed.
-    pub without: Vec<String>,
-    /// Several members that begin together from this backup.
-    pub together: Option<Together>,
-    /// Only show what would be done.
-    pub is_plan: bool,
-}
-
-/// Restores a backup on this node, up to the point at which a person has to look.
-pub async fn restore(mut node: Node, options: RestoreOptions, console: &dyn Console) -> Result<()> {
-    check_node(&node)?;
-    let mut journal = begin(&node, Operation::Restore)?;
-    let found = match options.moment {
-        None => None,
-        Some(moment) => Some(point_of(&node, &options.backup, moment)?),
-    };
-    let backup = match &found {
-        None => chosen_backup(&node, &options.backup, console)?,
-        Some(found) => found.backup.clone(),
-    };
-    let point = found.as_ref().and_then(|found| found.point.as_ref());
-    journal.later = point.map(|point| LaterMoment {
-        life: point.life,
-        revision: point.revision,
-    });
-    let backup = std::path::absolute(&backup).map_err(failed("cannot find the backup"))?;
-    journal.backup = Some(
-        backup
-            .to_str()
-            .ok_or_else(|| problem!("the path of the backup is not UTF-8"))?
-            .into(),
-    );
-    journal.without = options.without;
-    journal.together = options.together;
-    let plan = plan_of(&node, &journal, &backup, false)?;
-    if let (Some(together), Some(id)) = (&mut journal.together, &plan.restore_id) {
-        together.restore_id = id.as_str().into();
-        together.revision = Some(plan.revision());
-        journal.cluster_id = Some(format!("{:x}", plan.cluster_id));
-    }
-    let members = plan.facts.membership.as_ref();
-    let survey = survey_with(&node, members.map_or(&[], |all| &all.members)).await;
-    check_peers(&survey, &journal)?;
-    if journal.together.is_some() {
-        check_not_begun(&node, &survey, plan.cluster_id).await?;
-    }
-    if let Some(target) = &plan.facts.downgrade {
-        bail!(
-            "nothing was changed: the cluster of this backup was in a downgrade to etcd {target}, which etcd would go on with: use a backup from before it"
-        );
-    }
-    check_space_for_member(&node, plan.needed_bytes)?;
-    let warnings = check_backup(&node, &survey, plan.source(), Timestamp::now()).await?;
-    let is_plan = options.is_plan;
-    let mut rows = plan_for_people(&node, &survey, &plan, &journal, &warnings, is_plan);
-    if let Some(found) = &found {
-        rows.splice(1..1, found.rows(&TimeZone::system()));
-    }
-    console.show(Shown::Plan(&rows));
-    let at = found.as_ref().and_then(|found| found.at);
-    let disk = &survey.facts.disk;
-    loss::show(&node, disk, plan.source(), at, is_plan, console);
-    if options.is_plan {
-        return Ok(());
-    }
-    let members = match journal.together {
-        None => "with this one member begins from the backup.",
-        Some(_) => {
-            "with these members begins from the backup, as soon as more than half of them are restored."
-        }
-    };
-    console.confirm(
-        node.name(),
-        &format!(
-            "{}The control plane of this node stops, and a new cluster {members}{}",
-            danger_of(&survey),
-            for_other_api_servers(&node)
-        ),
-    )?;
-    node.lock()?;
-    node.journal_file.write(&journal)?;
-    work(&node, journal, console).await
-}
-
-/// What a moment is restored from.
-fn point_of(node: &Node, backup: &str, moment: Wanted) -> Result<FoundPoint> {
-    let root = &node.backup_path;
-    let named = match backup {
-        LATEST => None,
-        backup => Some(choose(backup, root)?.path),
-    };
-    let can_be_of = |backup: &Path| signs::can_be_of(node, backup);
-    Ok(find_point(root, named.as_deref(), moment, &can_be_of)?)
-}
-
-/// What a person should think of once more: members that do not answer may be at work.
-fn danger_of(survey: &Survey) -> String {
-    let peers = &survey.facts.peers;
-    let silent = peers
-        .iter()
-        .filter(|peer| peer.state == PeerState::Unreachable);
-    let silent: Vec<_> = silent.map(|peer| peer.name.as_str()).collect();
-    let all = peers.len() + 1;
-    match silent.len() > all / 2 {
-        true => format!(
-            "{} do not answer, and together they are a quorum of the old cluster. If they are only cut off from here, two clusters will be at work, and one of them will be lost. ",
-            silent.join(", ")
-        ),
-        false => String::new(),
-    }
-}
-
-/// Where etcd has machines of its own, nothing waits for `--continue`.
-fn for_other_api_servers(node: &Node) -> &'static str {
-    match node.control_plane.part(Component::KubeApiserver) {
-        Some(_) => "",
-        None => {
-            " No API server runs on this node. Those on other machines connect as soon as etcd serves, and controllers act at once: stop them first if you want to look at the data before. Restart each API server afterwards."
-        }
-    }
-}
-
-/// Restores what the member of this node has on its own disk.
-pub async fn restore_from_this_disk(
-    mut node: Node,
-    without: Vec<String>,
-    is_plan: bool,
-    console: &dyn Console,
-) -> Result<()> {
-    check_node(&node)?;
-    let mut journal = begin(&node, Operation::RestoreFromDisk)?;
-    let survey = survey(&node).await;
-    journal.without = without;
-    check_peers(&survey, &journal)?;
-    check_disk(&node, &survey, console)?;
-    for warning in check_certificates(&node, Timestamp::now())? {
-        console.report(&format!("warning: {warning}"));
-    }
-    etcd_program::check(&node)?;
-    if is_plan {
-        console.print(
-            "The control plane of this node would stop, and a new cluster with this one member would begin from the data on this disk. The old member would stay beside it.\nAll checks that can be made while etcd is not stopped have passed. Nothing was changed.\n",
-        );
-        return Ok(());
-    }
-    console.confirm(
-        node.name(),
-        &format!(
-            "{}The control plane of this node stops, and a new cluster with this one member begins from the data on this disk. The old member stays beside it.{}",
-            danger_of(&survey),
-            for_other_api_servers(&node)
-        ),
-    )?;
-    node.lock()?;
-    node.journal_file.write(&journal)?;
-    work(&node, journal, console).await
-}
+use std::path::PathBuf;
 
 /// Lets this node join a cluster that has a quorum, with an empty member.
 pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Console) -> Result<()> {
@@ -483,88 +310,4 @@ fn finish(work: &mut Work<'_>) -> Result<()> {
     text += &format!("What was done is in {}.\n", ended.display());
     work.console.print(&text);
     Ok(())
-}
-
-fn plan_for_people(
-    node: &Node,
-    survey: &Survey,
-    plan: &Plan,
-    journal: &Journal,
-    warnings: &[String],
-    is_plan: bool,
-) -> Vec<[String; 2]> {
-    let source = plan.source();
-    let (backup, made) = match (&source.record, source.path.parent()) {
-        (Some(record), Some(dir)) => (
-            dir,
-            format!(
-                "{:.0}, revision {}",
-                record.finished_at, record.snapshot.revision
-            ),
-        ),
-        _ => (source.path.as_path(), "unknown: it has no record".into()),
-    };
-    let old = match node.old_data().0.join("member").symlink_metadata() {
-        Ok(_) => node
-            .dirs(&journal.own_dir())
-            .old_data_dir()
-            .display()
-            .to_string(),
-        Err(_) => "this node has none".into(),
-    };
-    let mut rows = vec![
-        ["node".to_string(), node.name().to_string()],
-        ["backup".into(), backup.display().to_string()],
-        ["complete at".into(), made],
-        [
-            "data directory".into(),
-            node.data_dir().display().to_string(),
-        ],
-        ["old member goes to".into(), old],
-        [
-            "cluster begins at".into(),
-            format!("revision {}", plan.revision()),
-        ],
-        [
-            "space".into(),
-            format!(
-                "needs {}, {} are free",
-                size(plan.needed_bytes),
-                size(plan.free_bytes)
-            ),
-        ],
-    ];
-    for peer in &survey.facts.peers {
-        let state = match peer.state {
-            PeerState::Quorum => peer.state.text().into(),
-            _ if journal.begins_with(&peer.name, &peer.urls) => {
-                "to be restored from the same backup (--members)".into()
-            }
-            PeerState::Stopped | PeerState::Unreachable => {
-                format!(
-                    "{}; you say that it is stood down or destroyed",
-                    peer.state.text()
-                )
-            }
-            state => state.text().into(),
-        };
-        rows.push([format!("member {}", peer.name), state]);
-    }
-    if let Some(together) = &journal.together
-        && !is_plan
-    {
-        let without = (!journal.without.is_empty()).then(|| journal.without.join(","));
-        let command = ShellCommand::new("etcd-lifeboat cluster-restore PATH-OF-THE-COPY")
-            .options("--to-revision", journal.later.map(|later| later.revision))
-            .option("--members", &together.members)
-            .option("--restore-id", &together.restore_id)
-            .option("--bump-to-revision", plan.revision())
-            .options("--without", without);
-        rows.push(["run on the other nodes".into(), command.into()]);
-    }
-    let target = plan.target.iter().flat_map(|target| &target.warnings);
-    for warning in warnings.iter().chain(target) {
-        rows.push(["warning".into(), one_line(warning)]);
-    }
-    rows
 }

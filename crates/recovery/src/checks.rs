@@ -1,17 +1,18 @@
 //! What is checked before a restore. Nothing was changed yet.
 
-use super::console::Console;
 use super::node::Node;
 use super::signs;
 use super::survey::Survey;
-use crate::error::{Result, bail, failed, problem};
+use crate::control_plane::processes;
+use crate::error::{Result, bail, failed};
 use backup_plan::platform::control_plane::{ControlPlane, StartedBy};
 use backup_plan::printable::size;
-use backup_plan::restore::diagnosis::{BackupFacts, DiskState, MemberState, PeerFacts, PeerState};
+use backup_plan::restore::diagnosis::{MemberState, PeerFacts, PeerState};
 use backup_plan::restore::fit::{Quota, above_quota, compare};
 use backup_plan::restore::journal::Journal;
+use backup_store::disk::local_file::{read_small, text_of};
 use backup_store::member::MemberClient;
-use backup_store::node::certificates::{CertificateProblem, problem_of};
+use backup_store::node::certificates::{CertificateProblem, has_expired, problem_of};
 use backup_store::node::own_address::{host_of, is_here};
 use backup_store::restore::{OldMember, Source, is_locked};
 use jiff::Timestamp;
@@ -104,6 +105,12 @@ pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<Stri
     }
     let seconds = u64::try_from(now.as_second()).unwrap_or_default();
     let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
+    let has_pods = matches!(node.etcd()?.started_by, StartedBy::Manifest(_));
+    match expired_kubelet_certificate(Path::new("/"), seconds).filter(|_| has_pods) {
+        Some(problem) if processes::kubelet_runs() => warnings.push(problem),
+        Some(problem) => bail!("nothing was changed: {problem}"),
+        None => {}
+    }
     for (certificate, host) in served {
         match problem_of(certificate, host, seconds) {
             None => {}
@@ -119,6 +126,30 @@ pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<Stri
             refusals.join("\n  and ")
         )
     }
+}
+
+/// A kubelet with an expired client certificate and no bootstrap kubeconfig exits before it starts
+/// any static pod (`LoadClientConfig` in `pkg/kubelet/certificate/bootstrap/bootstrap.go`).
+/// `kubeadm certs renew all` skips this certificate; the steps are from kubeadm's troubleshooting
+/// guide, "Kubelet client certificate rotation fails".
+fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> {
+    const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
+    const BOOTSTRAP: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
+    const CERTIFICATE: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
+    const MAX_BYTES: u64 = 1 << 20;
+    let on_node = |path: &str| root.join(path.trim_start_matches('/'));
+    let kubeconfig = read_small(&on_node(KUBECONFIG), MAX_BYTES).ok()?;
+    let is_needed = text_of(kubeconfig).contains(CERTIFICATE) && !on_node(BOOTSTRAP).exists();
+    (is_needed && has_expired(on_node(CERTIFICATE).to_str()?, now_seconds)).then(|| {
+        let remove = ShellCommand::new("rm /var/lib/kubelet/pki/kubelet-client*");
+        let renew = ShellCommand::new("kubeadm kubeconfig user")
+            .option("--org", "system:nodes")
+            .option("--client-name", "system:node:NODE")
+            .redirect(KUBECONFIG);
+        format!(
+            "the kubelet cannot start, because its client certificate {CERTIFICATE} has expired. `kubeadm certs renew all` does not renew it. Run `{remove}` and `{renew}` with this node's name in place of NODE, and restart the kubelet"
+        )
+    })
 }
 
 /// Whether the old cluster is really gone. The journal has the members that a person says are stood down or destroyed.
@@ -245,32 +276,10 @@ fn begins_together(survey: &Survey, journal: &Journal, peer: &PeerFacts) -> bool
     is_expected && journal.begins_with(&peer.name, &peer.urls)
 }
 
-/// Whether the member on this node's own disk is what should be restored.
-pub(crate) fn check_disk(node: &Node, survey: &Survey, console: &dyn Console) -> Result<()> {
-    let place = node.old_data().0;
-    let place = place.display();
-    let best = survey.facts.backup.as_ref();
-    match (&survey.facts.disk, &survey.facts.member, &survey.old) {
-        (DiskState::Missing, ..) => bail!("nothing was changed: {place} has no member"),
-        (DiskState::Damaged { problem }, ..) => bail!(
-            "nothing was changed: the member in {place} cannot be read: {problem}. Restore a backup instead"
-        ),
-        (DiskState::Readable { .. }, _, Some(old)) => {
-            check_old_member(old, best)
-                .map_err(|problem| problem!("nothing was changed: {problem}"))?;
-        }
-        (DiskState::InUse, MemberState::NoQuorum { revision }, _) => {
-            check_newer(*revision, best)
-                .map_err(|problem| problem!("nothing was changed: {problem}"))?;
-        }
-        // It is looked at again when etcd is stopped.
-        _ => {}
-    }
+/// Whether this node has room for the member on its disk. Gives a warning.
+pub(crate) fn check_disk(node: &Node) -> Result<Option<String>> {
     check_space_for_replay(node, &node.old_data().0)?;
-    if let Some(warning) = check_quota(node, db_bytes(&node.old_data().0))? {
-        console.report(&format!("warning: {warning}"));
-    }
-    Ok(())
+    check_quota(node, db_bytes(&node.old_data().0))
 }
 
 fn db_bytes(data_dir: &Path) -> u64 {
@@ -322,36 +331,6 @@ fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
     Ok(())
 }
 
-/// Whether the data of a member that is stopped can be restored.
-pub(crate) fn check_old_member(old: &OldMember, best: Option<&BackupFacts>) -> Result<(), String> {
-    let membership = old.facts.membership.as_ref();
-    if membership.is_some_and(|all| all.removed.iter().any(|id| Some(*id) == old.member_id)) {
-        return Err("the member on this disk had been removed from its cluster, so its data is old. Restore a backup instead, or the disk of another member".into());
-    }
-    if !old.facts.corrupt.is_empty() {
-        return Err("a member had a CORRUPT alarm, so the data on this disk may be wrong. Restore a backup instead".into());
-    }
-    if let Some(target) = &old.facts.downgrade {
-        return Err(format!(
-            "the cluster was in a downgrade to etcd {target}, which etcd would go on with. Restore a backup from before it instead"
-        ));
-    }
-    check_newer(old.revision, best)
-}
-
-/// Whether a backup has more than a member with this revision.
-pub(crate) fn check_newer(revision: i64, best: Option<&BackupFacts>) -> Result<(), String> {
-    match best.filter(|backup| backup.revision > revision) {
-        Some(backup) => Err(format!(
-            "the proven backup {} is newer, at revision {}, than the member on this disk, which has at most revision {revision}. Restore the backup: {}",
-            backup.name,
-            backup.revision,
-            ShellCommand::new("etcd-lifeboat cluster-restore").arg(&backup.name)
-        )),
-        None => Ok(()),
-    }
-}
-
 /// Whether the backup fits this node. Gives warnings.
 pub(crate) async fn check_backup(
     node: &Node,
@@ -399,5 +378,45 @@ pub(crate) async fn check_backup(
         Ok(warnings)
     } else {
         bail!("nothing was changed: {}", refusals.join("\n  and "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use test_support::pki::{CertificateAuthority, Subject};
+
+    #[test]
+    fn an_expired_kubelet_certificate_matters_only_if_the_kubelet_depends_on_it() {
+        const NOW: u64 = 1_800_000_000;
+        const YEAR_4100: u64 = 67_200_000_000;
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        let (certificate, key) = CertificateAuthority::new().issue(Subject {
+            name: "system:node:node1",
+            organization: Some("system:nodes"),
+            hosts: &[],
+        });
+        let pem = "var/lib/kubelet/pki/kubelet-client-current.pem";
+        write(pem, &(certificate + &key));
+        let problem = |now| expired_kubelet_certificate(root.path(), now);
+        write("etc/kubernetes/kubelet.conf", "client-certificate-data: x");
+        assert_eq!(problem(YEAR_4100), None);
+        write(
+            "etc/kubernetes/kubelet.conf",
+            &format!("client-certificate: /{pem}"),
+        );
+        assert_eq!(problem(NOW), None);
+        assert!(
+            problem(YEAR_4100)
+                .unwrap()
+                .contains("kubeadm kubeconfig user")
+        );
+        write("etc/kubernetes/bootstrap-kubelet.conf", "");
+        assert_eq!(problem(YEAR_4100), None);
     }
 }

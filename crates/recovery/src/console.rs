@@ -1,6 +1,7 @@
 //! The person who restores: sees what happens, and decides. A terminal, or a test, takes this part.
 
 use crate::error::NotConfirmed;
+use backup_plan::restore::options::RecoveryOption;
 use backup_store::progress::Monitor;
 use kubernetes_objects::{Concern, VolumeAttachment};
 
@@ -15,6 +16,8 @@ pub enum Shown<'s> {
     Result(&'s str),
     /// What a restore will do, as names and values.
     Plan(&'s [[String; 2]]),
+    /// What this node can restore from.
+    Options(&'s [RecoveryOption]),
     /// What to look at before controllers go on.
     Concerns(&'s [Concern]),
     /// Volumes that the cluster believes to be attached to lost nodes.

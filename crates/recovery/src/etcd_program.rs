@@ -23,41 +23,44 @@ const MOUNT: &str = "/run/etcd-lifeboat-image";
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 const IN_IMAGE: &str = "usr/local/bin/etcd";
 
-/// Keeps a copy of the program, before etcd is stopped. Does nothing if there is one.
-pub(super) fn keep(node: &Node, dirs: &MemberDirs, console: &dyn Console) -> Result<()> {
-    let place = dirs.etcd_program();
-    if place.symlink_metadata().is_ok() {
-        return Ok(());
+/// Returns the binary, after copying it to `place` if it is not installed on the node.
+pub(super) fn provide(node: &Node, place: &Path) -> Result<PathBuf> {
+    let kept = node.journal.as_ref();
+    let kept = kept.map(|journal| node.dirs(&journal.own_dir()).etcd_program());
+    let mut copies = [place.to_path_buf()].into_iter().chain(kept);
+    if let Some(found) = copies.find(|copy| copy.exists()) {
+        return Ok(found);
     }
-    if let Some(program) = running(node)? {
-        console.report(&format!(
-            "the program of etcd is that of process {}",
-            program.display()
-        ));
-        return copy(&program, &place);
+    let installed = of_service(node);
+    if let Ok(Some(installed)) = installed {
+        return Ok(installed);
     }
-    if let Some(program) = of_service(node)? {
-        return copy(&program, &place);
+    match running(node)? {
+        Some(program) => copy(&program, place)?,
+        None => installed.and_then(|_| copy_from_image(node, place))?,
     }
+    Ok(place.into())
+}
+
+fn copy_from_image(node: &Node, place: &Path) -> Result<()> {
     let image = image(node)?;
-    console.report(&format!("the program of etcd comes from the image {image}"));
     durable_file::create_dir_all(Path::new(MOUNT))
         .map_err(failed(format!("cannot create {MOUNT}")))?;
     // An earlier run may have been killed before it unmounted the image.
     let _ = containerd(&["images", "unmount", "--rm", MOUNT]);
-    containerd(&["images", "mount", image, MOUNT])?;
-    let copied = copy(&Path::new(MOUNT).join(IN_IMAGE), &place);
+    containerd(&["images", "mount", image, MOUNT]).map_err(failed(format!(
+        "etcd is not running, and containerd does not provide its image {image}"
+    )))?;
+    let copied = copy(&Path::new(MOUNT).join(IN_IMAGE), place);
     containerd(&["images", "unmount", "--rm", MOUNT])?;
     copied
 }
 
-/// The same if etcd is a static pod that runs: later, only containerd has its image, and other runtimes do not give it away.
+/// Copies the binary of a running etcd that is not installed on the node. Once etcd is stopped, only
+/// containerd can provide it; other runtimes cannot.
 pub(super) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Console) {
-    let is_pod = node
-        .etcd()
-        .is_ok_and(|etcd| matches!(etcd.started_by, StartedBy::Manifest(_)));
     let place = dirs.etcd_program();
-    if is_pod
+    if !matches!(of_service(node), Ok(Some(_)))
         && place.symlink_metadata().is_err()
         && let Ok(Some(program)) = running(node)
         && let Err(error) = copy(&program, &place)
@@ -65,28 +68,6 @@ pub(super) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Cons
         console.report(&format!(
             "warning: {error}. It is only needed to restore the disk of this node"
         ));
-    }
-}
-
-/// Whether the program can be had, without a change.
-pub(super) fn check(node: &Node) -> Result<()> {
-    let mut kept = node.journal.iter();
-    if kept.any(|journal| node.dirs(&journal.own_dir()).etcd_program().exists())
-        || running(node)?.is_some()
-        || of_service(node)?.is_some()
-    {
-        return Ok(());
-    }
-    let image = image(node)?;
-    let images = containerd(&["images", "ls", "-q"]).map_err(failed(
-        "nothing was changed: the node's own etcd replays the log of the member, but it does not run, and containerd cannot be asked for its program. Restore a backup instead",
-    ))?;
-    if images.lines().any(|known| known == image) {
-        Ok(())
-    } else {
-        bail!(
-            "nothing was changed: the node's own etcd replays the log of the member, but it does not run, and containerd does not have its image {image}. Restore a backup instead"
-        )
     }
 }
 
@@ -107,7 +88,7 @@ fn of_service(node: &Node) -> Result<Option<PathBuf>> {
     let program = etcd.command.first().map(PathBuf::from);
     let program = program.filter(|program| program.is_absolute() && is_elf(program));
     let program = program.ok_or_else(|| {
-        problem!("nothing was changed: the command of {unit}.service does not begin with the path of a program, so there is none that can replay the log of the member. Restore a backup instead")
+        problem!("etcd is not running, and the command of {unit}.service does not start with the path of its binary")
     })?;
     Ok(Some(program))
 }

@@ -14,6 +14,7 @@ use backup_store::member::{Connection, User};
 use backup_store::node::host_root::HostRoot;
 use backup_store::node::own_address::is_here;
 use backup_store::restore::Wanted;
+use shell_command::ShellCommand;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -191,6 +192,21 @@ impl Node {
     /// What is known of it from its files.
     pub(crate) fn found(&self) -> &FoundEtcd {
         &self.found
+    }
+
+    /// Whether the member on its disk can be restored. MicroShift has no etcd binary to replay a WAL.
+    pub(crate) fn can_restore_disk(&self) -> bool {
+        self.found.platform.restored_by() != Some(RestoredBy::OneService)
+    }
+
+    /// `etcdctl` with the flags that connect to its own member.
+    pub(crate) fn etcdctl(&self) -> ShellCommand {
+        ShellCommand::new("etcdctl")
+            .option("--endpoints", &self.found.endpoint)
+            .options("--cacert", &self.found.cacert)
+            .options("--cert", &self.found.cert)
+            .options("--key", &self.found.key)
+            .options("--user", self.user.as_ref().map(|user| &user.name))
     }
 
     /// The way to its own member.

@@ -74,8 +74,8 @@ pub(super) fn plan_of(node: &Node, journal: &Journal, source: &Path, is_raw: boo
         id: random_id()?.as_str().into(),
         etcd_version: etcd_program::version(node),
         // The database of a member has no SHA-256.
-        skip_hash_check: is_raw,
-        allow_corrupt_alarm: false,
+        skip_hash_check: is_raw || journal.skip_hash_check,
+        allow_corrupt_alarm: journal.allow_corrupt_alarm,
         witnesses: Witnesses {
             repositories: chosen.repositories,
             data_dir: is_readable.then_some(old_dir),

@@ -1,10 +1,12 @@
 //! Does what the journal says, step by step. Each step can be done again.
 
 use super::changes::Changes;
-use super::checks::{check_newer, check_old_member, check_others};
+use super::checks::check_others;
 use super::console::{Console, Shown};
+use super::etcd_log;
 use super::etcd_program;
 use super::node::Node;
+use super::options;
 use super::plan::plan_of;
 use super::survey::{best_backup, survey_with};
 use crate::control_plane::{MemberDirs, processes};
@@ -18,7 +20,7 @@ use backup_store::restore::{
 };
 use jiff::Timestamp;
 use shell_command::ShellCommand;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How long the kubelet has to end the pods, and systemd to end its services. A pod has 30 s for that. A kubelet that has reached no API server since its
@@ -119,9 +121,9 @@ impl Work<'_> {
             Some(earlier) => self.node.dirs(earlier),
             None => self.dirs(),
         };
-        let old = OldMember::read(&dirs.old_data_dir(), dirs.old_wal_dir().as_deref()).ok();
+        let old = OldMember::salvage(&dirs.old_data_dir(), dirs.old_wal_dir().as_deref()).ok();
         let mut members = old
-            .and_then(|old| old.facts.membership)
+            .and_then(|(old, _)| old.facts.membership)
             .map_or_else(Vec::new, |all| all.members);
         let Some(backup) = self.journal.backup.as_deref() else {
             return members;
@@ -184,30 +186,10 @@ impl Work<'_> {
         dirs.discard_new(false)?;
         let earlier = self.journal.from_earlier.as_deref();
         let from = earlier.map_or_else(|| dirs.clone(), |own| self.node.dirs(own));
-        let old = OldMember::read(&from.old_data_dir(), from.old_wal_dir().as_deref())?;
-        // Who goes back to earlier data has seen what is newer.
-        let best = best_backup(self.node).map(|(best, _)| best);
-        let best = best.filter(|_| earlier.is_none());
-        check_old_member(&old, best.as_ref()).map_err(|problem| {
-            problem!("{problem}. Run `etcd-lifeboat cluster-restore --rollback` first")
-        })?;
-        self.console.report("collecting what the old member has");
-        let survivor = Survivor {
-            data_dir: from.old_data_dir(),
-            wal_dir: from.old_wal_dir(),
-            etcd: dirs.etcd_program(),
-            quota_backend_bytes: self.node.control_plane.member.quota_backend_bytes.clone(),
-        };
-        let survived = survivor.collect(&dirs.replay_dir())?;
-        self.console.report(&format!(
-            "etcd replayed {} entries of its log that were not in the database; {} of them were perhaps never confirmed to a client",
-            survived.replayed_entries, survived.maybe_unconfirmed_entries
-        ));
-        // Before, only the highest possible revision was known.
-        check_newer(survived.revision, best.as_ref()).map_err(|problem| {
-            problem!("{problem}. Run `etcd-lifeboat cluster-restore --rollback` first")
-        })?;
-        self.build_from(&survived.db, true)?;
+        let database = self.collect(&from).map_err(failed(
+            "the old member cannot be restored. Run `etcd-lifeboat cluster-restore --rollback`, and then `etcd-lifeboat cluster-restore` for the remaining options",
+        ))?;
+        self.build_from(&database, true)?;
         self.console.report(&format!(
             "the new member is built and proven; its cluster begins at revision {}",
             self.journal.revision.unwrap_or_default()
@@ -215,13 +197,40 @@ impl Work<'_> {
         Ok(dirs.discard_replay()?)
     }
 
+    /// The database with everything of the old member that the plan promised.
+    fn collect(&self, from: &MemberDirs) -> Result<PathBuf> {
+        self.console.report("collecting the data of the old member");
+        let (dirs, monitor) = (self.dirs(), self.console.progress());
+        let accepted = options::accepted(self.node, Some(&self.journal));
+        let (data_dir, wal_dir) = (from.old_data_dir(), from.old_wal_dir());
+        let survivor = Survivor::open(&data_dir, wal_dir.as_deref(), accepted, &*monitor)?;
+        let (database, revision) = if self.journal.database_only {
+            (survivor.database().into(), survivor.revision)
+        } else {
+            let etcd = || {
+                let provided = etcd_program::provide(self.node, &dirs.etcd_program());
+                provided.map_err(|error| error.to_string())
+            };
+            let survived = survivor.collect(&dirs.replay_dir(), &etcd, &*monitor)?;
+            (survived.db, survived.revision)
+        };
+        monitor.finish();
+        // Earlier versions recorded no recovery point, and promised at least the best backup.
+        let of_backup = || Some(best_backup(self.node)?.0.revision);
+        let promised = match (self.journal.recovery_point, &self.journal.from_earlier) {
+            (None, None) => of_backup(),
+            (planned, _) => planned,
+        };
+        match promised.filter(|promised| revision < *promised) {
+            Some(promised) => bail!("it ends at revision {revision}, expected at least {promised}"),
+            None => Ok(database),
+        }
+    }
+
     async fn stop(&self) -> Result<()> {
         match self.journal.operation {
-            Operation::RestoreFromDisk => {
-                etcd_program::keep(self.node, &self.dirs(), self.console)?
-            }
             // In case that the disk of this node is the one that is restored, also after another restore was given up.
-            Operation::StandDown | Operation::Restore => {
+            Operation::StandDown | Operation::Restore | Operation::RestoreFromDisk => {
                 etcd_program::keep_if_it_runs(self.node, &self.dirs(), self.console)
             }
             Operation::Join => {}
@@ -333,7 +342,8 @@ impl Work<'_> {
             Ok(_) => {}
             Err(error) => {
                 self.console.report(&format!(
-                    "warning: what the restore changes is unknown: {error}"
+                    "warning: cannot compare the old member with the restored data: {}",
+                    error.cause()
                 ));
                 return Ok(());
             }
@@ -545,8 +555,12 @@ fn not_started(
         }
         _ => "No kubelet runs on this node: systemctl start kubelet".into(),
     };
+    let cause = part.and_then(etcd_log::failure_of);
+    let cause = cause.map_or_else(String::new, |cause| {
+        format!(" Its last fatal error is: {cause}.")
+    });
     problem!(
-        "{name} does not serve after {} s: {problem}. {look}. Then run `etcd-lifeboat cluster-restore --resume`, or `{or_else}",
+        "{name} does not serve after {} s: {problem}.{cause} {look}. Then run `etcd-lifeboat cluster-restore --resume`, or `{or_else}",
         within.as_secs()
     )
 }

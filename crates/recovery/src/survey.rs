@@ -6,7 +6,6 @@ use super::node::Node;
 use super::peers::{Endpoint, Names, Peer, client_endpoints, look_at, names_of, peers_of_record};
 use super::signs;
 use crate::error::{Result, problem};
-use backup_plan::platform::RestoredBy;
 use backup_plan::restore::diagnosis::{
     BackupFacts, DiskState, MemberState, NodeFacts, PeerFacts, Unfinished,
 };
@@ -19,9 +18,9 @@ use std::path::{Path, PathBuf};
 use tokio::task::JoinSet;
 
 /// What is known, and where it is from.
-pub struct Survey {
+pub(crate) struct Survey {
     /// What the diagnosis is made of.
-    pub facts: NodeFacts,
+    pub(crate) facts: NodeFacts,
     /// The node's old member, if its files can be read.
     pub(crate) old: Option<OldMember>,
     /// The cluster that the node's own member is in, if it answers or its files can be read.
@@ -46,7 +45,7 @@ impl Survey {
 }
 
 /// Looks at everything.
-pub async fn survey(node: &Node) -> Survey {
+pub(crate) async fn survey(node: &Node) -> Survey {
     survey_with(node, &[]).await
 }
 
@@ -54,11 +53,17 @@ pub async fn survey(node: &Node) -> Survey {
 pub(crate) async fn survey_with(node: &Node, members: &[StoredMember]) -> Survey {
     let (member, live_peers, live_cluster_id) = own_member(node).await;
     let (disk, old) = disk(node);
+    // A damaged WAL or an etcd that is starting must not hide the other members.
+    let salvaged = match (&old, &member) {
+        (None, MemberState::Silent { .. }) => salvage(node),
+        _ => None,
+    };
+    let on_disk = old.as_ref().or(salvaged.as_ref());
     let backup = best_backup(node);
     // A member that began again with nothing knows of no other, but the backup does.
     let known = [
         live_peers,
-        old.as_ref().and_then(peers_of_old),
+        on_disk.and_then(peers_of_old),
         backup.as_ref().map(|(_, peers)| peers_of_record(peers)),
         Some(peers_of_database(members)),
         Some(peers_of_manifest(node)),
@@ -73,7 +78,7 @@ pub(crate) async fn survey_with(node: &Node, members: &[StoredMember]) -> Survey
         is_undone: journal.is_undone,
         had_quorum: journal.had_quorum,
     });
-    let own_cluster_id = live_cluster_id.or(old.as_ref().and_then(|old| old.cluster_id));
+    let own_cluster_id = live_cluster_id.or(on_disk.and_then(|old| old.cluster_id));
     let is_in_other = |endpoint: &&Endpoint| {
         let is_other = live_cluster_id.is_some_and(|own| own != endpoint.cluster_id);
         endpoint.has_quorum && is_other
@@ -84,7 +89,10 @@ pub(crate) async fn survey_with(node: &Node, members: &[StoredMember]) -> Survey
             unfinished,
             in_other_cluster: in_other_cluster.map(|one| one.name.clone()).collect(),
             serves_older_data: serves_older_data(node, &member, backup.as_ref()).await,
-            can_use_disk: node.found().platform.restored_by() != Some(RestoredBy::OneService),
+            options: Vec::new(),
+            corrupt_alarms: Vec::new(),
+            etcd_error: None,
+            etcdctl: node.etcdctl(),
             member,
             disk,
             peers,
@@ -94,6 +102,32 @@ pub(crate) async fn survey_with(node: &Node, members: &[StoredMember]) -> Survey
         old,
         endpoints,
     }
+}
+
+/// The names of this node's peers that have a quorum. `members` are those of a snapshot. It may be of
+/// any cluster, so they only supply the client URLs of peers that this node's own files name.
+pub async fn peers_with_quorum(node: &Node, members: &[StoredMember]) -> Vec<String> {
+    let mut configured = salvage(node)
+        .as_ref()
+        .and_then(peers_of_old)
+        .unwrap_or_default();
+    configured.extend(peers_of_manifest(node));
+    for peer in configured
+        .iter_mut()
+        .filter(|peer| peer.client_urls.is_empty())
+    {
+        let same = members.iter().find(|one| one.peer_urls == peer.peer_urls);
+        peer.client_urls = same.map_or_else(Vec::new, |same| same.client_urls.clone());
+    }
+    let (_, endpoints) = look_at_peers(node, others(node, configured.into_iter())).await;
+    let with_quorum = endpoints.into_iter().filter(|one| one.has_quorum);
+    with_quorum.map(|one| one.name).collect()
+}
+
+fn salvage(node: &Node) -> Option<OldMember> {
+    let (data_dir, wal_dir) = node.old_data();
+    let (old, _) = OldMember::salvage(&data_dir, wal_dir.as_deref()).ok()?;
+    Some(old)
 }
 
 /// Whether the member is behind a backup of the same cluster, so that it was restored, and did not begin again with nothing.
@@ -202,14 +236,14 @@ fn disk(node: &Node) -> (DiskState, Option<OldMember>) {
                     let mut members = all.members.iter();
                     members.any(|member| is_own(&member.id) && member.is_learner)
                 }),
-                removed: membership.is_some_and(|all| all.removed.iter().any(is_own)),
+                removed: old.was_removed(),
                 corrupt: !old.facts.corrupt.is_empty(),
             };
             (state, Some(old))
         }
         Err(RestoreError::EtcdRuns { .. }) => (DiskState::InUse, None),
         Err(error) => {
-            let problem = error.to_string();
+            let problem = error.cause();
             (DiskState::Damaged { problem }, None)
         }
     }

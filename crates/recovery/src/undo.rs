@@ -2,16 +2,17 @@
 
 use super::begin::work;
 use super::checks::{check_certificates, check_node, check_space_for_replay};
-use super::console::Console;
-use super::etcd_program;
+use super::console::{Console, Shown};
 use super::logged::log;
 use super::node::Node;
+use super::options;
 use super::steps::Work;
 use super::survey::{Survey, survey};
 use crate::error::{RecoveryError, Result, bail, problem};
 use backup_plan::platform::control_plane::{Component, StartedBy};
 use backup_plan::restore::diagnosis::{MemberState, PeerState, older_than_backup};
 use backup_plan::restore::journal::{Journal, Operation, Step, Stopped};
+use backup_plan::restore::options::best;
 use backup_plan::restore::way_back::WayBack;
 use backup_store::member::MemberClient;
 use backup_store::restore::{OldMember, random_id};
@@ -298,8 +299,17 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
         );
     }
     check_alone(&node).await?;
-    etcd_program::check(&node)?;
     check_space_for_replay(&node, &from.old_data_dir())?;
+    let member = (from.old_data_dir(), from.old_wal_dir());
+    let options = options::of_member_alone(&node, member, console);
+    console.show(Shown::Options(&options.all));
+    let Some(option) = best(&options.all) else {
+        bail!(
+            "nothing was changed: the member in {} cannot be restored. {}",
+            from.old_data_dir().display(),
+            without_force(&node)
+        );
+    };
     for warning in check_certificates(&node, Timestamp::now())? {
         console.report(&format!("warning: {warning}"));
     }
@@ -316,6 +326,7 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     let parts = &node.control_plane.parts;
     let now = Timestamp::now();
     let mut journal = Journal::begin(Operation::RestoreFromDisk, parts, None, id.as_str(), now);
+    journal.restore_member(option);
     journal.from_earlier = Some(earlier.own_dir());
     journal.without.clone_from(&earlier.without);
     journal.earlier_waits = node.journal.is_some();

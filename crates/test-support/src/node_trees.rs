@@ -357,6 +357,7 @@ status: {{}}
     fn kubelet(&self) {
         self.files(&[
             "/var/lib/kubelet/config.yaml",
+            "/var/lib/kubelet/instance-config.yaml",
             "/var/lib/kubelet/kubeadm-flags.env",
             "/var/lib/kubelet/pki/kubelet-client-2026-11-22-03-15-00.pem",
             "/var/lib/kubelet/pods/uid/volumes/kubernetes.io~secret/token/token",

@@ -11,8 +11,11 @@ use std::collections::BTreeMap;
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 pub(super) const API_SERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 /// The kubelet's configuration, flags and certificates.
-pub(super) const KUBELET: [&str; 3] = [
+pub(super) const KUBELET: [&str; 4] = [
     "/var/lib/kubelet/config.yaml",
+    // Names the container runtime. Without it, `kubeadm upgrade` can fall back to containerd
+    // (`cmd/kubeadm/app/phases/upgrade/postupgrade.go`).
+    "/var/lib/kubelet/instance-config.yaml",
     "/var/lib/kubelet/kubeadm-flags.env",
     "/var/lib/kubelet/pki",
 ];

@@ -5,6 +5,7 @@
 //! Usually one member is restored, and the others get the data from it, which is simple. For a database of many GiB that takes too long, so
 //! several members can begin together from the same backup.
 
+use super::options::{RecoveryOption, RecoverySource};
 use crate::platform::control_plane::{Component, Part, StartedBy};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -117,6 +118,10 @@ impl Operation {
         }
     }
 
+    fn first_step(self) -> Step {
+        self.steps().first().copied().unwrap_or(Step::Done)
+    }
+
     /// Its name in messages.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -163,6 +168,18 @@ pub struct Journal {
     /// The moment that is restored out of the backup and the change log. `None` if it is that of the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub later: Option<LaterMoment>,
+    /// The last revision that the plan promised to restore from a member's files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_point: Option<i64>,
+    /// Whether the member's database is restored without its WAL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub database_only: bool,
+    /// `--skip-hash-check`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_hash_check: bool,
+    /// `--allow-corrupt-alarm`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_corrupt_alarm: bool,
     /// Members of the old cluster that a person says are stood down or destroyed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without: Vec<String>,
@@ -262,7 +279,7 @@ impl Journal {
             version: VERSION,
             id: before.map_or_else(|| new_id.to_string(), |before| before.id.clone()),
             operation,
-            next: operation.steps().first().copied().unwrap_or(Step::Done),
+            next: operation.first_step(),
             started_at: now,
             stopped: parts.iter().map(Stopped::of).collect(),
             was_stood_down: before.is_some(),
@@ -272,6 +289,10 @@ impl Journal {
             began_new_cluster: before.is_some_and(|before| before.began_new_cluster),
             backup: None,
             later: None,
+            recovery_point: None,
+            database_only: false,
+            skip_hash_check: false,
+            allow_corrupt_alarm: false,
             without: Vec::new(),
             together: None,
             revision: None,
@@ -282,6 +303,14 @@ impl Journal {
             waiting: before.and_then(|before| before.waiting.clone()),
             endpoint: None,
         }
+    }
+
+    /// Turns a restore that has not started into one from the member's own files.
+    pub fn restore_member(&mut self, option: &RecoveryOption) {
+        self.operation = Operation::RestoreFromDisk;
+        self.next = self.operation.first_step();
+        self.recovery_point = option.revision;
+        self.database_only = option.source == RecoverySource::Database;
     }
 
     /// Reads the text of a journal.
@@ -383,6 +412,10 @@ impl Journal {
             together: None,
             backup: None,
             later: None,
+            recovery_point: None,
+            database_only: false,
+            skip_hash_check: false,
+            allow_corrupt_alarm: false,
             without: Vec::new(),
             revision: None,
             cluster_id: None,

@@ -154,6 +154,18 @@ impl ChangeLog {
         })
     }
 
+    /// Compares all checksums of a segment.
+    ///
+    /// # Errors
+    /// It cannot be read, or is corrupt.
+    pub fn verify(&self, name: &SegmentName) -> Result<(), ChangeLogError> {
+        let verified = self.segment(name)?.verify();
+        verified.map_err(|source| ChangeLogError::Segment {
+            name: name.to_string(),
+            source,
+        })
+    }
+
     /// The life of the cluster with a number.
     ///
     /// # Errors

@@ -6,6 +6,7 @@ mod changes;
 pub(crate) mod channel;
 pub(crate) mod error;
 mod http_get;
+mod keys;
 mod maintenance;
 mod metrics;
 mod p521;
@@ -21,6 +22,7 @@ pub use crate::member::channel::{Connection, User};
 use crate::member::channel::{DIAL_TIMEOUT, causes, open};
 pub use crate::member::error::MemberError;
 use crate::member::error::{STALL_TIMEOUT, hint};
+pub use crate::member::keys::LiveKey;
 pub use crate::member::metrics::{Metrics, local_metrics, peer_metrics};
 pub use crate::member::trust::Trust;
 pub(crate) use crate::member::v2_api::has_v2_keys;
@@ -39,6 +41,7 @@ use api::cluster_client::ClusterClient;
 use api::kv_client::KvClient;
 use api::maintenance_client::MaintenanceClient;
 
+const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
 /// A cluster with a quorum answers a linearizable read much faster than this.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -132,7 +135,7 @@ impl MemberClient {
             had_certificate: connection.cert_file.is_some(),
         };
         if let Some(user) = &connection.user {
-            member.token = Some(member.authenticate(user).await?);
+            member.token = member.authenticate(user).await?;
         }
         Ok(member)
     }
@@ -150,8 +153,9 @@ impl MemberClient {
         let is_forgotten = matches!(&answer, Err(status) if status.code() == Code::Unauthenticated);
         if let Some(user) = self.user.as_ref().filter(|_| is_forgotten) {
             let mut request = request();
-            let token = self.authenticate(user).await?;
-            request.metadata_mut().insert("token", token);
+            if let Some(token) = self.authenticate(user).await? {
+                request.metadata_mut().insert("token", token);
+            }
             answer = self.ask_for_hash(request).await?;
         }
         match answer {
@@ -337,24 +341,23 @@ impl MemberClient {
         }
     }
 
-    async fn authenticate(&self, user: &User) -> Result<MetadataValue<Ascii>, MemberError> {
+    /// Returns `None` if authentication is disabled. Like etcd's own client (`getToken` in
+    /// `client/v3/client.go`), this one then continues without a token.
+    async fn authenticate(&self, user: &User) -> Result<Option<MetadataValue<Ascii>>, MemberError> {
         let request = api::AuthenticateRequest {
             name: user.name.clone(),
             password: user.password.clone(),
         };
         let request = self.request(request, DIAL_TIMEOUT);
         let mut client = AuthClient::new(self.channel.clone());
-        let token = self
-            .answered(
-                "the login request",
-                DIAL_TIMEOUT,
-                client.authenticate(request),
-            )
-            .await?
-            .map_err(|status| self.refused(status))?
-            .into_inner()
-            .token;
-        token.parse().map_err(|_| MemberError::Endpoint {
+        let answer = client.authenticate(request);
+        let answer = self.answered("the login request", DIAL_TIMEOUT, answer);
+        let token = match answer.await? {
+            Ok(response) => response.into_inner().token,
+            Err(status) if status.message().contains(AUTH_NOT_ENABLED) => return Ok(None),
+            Err(status) => return Err(self.refused(status)),
+        };
+        token.parse().map(Some).map_err(|_| MemberError::Endpoint {
             endpoint: self.endpoint.clone(),
             problem: "its authentication token is not valid text".into(),
         })

@@ -67,6 +67,26 @@ pub fn problem_of(
     }
 }
 
+/// Whether the first certificate in a file has expired. `false` if that cannot be determined.
+#[must_use]
+pub fn has_expired(file: &str, now_seconds: u64) -> bool {
+    let expired = || {
+        let chain = read(file).ok()?;
+        let own = chain.first()?;
+        // The validity period is checked before the issuer, the usage and the name.
+        let verifier = Trust::new(vec![own.clone()]).ok()?;
+        let name = ServerName::try_from("localhost").ok()?;
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now_seconds));
+        verifier.verify_server_cert(own, &[], &name, &[], now).err()
+    };
+    matches!(
+        expired(),
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::Expired | CertificateError::ExpiredContext { .. }
+        ))
+    )
+}
+
 fn read(file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     read_certificates(Path::new(file))
         .map_err(|error| format!("cannot read the certificate {file}: {error}"))
@@ -109,6 +129,7 @@ mod tests {
         // In the year 4100, and in 1970.
         refused(&good, "127.0.0.1", 67_200_000_000, "has expired");
         refused(&good, "127.0.0.1", 0, "not valid yet");
+        assert!(has_expired(&good.file, 67_200_000_000) && !has_expired(&good.file, NOW));
         let missing = OwnCertificate {
             file: "/no/such/file".into(),
             ..good.clone()

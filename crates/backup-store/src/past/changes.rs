@@ -31,6 +31,8 @@ pub struct Change<'c> {
     pub is_exact: bool,
     /// Counts the changes since the key was created, from 1. 0 for a deletion.
     pub version: i64,
+    /// The lease that the key is attached to, or 0.
+    pub lease: i64,
 }
 
 /// What the log knows about one life of the cluster.
@@ -273,7 +275,7 @@ impl Part {
         let mut last: Option<(Vec<u8>, Option<Timestamp>)> = None;
         self.history.versions(prefix, after, to, &mut |version| {
             let record = version.record;
-            let value = record.value();
+            let (value, content) = (record.value(), record.content());
             let around = self.history.time_of(record.revision.main);
             let in_value = value.and_then(written_at);
             let before = last.replace((record.key.to_vec(), in_value));
@@ -291,7 +293,8 @@ impl Part {
                 is_exact: written.is_some(),
                 is_deletion: record.kind == Kind::Deletion,
                 at: written.or(around.until.map(|mark| mark.at)),
-                version: record.content().version,
+                version: content.version,
+                lease: content.lease,
             })
         })?;
         Ok(())

@@ -59,6 +59,7 @@ struct Seen {
     value: Option<Vec<u8>>,
     revision: i64,
     version: i64,
+    lease: i64,
     deletion: Option<Deletion>,
     /// Before the last one.
     earlier: VecDeque<Deletion>,
@@ -95,6 +96,7 @@ impl Seen {
         if !is_end {
             self.value = change.value.map(<[u8]>::to_vec);
             (self.revision, self.version) = (change.revision, change.version);
+            self.lease = change.lease;
         }
     }
 }
@@ -201,6 +203,7 @@ impl Changes {
                     value,
                     revision: seen.revision,
                     version: seen.version,
+                    lease: seen.lease,
                 }),
                 _ => ControlFlow::Continue(()),
             })?;

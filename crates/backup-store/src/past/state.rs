@@ -48,6 +48,8 @@ pub struct Found<'f> {
     pub value: &'f [u8],
     /// How often it had been changed.
     pub version: i64,
+    /// The lease that it was attached to, or 0.
+    pub lease: i64,
 }
 
 /// What is not known for sure.
@@ -357,6 +359,7 @@ fn pass(stored: &[u8], each: &mut dyn FnMut(Found<'_>) -> ControlFlow<()>) -> Co
         revision: content.mod_revision,
         value: record.value().unwrap_or_default(),
         version: content.version,
+        lease: content.lease,
     })
 }
 

@@ -414,7 +414,7 @@ impl Locked {
         if record.damage == damage {
             return Ok(());
         }
-        record.verified = match (&damage, &record.incomplete) {
+        record.verified = match (&damage, record.flaw()) {
             (Some(_), _) => Vec::new(),
             (None, Some(_)) => vec![Level::Trailer, Level::Structure],
             (None, None) => vec![Level::Trailer, Level::Structure, Level::Content],

@@ -210,7 +210,7 @@ impl Place {
             had_wal_dir: self.had_wal_dir,
             done: Some(Done {
                 restored_at: now,
-                snapshot: plan.source.path.clone(),
+                snapshot: plan.source.path.to_string_lossy().into_owned(),
                 cluster_id: format!("{:x}", plan.cluster_id),
                 member_id: format!("{:x}", plan.member_id),
                 revision: plan.revision(),

@@ -1,5 +1,6 @@
 //! Why nothing was restored.
 
+use super::refusal::Refusal;
 use crate::change_log::ChangeLogError;
 use crate::check::verify::VerifyError;
 use crate::disk::local_file::OpenError;
@@ -46,14 +47,12 @@ pub enum RestoreError {
         "the backup {path} is damaged: {problem}; use another backup, or restore its snapshot file alone, which has a check of its own"
     )]
     DamagedBackup { path: PathBuf, problem: String },
+    #[error("{path} is not restorable, because {refusal}; {}", .refusal.advice())]
+    Refused { path: PathBuf, refusal: Refusal },
     #[error(
-        "{path} has a CORRUPT alarm of member {}: its data differed from that of the other members; use another backup, or --allow-corrupt-alarm", .members.join(", ")
+        "the member in {path} had been removed from its cluster, so its data is outdated; restore a backup, or the disk of another member"
     )]
-    CorruptAlarm {
-        path: PathBuf,
-        /// Ids of the members, in hex digits.
-        members: Vec<String>,
-    },
+    Removed { path: PathBuf },
     #[error("{path} {what}: give a directory that does not exist, or is empty")]
     NotEmpty { path: PathBuf, what: &'static str },
     #[error("etcd runs in {path}: stop this etcd first")]
@@ -121,7 +120,7 @@ pub enum RestoreError {
     ChangeLog(#[from] ChangeLogError),
     #[error("the change log is damaged: {0}")]
     Segment(#[from] InSegment),
-    #[error("the log of the member cannot be replayed: {problem}")]
+    #[error("the WAL cannot be replayed: {problem}")]
     NotReplayed { problem: String },
     #[error("stopped; nothing was restored")]
     Stopped,
@@ -134,6 +133,33 @@ pub enum RestoreError {
 }
 
 impl RestoreError {
+    /// What is wrong and where, without advice that only applies to `restore`.
+    #[must_use]
+    pub fn cause(&self) -> String {
+        match self {
+            RestoreError::Damaged { path, problem } => {
+                format!("{} is damaged: {problem}", path.display())
+            }
+            other => other.reason(),
+        }
+    }
+
+    /// The cause without the advice, for a list in which the next entry is the alternative.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        match self {
+            RestoreError::Damaged { problem, .. } | RestoreError::DamagedBackup { problem, .. } => {
+                format!("it is corrupt: {problem}")
+            }
+            RestoreError::NoTrailer { .. } => "it is truncated".into(),
+            RestoreError::NoLog { path } => format!("{} has no WAL files", path.display()),
+            RestoreError::Refused { refusal, .. } => refusal.to_string(),
+            RestoreError::Removed { .. } => "the member had been removed from its cluster".into(),
+            RestoreError::NotReached { problem, .. } => problem.clone(),
+            other => other.to_string(),
+        }
+    }
+
     pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
         let path = path.to_path_buf();
         move |source| RestoreError::Io {

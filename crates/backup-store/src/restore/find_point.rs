@@ -1,5 +1,6 @@
 //! Finds what a moment is restored from: the newest backup before it, and the change log.
 
+use super::earlier::earlier_revisions;
 use super::error::RestoreError;
 use super::facts::read_facts;
 use super::life::{Base, leading_base};
@@ -39,11 +40,30 @@ fn at_backup(base: &Base) -> FoundPoint {
         point: None,
         revision: base.revision,
         at: base.at,
-        leaves_out: false,
+        is_in_history: false,
         lost: None,
         life: None,
         other: None,
     }
+}
+
+/// A revision that a later snapshot has, because etcd had not compacted it yet.
+fn in_history(root: &Path, backup: &Path, revision: i64) -> Option<FoundPoint> {
+    let earlier = earlier_revisions(&Source::open(backup).ok()?).ok()?;
+    earlier.contains(&revision).then(|| FoundPoint {
+        backup: backup.into(),
+        point: Some(RestorePoint {
+            repository: root.into(),
+            life: 0,
+            revision,
+        }),
+        revision,
+        at: None,
+        is_in_history: true,
+        lost: None,
+        life: None,
+        other: None,
+    })
 }
 
 /// What to do if no log leads on from a copy that came back. Its moment is not the only one: its place has other copies.
@@ -144,12 +164,10 @@ impl Finding<'_> {
             until: last.until,
             is_earlier_life,
         });
-        let mut thinned = names.iter().filter(|name| name.is_thinned);
         FoundPoint {
             backup: base.path.clone(),
             point: point.filter(|_| revision > base.revision),
-            leaves_out: thinned
-                .any(|name| name.to.main() > base.revision && name.after.main() < revision),
+            is_in_history: false,
             revision,
             at: Some(moment.at),
             lost: lost.filter(|lost| lost.changes > 0 || lost.is_earlier_life),
@@ -183,7 +201,10 @@ impl Finding<'_> {
             }
         }
         let Some((moment, oldest)) = found.pop() else {
-            return Ok(None);
+            let running = self.running.filter(|_| self.named.is_none());
+            let bases = running.map_or_else(Vec::new, |life| self.bases_of(life));
+            let mut later = bases.iter().filter(|base| base.revision > revision);
+            return Ok(later.find_map(|base| in_history(self.root, &base.path, revision)));
         };
         // The running cluster had this revision, too, and cannot be brought back to it.
         let other = of_running.filter(|running| running.life != moment.life && found.is_empty());
@@ -225,6 +246,12 @@ pub fn find_point(
     wanted: Wanted,
     can_be_of_cluster: &dyn Fn(&Path) -> bool,
 ) -> Result<FoundPoint, RestoreError> {
+    if let (Some(backup), Wanted::Revision(revision)) = (backup, wanted)
+        && can_be_of_cluster(backup)
+        && let Some(found) = in_history(root, backup, revision)
+    {
+        return Ok(found);
+    }
     let repository = Repository::open(root)?;
     let is_confirmed = request_newest_changes(&repository, wanted);
     let mut entries = repository.entries()?;

@@ -1,6 +1,7 @@
 //! Brings a database that was put in its place to a later moment, with the changes of the change log.
 
 use super::database::write;
+use super::earlier::{earlier_revisions, remove_changes};
 use super::error::RestoreError;
 use super::point::RestorePoint;
 use super::proof::first_problem;
@@ -11,7 +12,7 @@ use crate::disk::local_file::LocalFile;
 use crate::disk::scratch_file;
 use crate::progress::Monitor;
 use crate::repository::Repository;
-use change_log::{ChangesError, Database};
+use change_log::{Changes, ChangesError, Database, History, Position};
 use etcd_file::bolt::{Bolt, Rewrite};
 use etcd_file::check::Origin;
 use etcd_file::later_state::LaterState;
@@ -48,7 +49,10 @@ pub(super) fn later(
         return Ok(None);
     };
     let data = Part::first(copied, source.data_bytes);
-    let bytes = add_changes(point, &data, (file, path), scratch_dir, monitor)?;
+    let bytes = match earlier_revisions(source)?.contains(&point.revision) {
+        true => remove_changes(point.revision, &data, (file, path), ENDED_LEASE_TTL_S)?,
+        false => add_changes(point, &data, (file, path), scratch_dir, monitor)?,
+    };
     let later = Later {
         file: LocalFile::open(path)?,
         bytes,
@@ -62,6 +66,103 @@ pub(super) fn later(
     }
 }
 
+fn not_reached(point: &RestorePoint, problem: &dyn ToString) -> RestoreError {
+    RestoreError::NotReached {
+        revision: point.revision,
+        problem: problem.to_string(),
+    }
+}
+
+fn of_log(point: &RestorePoint, error: ChangesError) -> RestoreError {
+    match error {
+        ChangesError::Stopped => RestoreError::Stopped,
+        error => not_reached(point, &error),
+    }
+}
+
+/// The changes that lead from a database to a point in time, and the history that they come from.
+fn changes_to(
+    point: &RestorePoint,
+    database: &Database<'_>,
+    scratch_dir: &Path,
+    monitor: &dyn Monitor,
+) -> Result<(History<'static>, Changes), RestoreError> {
+    let failed = |problem: &dyn ToString| not_reached(point, problem);
+    let log = ChangeLog::of(&Repository::open(&point.repository)?);
+    let start = Position::end_of(database.revision().map_err(|error| failed(&error))?);
+    let stored = log.stored().map_err(|error| failed(&error))?;
+    let names = stored.iter().map(|one| &one.name);
+    let mut names: Vec<_> = names
+        .filter(|name| name.life.number == point.life)
+        .collect();
+    if names.is_empty() {
+        return Err(failed(&"the change log does not exist any more"));
+    }
+    // This segment only confirms that the log continues the database, which the next one can do too.
+    names.retain(|name| name.to != start || log.verify(name).is_ok());
+    let (history, problems) = log.history_of(names.into_iter());
+    monitor.step("changes", 0);
+    let scratch = || scratch_file::create_beside(scratch_dir);
+    let mut progress = |bytes| monitor.advance(bytes);
+    let changes = history.changes(database, point.revision, &scratch, &mut progress);
+    let changes = changes.map_err(|error| match (problems.first(), error) {
+        // What is missing was there.
+        (Some(problem), ChangesError::Missing { .. }) => failed(problem),
+        (_, error) => of_log(point, error),
+    })?;
+    Ok((history, changes))
+}
+
+/// Reads all changes as a restore does, without writing a database. Returns how the restored state
+/// can differ from the cluster at that point in time, or nothing if the source is not rolled forward.
+///
+/// # Errors
+/// The change log does not lead there.
+pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, RestoreError> {
+    let Some(point) = &source.point else {
+        return Ok(Vec::new());
+    };
+    if earlier_revisions(source)?.contains(&point.revision) {
+        return Ok(vec![format!(
+            "only keys are taken back: etcd users, roles and leases are as in the snapshot, and keys whose lease has ended since expire {ENDED_LEASE_TTL_S} s after the restore"
+        )]);
+    }
+    let failed = |problem: &dyn ToString| not_reached(point, problem);
+    let data = source.data();
+    let database = Database::open(&data).map_err(|error| failed(&error))?;
+    let (history, mut changes) = changes_to(point, &database, &scratch_file::dir(), monitor)?;
+    while changes
+        .next()
+        .map_err(|error| of_log(point, error))?
+        .is_some()
+    {}
+    let mut caveats = vec![
+        "etcd users, roles and leases without keys are as in the backup, because the change log has only keys".to_string(),
+    ];
+    if !changes.left_out().is_empty() {
+        caveats.push(format!(
+            "keys under these prefixes are as in the backup, because the change log omits them: {}",
+            changes.left_out().join(", ")
+        ));
+    }
+    let logged = history.ttls_s(changes.leases());
+    let logged = logged.map_err(|error| failed(&error))?;
+    let unlogged = || {
+        changes
+            .leases()
+            .iter()
+            .filter(|id| !logged.contains_key(id))
+    };
+    let in_backup = database.leases(unlogged().copied());
+    let unknown = unlogged().count() - in_backup.map_err(|error| failed(&error))?.len();
+    if unknown > 0 {
+        caveats.push(format!(
+            "leases whose TTL is unknown, and whose keys expire {ENDED_LEASE_TTL_S} s after the restore unless a client renews them: {unknown}"
+        ));
+    }
+    Ok(caveats)
+}
+
 /// Adds the changes up to a moment to a database. `data` is the database in `file`. Returns its new length.
 fn add_changes(
     point: &RestorePoint,
@@ -70,35 +171,14 @@ fn add_changes(
     scratch_dir: &Path,
     monitor: &dyn Monitor,
 ) -> Result<u64, RestoreError> {
-    let failed = |problem: &dyn ToString| RestoreError::NotReached {
-        revision: point.revision,
-        problem: problem.to_string(),
-    };
-    let of_log = |error| match error {
-        ChangesError::Stopped => RestoreError::Stopped,
-        error => failed(&error),
-    };
-    let log = ChangeLog::of(&Repository::open(&point.repository)?);
-    let life = log.life(point.life).map_err(|error| failed(&error))?;
-    let life = life.ok_or_else(|| failed(&"the change log does not exist any more"))?;
-    let (history, problems) = log.history(Some(life)).map_err(|error| failed(&error))?;
-    let of_damaged_log = |error| match (problems.first(), error) {
-        // What is missing was there.
-        (Some(problem), ChangesError::Missing { .. }) => failed(problem),
-        (_, error) => of_log(error),
-    };
-    monitor.step("changes", 0);
+    let failed = |problem: &dyn ToString| not_reached(point, problem);
     let database = Database::open(data).map_err(|error| failed(&error))?;
-    let scratch = || scratch_file::create_beside(scratch_dir);
-    let mut progress = |bytes| monitor.advance(bytes);
-    let changes = history.changes(&database, point.revision, &scratch, &mut progress);
-    let mut changes = changes.map_err(of_damaged_log)?;
-
+    let (history, mut changes) = changes_to(point, &database, scratch_dir, monitor)?;
     let bolt = Bolt::open(data).map_err(|error| failed(&error))?;
     let mut rewrite = Rewrite::of(&bolt).map_err(|error| failed(&error))?;
     let mut later = LaterState::after(&mut rewrite).map_err(|error| failed(&error))?;
     let mut unsynced_bytes = 0;
-    while let Some((key, stored)) = changes.next().map_err(of_log)? {
+    while let Some((key, stored)) = changes.next().map_err(|error| of_log(point, error))? {
         let full = later.push(key, stored).map_err(|error| failed(&error))?;
         let Some(pages) = full else { continue };
         let failed = || RestoreError::io("write", path);

@@ -41,8 +41,13 @@ impl LogFiles {
     /// What the log says about itself.
     pub(super) fn summary(&self) -> Result<LogSummary, WalError> {
         let mut summary = LogSummary::default();
+        self.summarize(&mut summary).map(|()| summary)
+    }
+
+    /// After an error, `summary` has what could be read before it.
+    pub(super) fn summarize(&self, summary: &mut LogSummary) -> Result<(), WalError> {
         let (mut commit, mut snapshots) = (0, Vec::new());
-        read_wal(&self.segments(), &mut |record| {
+        let read = read_wal(&self.segments(), &mut |record| {
             match record {
                 WalRecord::Metadata {
                     member_id,
@@ -62,11 +67,11 @@ impl LogFiles {
                 }
             }
             Ok(())
-        })?;
+        });
         // A snapshot that is not known to be committed does not count.
         let known = snapshots.into_iter().filter(|index| *index <= commit);
         summary.snapshot = known.max().filter(|index| *index > 0);
-        Ok(summary)
+        read.map(drop)
     }
 
     pub(super) fn segments(&self) -> Vec<Segment<'_>> {

@@ -3,10 +3,14 @@
 use super::error::RestoreError;
 use super::evidence::target;
 use super::facts::read_facts;
+use super::proof::{Proof, prove};
+use super::refusal::Refusal;
 use super::same_data::digest_of_changes;
 use super::settings::{Identity, RestoreSettings};
 use super::source::Source;
 use super::unfinished;
+use crate::disk::scratch_file;
+use crate::progress::Monitor;
 use crate::repository::Space;
 use backup_plan::restore::etcd_version::EtcdVersion;
 use backup_plan::restore::revision::{Bump, Target};
@@ -50,7 +54,80 @@ pub struct Plan {
     pub free_bytes: u64,
 }
 
+/// What a restore is told to accept.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Accepted {
+    /// The version of etcd that will start. `None` stands for that of the data.
+    pub etcd_version: Option<EtcdVersion>,
+    pub skip_hash_check: bool,
+    pub allow_corrupt_alarm: bool,
+}
+
+impl Accepted {
+    /// The same for the database of a member, which has no SHA-256.
+    pub(super) fn without_hash(self) -> Self {
+        Accepted {
+            skip_hash_check: true,
+            ..self
+        }
+    }
+
+    /// The checks that read only a few pages. Also returns the version that will start.
+    fn check(self, source: &Source) -> Result<(Facts, EtcdVersion), RestoreError> {
+        let path = source.path.clone();
+        if source.trailer.is_none() && !self.skip_hash_check {
+            return Err(RestoreError::NoTrailer { path });
+        }
+        let facts = source.facts()?;
+        let data_version = EtcdVersion::of_data(
+            facts.storage_version.as_deref(),
+            facts.cluster_version.as_deref(),
+        )?;
+        let etcd_version = data_version.for_data(self.etcd_version)?;
+        match Refusal::corrupt_alarm(&facts).filter(|_| !self.allow_corrupt_alarm) {
+            Some(refusal) => Err(RestoreError::Refused { path, refusal }),
+            None => Ok((facts, etcd_version)),
+        }
+    }
+
+    /// Every check that the restore of a cluster applies to its source.
+    pub(super) fn verify(
+        self,
+        source: &Source,
+        monitor: &dyn Monitor,
+    ) -> Result<Facts, RestoreError> {
+        self.prove(source, monitor)?;
+        let (facts, _) = self.check(source)?;
+        let path = source.path.clone();
+        match Refusal::downgrade(&facts) {
+            Some(refusal) => Err(RestoreError::Refused { path, refusal }),
+            None => Ok(facts),
+        }
+    }
+
+    fn prove(self, source: &Source, monitor: &dyn Monitor) -> Result<Proof, RestoreError> {
+        let skip = self.skip_hash_check;
+        prove(source, &source.file, skip, &scratch_file::dir(), monitor)
+    }
+
+    fn of(settings: &RestoreSettings) -> Self {
+        Accepted {
+            etcd_version: settings.etcd_version,
+            skip_hash_check: settings.skip_hash_check,
+            allow_corrupt_alarm: settings.allow_corrupt_alarm,
+        }
+    }
+}
+
 impl Plan {
+    /// Verifies the source where it is. The restore verifies its copy instead.
+    ///
+    /// # Errors
+    /// The source is damaged.
+    pub fn prove_source(&self, monitor: &dyn Monitor) -> Result<Proof, RestoreError> {
+        Accepted::of(&self.settings).prove(&self.source, monitor)
+    }
+
     /// The snapshot.
     #[must_use]
     pub fn source(&self) -> &Source {
@@ -87,22 +164,8 @@ pub fn plan(
     }
     let mut source = Source::open(&settings.source)?;
     source.point.clone_from(&settings.point);
-    if source.trailer.is_none() && !settings.skip_hash_check {
-        return Err(RestoreError::NoTrailer { path: source.path });
-    }
     unfinished::check(&settings.data_dir, settings.wal_dir.as_deref())?;
-    let facts = source.facts()?;
-    let data_version = EtcdVersion::of_data(
-        facts.storage_version.as_deref(),
-        facts.cluster_version.as_deref(),
-    )?;
-    let etcd_version = data_version.for_data(settings.etcd_version)?;
-    if !facts.corrupt.is_empty() && !settings.allow_corrupt_alarm {
-        return Err(RestoreError::CorruptAlarm {
-            path: source.path,
-            members: facts.corrupt.iter().map(|id| format!("{id:x}")).collect(),
-        });
-    }
+    let (facts, etcd_version) = Accepted::of(&settings).check(&source)?;
     let mut target = target(settings.bump, &facts, &settings.witnesses, now)?;
     // A token that people give does not contain the revision, so members with different ones would form a cluster.
     if let (Identity::Token(_), Bump::Auto, Some(target)) =
@@ -172,7 +235,9 @@ fn token(
     let changes = match &source.point {
         Some(point) if settings.cluster.members().len() > 1 => {
             let facts = read_facts(&source.data(), &source.path)?;
-            Some(digest_of_changes(point, facts.current_revision)?)
+            let is_later = point.revision > facts.current_revision;
+            let digest = is_later.then(|| digest_of_changes(point, facts.current_revision));
+            digest.transpose()?
         }
         _ => None,
     };

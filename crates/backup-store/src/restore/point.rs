@@ -24,7 +24,8 @@ impl Wanted {
     }
 }
 
-/// How a backup becomes the state of a later moment.
+/// How a backup becomes the state at another revision: a later one through the change log, or an
+/// earlier one through its own uncompacted history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestorePoint {
     /// The repository with the change log.
@@ -44,8 +45,8 @@ pub struct FoundPoint {
     pub revision: i64,
     /// The last known time at which the cluster was there.
     pub at: Option<Timestamp>,
-    /// Whether the log has left out Events and Leases since.
-    pub leaves_out: bool,
+    /// Whether the backup is newer, and has the revision in its uncompacted history.
+    pub is_in_history: bool,
     /// What the log has after it.
     pub lost: Option<Lost>,
     /// Which life of the cluster it is of, if not of the running one.

@@ -29,6 +29,7 @@ impl FoundPoint {
             .map(|at| format!(", of {}", in_both_zones(at, zone)));
         let from = match &self.point {
             None => "the backup is of this moment",
+            Some(_) if self.is_in_history => "from the uncompacted history in the snapshot",
             Some(_) => "from the backup, and the changes since from the change log",
         };
         let moment = format!(
@@ -46,10 +47,6 @@ impl FoundPoint {
                 "an earlier life had this revision, too: {other}. If you mean that one, give a time with --to"
             );
             rows.push(["warning".into(), text]);
-        }
-        if self.leaves_out {
-            let text = "what the change log leaves out is as in the backup: Events and Leases after two days, and the types that an annotation names";
-            rows.push(["except".into(), text.into()]);
         }
         if let Some(Lost {
             changes,

@@ -1,7 +1,6 @@
 //! Whether a file has the data of a source, and whether that is a whole database.
 
 use super::error::RestoreError;
-use super::plan::Plan;
 use super::source::Source;
 use crate::disk::scratch_file;
 use crate::progress::Monitor;
@@ -44,13 +43,6 @@ impl Proof {
             }
         }
     }
-}
-
-/// Proves the source itself, for a plan. The restore proves what it has put in its place.
-pub fn prove_source(plan: &Plan, monitor: &dyn Monitor) -> Result<Proof, RestoreError> {
-    let source = &plan.source;
-    let skip = plan.settings.skip_hash_check;
-    prove(source, &source.file, skip, &std::env::temp_dir(), monitor)
 }
 
 /// Proves that `file`, which is at least as long, has the data of `source`, and that a member can start from it.

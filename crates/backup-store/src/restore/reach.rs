@@ -23,9 +23,18 @@ pub(super) fn spans(timeline: &Timeline) -> Vec<Span> {
             revision: backup.revision,
             at: backup.at,
         });
-        spans_of(marks.collect(), &timeline.logged(life))
+        spans_of(marks.collect(), &intact(timeline, life))
     };
     lives.into_iter().flat_map(of_life).collect()
+}
+
+/// The parts of the change log of a life, without the segments that a restore could not read.
+fn intact(timeline: &Timeline, life: usize) -> Vec<Vec<SegmentName>> {
+    let mut logged = timeline.logged(life);
+    for names in &mut logged {
+        names.retain(|name| timeline.log.verify(name).is_ok());
+    }
+    logged
 }
 
 /// The same from a single backup or snapshot, of which only the revision is known.
@@ -35,7 +44,7 @@ pub(super) fn spans_from(timeline: &Timeline, base: &Base) -> Vec<Span> {
         at: base.at.unwrap_or(Timestamp::MIN),
     };
     let lives = timeline.lives().into_iter();
-    let spans = lives.flat_map(|(life, _)| spans_of(vec![mark], &timeline.logged(life)));
+    let spans = lives.flat_map(|(life, _)| spans_of(vec![mark], &intact(timeline, life)));
     let longest = spans.max_by_key(|span| span.to.revision);
     vec![longest.unwrap_or(Span {
         from: mark,

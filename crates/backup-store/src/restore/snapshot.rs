@@ -26,12 +26,18 @@ use tempfile::TempDir;
 /// What was made.
 #[derive(Debug, Clone, Serialize)]
 pub struct RaisedSnapshot {
+    #[serde(serialize_with = "lossy")]
     pub snapshot: PathBuf,
     /// The revision at which a cluster begins that is restored from it.
     pub revision: i64,
     /// How the data of the source was proven.
     pub proof: Proof,
     pub size_bytes: u64,
+}
+
+/// JSON has no place for bytes that are not UTF-8.
+fn lossy<S: serde::Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(&path.display())
 }
 
 /// Writes a whole snapshot with the same data, or that of a later moment, which can begin at a higher revision. Any tool restores it, without flags, and clients

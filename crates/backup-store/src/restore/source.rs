@@ -44,6 +44,9 @@ impl Source {
     pub fn open(path: &Path) -> Result<Self, RestoreError> {
         let file_path = snapshot_in(path)?;
         let file = open_snapshot(&file_path)?;
+        if file.size_bytes() == 0 {
+            return Err(RestoreError::damaged(&file_path, "the file is empty"));
+        }
         let backup = backup_at(path, &file_path)?;
         let hashes = match &backup {
             Some(backup) => block_hashes(backup, &file)?,

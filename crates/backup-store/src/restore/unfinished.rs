@@ -26,7 +26,7 @@ pub(super) struct RestoreRecord {
     /// Random.
     pub(super) id: String,
     /// The directory of the log, if it is not in the data directory.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "any_path")]
     pub(super) wal_dir: Option<PathBuf>,
     /// Whether that directory was there before the restore, such as the root of a volume.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -39,12 +39,48 @@ pub(super) struct RestoreRecord {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Done {
     pub(super) restored_at: Timestamp,
-    pub(super) snapshot: PathBuf,
+    /// Only for people, so bytes that are not UTF-8 are replaced.
+    pub(super) snapshot: String,
     pub(super) cluster_id: String,
     pub(super) member_id: String,
     pub(super) revision: i64,
     /// The database shares blocks with the snapshot: a clone of the database is no independent copy of it.
     pub(super) shares_blocks_with_snapshot: bool,
+}
+
+/// A path is a string, or an array of bytes if it is not UTF-8.
+mod any_path {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use std::ffi::OsString;
+    use std::os::unix::ffi::OsStringExt;
+    use std::path::PathBuf;
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Text(String),
+        Bytes(Vec<u8>),
+    }
+
+    #[allow(clippy::ref_option)]
+    pub(super) fn serialize<S: Serializer>(
+        path: &Option<PathBuf>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        let text = path.clone().map(|path| path.into_os_string().into_string());
+        let stored =
+            text.map(|text| text.map_or_else(|os| Stored::Bytes(os.into_vec()), Stored::Text));
+        stored.serialize(to)
+    }
+
+    pub(super) fn deserialize<'d, D: Deserializer<'d>>(
+        from: D,
+    ) -> Result<Option<PathBuf>, D::Error> {
+        Ok(Option::deserialize(from)?.map(|stored| match stored {
+            Stored::Text(text) => text.into(),
+            Stored::Bytes(bytes) => OsString::from_vec(bytes).into(),
+        }))
+    }
 }
 
 /// The id of the cluster, as hex digits, that a restore has made in this data directory. `None` if no restore made what is there.

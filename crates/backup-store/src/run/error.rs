@@ -5,6 +5,7 @@ use crate::disk::size::mib;
 use crate::member::MemberError;
 use crate::repository::RepositoryError;
 use backup_plan::reason::Reason;
+use backup_plan::record::Record;
 use etcd_file::Failure;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -51,6 +52,10 @@ pub enum RunError {
         "the snapshot is not complete, so backup {name} is kept but does not count as proven: {missing}. If each run reports this, the member's own database has lost data: compare it with the other members, and keep the older backups"
     )]
     Incomplete { name: String, missing: String },
+    #[error(
+        "backup {name} is not restorable, because {reason}. It is retained, but does not count as a verified backup or displace one. Run `etcd-lifeboat cluster-restore` on this node for a diagnosis"
+    )]
+    NotRestorable { name: String, reason: String },
     #[error(
         "the snapshot ends at revision {found}, but the cluster was at revision {agreed} before the snapshot was taken: the member lags behind; check its disk and its network"
     )]
@@ -105,13 +110,26 @@ pub enum RunError {
 }
 
 impl RunError {
+    /// The error of a run whose backup was published, but does not count.
+    pub(super) fn of_flawed(path: &Path, record: &Record) -> Option<Self> {
+        let name = path.file_name().unwrap_or_default();
+        let name = name.to_string_lossy().into_owned();
+        match (record.incomplete.clone(), record.not_restorable.clone()) {
+            (Some(missing), _) => Some(RunError::Incomplete { name, missing }),
+            (None, reason) => reason.map(|reason| RunError::NotRestorable { name, reason }),
+        }
+    }
+
     /// Whether an immediate retry would fail in the same way and only cost the member time.
     #[must_use]
     pub fn waits_for_the_next_run(&self) -> bool {
         // An incomplete snapshot was already tried again.
         matches!(
             self,
-            RunError::Damaged { .. } | RunError::Differs { .. } | RunError::Incomplete { .. }
+            RunError::Damaged { .. }
+                | RunError::Differs { .. }
+                | RunError::Incomplete { .. }
+                | RunError::NotRestorable { .. }
         )
     }
 
@@ -131,6 +149,7 @@ impl RunError {
             RunError::Damaged { .. } | RunError::Differs { .. } | RunError::Incomplete { .. } => {
                 Reason::Damaged
             }
+            RunError::NotRestorable { .. } => Reason::NotRestorable,
             RunError::Behind { .. } => Reason::Behind,
             RunError::InsufficientSpace { .. } | RunError::SpaceAwaited { .. } => {
                 Reason::InsufficientSpace

@@ -17,6 +17,7 @@ use crate::disk::scratch_file;
 use crate::member::{MemberClient, Peer, Status};
 use crate::progress::SharedMonitor;
 use crate::repository::{Locked, Repository};
+use crate::restore::{Refusal, read_facts};
 use backup_plan::record::ReadBack;
 use etcd_file::check::{Origin, check_and_notice};
 use etcd_file::finding::Severity;
@@ -40,6 +41,8 @@ pub(crate) struct Checked {
     pub(crate) summary: Summary,
     /// Which records are missing, if any.
     pub(crate) incomplete: Option<String>,
+    /// Why a restore would refuse the snapshot.
+    pub(crate) not_restorable: Option<String>,
 }
 
 /// Compares the blocks that were written with what is on the disk, and checks all of the snapshot.
@@ -60,10 +63,16 @@ pub(crate) fn read_back_and_check(
         read_back::compare(path, &written.blocks, &**monitor)?;
     }
     let (summary, incomplete) = proven?;
+    let file = open(path)?;
+    let refusal = match read_facts(&Part::first(&file, data_bytes), path) {
+        Ok(facts) => Refusal::of(&facts).map(|refusal| refusal.to_string()),
+        Err(error) => Some(error.to_string()),
+    };
     Ok(Checked {
         read_back,
         summary,
         incomplete,
+        not_restorable: refusal,
     })
 }
 

@@ -111,26 +111,37 @@ fn plan_among(
     })
 }
 
-/// Removes older incomplete backups of the origin of a new one. They never count for retention, so they would fill the disk if the
-/// member itself has lost data.
-pub(crate) fn prune_incomplete(
+/// Removes older backups that have the origin and the kind of flaw of a new one. They never count for
+/// retention, so they would fill the disk for as long as the member has the problem.
+pub(crate) fn prune_flawed(
     repository: &Locked,
     newest: &Record,
 ) -> Result<Pruned, RepositoryError> {
-    let mut pruned = Pruned::default();
-    for entry in repository.entries()? {
-        let is_older = entry.record().is_some_and(|record| {
-            record.incomplete.is_some()
+    let is_incomplete = newest.incomplete.is_some();
+    let (older_retained, reason) = match is_incomplete {
+        true => (0, "it is incomplete, and so is a newer one"),
+        false => (1, "it is not restorable, and neither are two newer ones"),
+    };
+    let mut older = repository.local_entries()?;
+    older.retain(|entry| {
+        entry.record().is_some_and(|record| {
+            record.flaw().is_some()
+                && record.incomplete.is_some() == is_incomplete
                 && record.origin == newest.origin
                 && record.sequence < newest.sequence
-        });
-        let Some(candidate) = entry.candidate().filter(|_| is_older && !entry.held) else {
+        })
+    });
+    older.sort_by_key(|entry| std::cmp::Reverse(entry.record().map(|record| record.sequence)));
+    let mut pruned = Pruned::default();
+    let removable = older.into_iter().filter(|entry| !entry.held);
+    for entry in removable.skip(older_retained) {
+        let Some(candidate) = entry.candidate() else {
             continue;
         };
         match repository.remove(&entry.name) {
             Ok(true) => pruned.removed.push(Removal {
                 name: entry.name,
-                reason: "it is incomplete, and so is a newer one".into(),
+                reason: reason.into(),
                 disk_bytes: candidate.disk_bytes,
                 is_history: false,
             }),
@@ -141,9 +152,9 @@ pub(crate) fn prune_incomplete(
     Ok(pruned)
 }
 
-/// Whether a new backup is of another life of the cluster than the proven one before it. An incomplete one begins nothing.
+/// Whether a new backup is of another life of the cluster than the proven one before it. A flawed one begins nothing.
 pub(crate) fn began_again(repository: &Repository, new: &Record) -> Option<RunEvent> {
-    if new.incomplete.is_some() {
+    if new.flaw().is_some() {
         return None;
     }
     let mut newest = repository.local_entries().ok()?;

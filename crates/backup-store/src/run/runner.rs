@@ -5,7 +5,7 @@ use super::base::{Base, can_share};
 use super::error::RunError;
 use super::events::RunEvent;
 use super::proof::{Checked, DailyComparison, forget, read_back_and_check};
-use super::prune::{began_again, events, prune, prune_incomplete};
+use super::prune::{began_again, events, prune, prune_flawed};
 use super::resource_sizes::Counting;
 use super::room::{Room, needed_bytes, needed_if_shared_bytes};
 use super::seal::{Files, Proven, write_other_files, write_record};
@@ -169,14 +169,10 @@ impl Runner {
                     this.publish(staging, &files, record, &lock, keep, monitor)
                 });
         let finished = finishing.await??;
-        if let Some(missing) = &finished.record.incomplete {
-            let name = finished.path.file_name().unwrap_or_default();
-            return Err(RunError::Incomplete {
-                name: name.to_string_lossy().into_owned(),
-                missing: missing.clone(),
-            });
+        match RunError::of_flawed(&finished.path, &finished.record) {
+            Some(error) => Err(error),
+            None => Ok(finished),
         }
-        Ok(finished)
     }
 
     fn prepare(&self) -> Result<Prepared, RunError> {
@@ -480,6 +476,7 @@ impl Runner {
             read_back,
             summary,
             incomplete,
+            not_restorable,
         } = disk
             .run_watched("reading the snapshot back", &limited, reading)
             .await??;
@@ -502,7 +499,7 @@ impl Runner {
             snapshot: &files.snapshot,
             data_bytes,
             summary: &summary,
-            is_complete: incomplete.is_none(),
+            is_complete: incomplete.is_none() && not_restorable.is_none(),
             now: begun.started_at,
             monitor: &limited,
         };
@@ -525,7 +522,7 @@ impl Runner {
         warnings.extend(compared.warning);
         let mut verified = taken.verified.clone();
         verified.push(Level::Structure);
-        if incomplete.is_none() {
+        if incomplete.is_none() && not_restorable.is_none() {
             verified.push(Level::Content);
         }
         if compared.is_equal {
@@ -545,6 +542,7 @@ impl Runner {
             read_back,
             verified,
             incomplete,
+            not_restorable,
             compared_at: compared.at,
             warnings,
             took,
@@ -578,8 +576,8 @@ impl Runner {
         if let Some(event) = began_again(lock, &record) {
             (self.on_event)(event);
         }
-        let pruned = match record.incomplete {
-            Some(_) => prune_incomplete(lock, &record),
+        let pruned = match record.flaw() {
+            Some(_) => prune_flawed(lock, &record),
             None => prune(lock, keep, Some(&record.origin), &**monitor),
         };
         for event in events(pruned) {

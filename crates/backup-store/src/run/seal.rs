@@ -81,6 +81,8 @@ pub(crate) struct Proven {
     pub(crate) verified: Vec<Level>,
     /// Which records are missing. Then it is not proven at all.
     pub(crate) incomplete: Option<String>,
+    /// Why a restore would refuse it.
+    pub(crate) not_restorable: Option<String>,
     pub(crate) compared_at: Option<Timestamp>,
     pub(crate) warnings: Vec<String>,
     pub(crate) took: Steps,
@@ -165,6 +167,7 @@ pub(crate) fn write_other_files(
         changed_bytes: written.shared.as_ref().map(|shared| shared.changed_bytes),
         verified: proven.verified,
         incomplete: proven.incomplete,
+        not_restorable: proven.not_restorable,
         damage: None,
         read_back: Some(proven.read_back),
         archive_missing,

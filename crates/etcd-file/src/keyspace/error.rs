@@ -5,7 +5,7 @@ use crate::Failure;
 use crate::bolt::{CursorError, OpenError, RewriteError};
 use crate::mvcc::{RecordsError, Revision};
 use crate::new_cluster::FactsError;
-use crate::raft::WalError;
+use crate::raft::{TailProblem, WalError};
 
 /// Why the keys of a database can't be read.
 #[derive(Debug, thiserror::Error)]
@@ -33,26 +33,9 @@ pub enum KeyspaceError {
         /// Length of the key, in bytes.
         found_bytes: u64,
     },
-    /// The log begins after the end of the database.
-    #[error(
-        "the log begins with entry {first}, but the database ends with entry {reflected}: a segment of the log is missing"
-    )]
-    Gap {
-        /// Index of the first entry in the log.
-        first: u64,
-        /// Index of the last entry that the database reflects.
-        reflected: u64,
-    },
-    /// The log ends before the end of the database.
-    #[error(
-        "the log ends with entry {last}, but the database has entry {reflected}: it is not the log of this database"
-    )]
-    OtherLog {
-        /// Index of the last entry in the log.
-        last: u64,
-        /// Index of the last entry that the database reflects.
-        reflected: u64,
-    },
+    /// The WAL does not continue the database.
+    #[error(transparent)]
+    Tail(#[from] TailProblem),
     /// More entries, or more changed keys, than fit in the memory budget.
     #[error(
         "more {what} of the log are not in the database than can be replayed: more than {limit}"

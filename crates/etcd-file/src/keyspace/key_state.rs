@@ -86,6 +86,16 @@ impl KeyState {
         })
     }
 
+    /// Whether a client would read the same from both records.
+    #[must_use]
+    pub fn is_same_version(&self, other: &Self) -> bool {
+        let metadata = |one: &Self| {
+            let modified = one.mod_revision.main;
+            (modified, one.create_revision, one.version, one.lease)
+        };
+        metadata(self) == metadata(other) && self.has_same_value(other)
+    }
+
     /// Whether both records have the same value.
     pub(super) fn has_same_value(&self, other: &Self) -> bool {
         self.value_bytes == other.value_bytes && self.fingerprint == other.fingerprint

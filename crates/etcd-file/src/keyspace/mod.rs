@@ -22,7 +22,7 @@ pub use key_state::{KeyState, MAX_KEY_BYTES};
 pub use live_keys::LiveKeys;
 pub use lookup::{Wanted, newest, newest_values, values_at};
 pub use read::read;
-pub use replay::{Replayed, Stopped, changes_data, replay};
+pub use replay::{Replayed, Stopped, replay, replay_up_to};
 pub use select::{RecordsByRevision, select};
 pub use sorted::SortedKeys;
 pub use sources::{Fingerprints, LabelOf};

@@ -3,14 +3,16 @@
 
 mod config;
 mod protobuf;
-mod removal;
+mod replay_requests;
 mod snapshot_file;
 mod v2_store;
 mod wal_reader;
+mod wal_tail;
 mod wal_writer;
 
-pub use removal::removes;
+pub use replay_requests::{changes_data, raise_no_space};
 pub use snapshot_file::snapshot_file;
 pub use v2_store::has_v2_data;
 pub use wal_reader::{Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal, segment_number};
+pub use wal_tail::{TailProblem, WalTail};
 pub use wal_writer::WalWriter;

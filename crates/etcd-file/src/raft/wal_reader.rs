@@ -104,6 +104,9 @@ pub enum WalError {
         /// The name of the segment that was found.
         found: String,
     },
+    /// A second reading found fewer entries than the first.
+    #[error("the WAL changed while it was being read")]
+    Changed,
 }
 
 /// A segment of a log: its file name and its bytes.
@@ -117,13 +120,17 @@ pub struct Segment<'s> {
 /// The number in the name of a segment; nothing if it is no such name.
 #[must_use]
 pub fn segment_number(name: &str) -> Option<u64> {
+    segment_name(name).map(|(number, _)| number)
+}
+
+/// The number of a segment, and the index of its first entry.
+pub(super) fn segment_name(name: &str) -> Option<(u64, u64)> {
     let (number, index) = name.strip_suffix(".wal")?.split_once('-')?;
     let hex = |text: &str| {
         let digits = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         u64::from_str_radix(text, 16).ok().filter(|_| digits)
     };
-    hex(index)?;
-    hex(number)
+    hex(number).zip(hex(index))
 }
 
 /// Reads the segments of a log, which are in the order of their names, and shows each record.

@@ -9,6 +9,7 @@ pub(super) const ENTRY: u64 = 2;
 pub(super) const STATE: u64 = 3;
 pub(super) const CRC: u64 = 4;
 pub(super) const SNAPSHOT: u64 = 5;
+const REQUEST: u64 = 0;
 const CONFIG_CHANGE: u64 = 1;
 /// Everything in a new log is of the first term.
 const TERM: u64 = 1;
@@ -19,6 +20,8 @@ pub struct WalWriter {
     /// Covers the data of all records, one after the other.
     crc: u32,
     bytes: Vec<u8>,
+    last_index: u64,
+    vote: u64,
 }
 
 impl WalWriter {
@@ -29,45 +32,58 @@ impl WalWriter {
     /// order of their ids.
     #[must_use]
     pub fn new_cluster(members: &[MemberIdentity], own_id: u64, cluster_id: u64) -> Vec<u8> {
+        Self::begin(members, own_id, cluster_id).take()
+    }
+
+    /// Like [`Self::new_cluster`], for a WAL to which requests are added.
+    #[must_use]
+    pub fn begin(members: &[MemberIdentity], own_id: u64, cluster_id: u64) -> Self {
         let ids: Vec<_> = members.iter().map(|member| member.id).collect();
-        let last = members.len() as u64;
-        let mut wal = WalWriter::default();
+        let mut wal = WalWriter {
+            vote: ids.first().copied().unwrap_or_default(),
+            ..WalWriter::default()
+        };
         wal.record(CRC, None);
         let mut metadata = Vec::new();
         protobuf::number(&mut metadata, 1, own_id);
         protobuf::number(&mut metadata, 2, cluster_id);
         wal.record(METADATA, Some(&metadata));
         wal.snapshot(0, 0, None);
-        for (index, member) in (1..).zip(members) {
-            let mut entry = Vec::new();
-            protobuf::number(&mut entry, 1, CONFIG_CHANGE);
-            protobuf::number(&mut entry, 2, TERM);
-            protobuf::number(&mut entry, 3, index);
-            protobuf::bytes(&mut entry, 4, &add_member(member));
-            wal.record(ENTRY, Some(&entry));
+        for member in members {
+            wal.entry(CONFIG_CHANGE, &add_member(member));
         }
-        wal.state(TERM, ids.first().copied().unwrap_or_default(), last);
-        wal.snapshot(last, TERM, Some(&voters(&ids)));
-        wal.bytes
+        wal.commit();
+        wal.snapshot(wal.last_index, TERM, Some(&voters(&ids)));
+        wal
     }
 
-    /// A record that says up to which entry a quorum is known, to be written after a log whose checksum so far is `crc`.
-    #[must_use]
-    pub fn state_after(crc: u32, term: u64, vote: u64, commit: u64) -> Vec<u8> {
-        let mut wal = WalWriter {
-            crc,
-            bytes: Vec::new(),
-        };
-        wal.state(term, vote, commit);
-        wal.bytes
+    /// Adds an entry with a request.
+    pub fn request(&mut self, data: &[u8]) {
+        self.entry(REQUEST, data);
     }
 
-    fn state(&mut self, term: u64, vote: u64, commit: u64) {
+    /// Marks all entries so far as committed.
+    pub fn commit(&mut self) {
         let mut state = Vec::new();
-        protobuf::number(&mut state, 1, term);
-        protobuf::number(&mut state, 2, vote);
-        protobuf::number(&mut state, 3, commit);
+        protobuf::number(&mut state, 1, TERM);
+        protobuf::number(&mut state, 2, self.vote);
+        protobuf::number(&mut state, 3, self.last_index);
         self.record(STATE, Some(&state));
+    }
+
+    /// The bytes that were added since the last call.
+    pub fn take(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.bytes)
+    }
+
+    fn entry(&mut self, kind: u64, data: &[u8]) {
+        self.last_index += 1;
+        let mut entry = Vec::new();
+        protobuf::number(&mut entry, 1, kind);
+        protobuf::number(&mut entry, 2, TERM);
+        protobuf::number(&mut entry, 3, self.last_index);
+        protobuf::bytes(&mut entry, 4, data);
+        self.record(ENTRY, Some(&entry));
     }
 
     fn snapshot(&mut self, index: u64, term: u64, config: Option<&[u8]>) {
@@ -139,20 +155,11 @@ mod tests {
             .collect();
         let expected = "091eb47c8fd69fa9e0eb93b25f124182769f256c0eb2889506cbbe4d113c9b37";
         assert_eq!(digest, expected);
-        // A state that is written later continues the log.
-        let mut longer = wal.clone();
         let mut states = Vec::new();
-        let mut end = read_states(&wal, &mut states);
+        let end = read_states(&wal, &mut states);
         assert_eq!(
             (end.offset_bytes, states.as_slice()),
             (272, [(1, members[0].id, 1)].as_slice())
         );
-        for commit in [2, 3] {
-            longer.extend(WalWriter::state_after(end.crc, 7, 0, commit));
-            states.clear();
-            end = read_states(&longer, &mut states);
-        }
-        assert_eq!(states.get(1..), Some([(7, 0, 2), (7, 0, 3)].as_slice()));
-        assert_eq!(end.offset_bytes, longer.len() as u64);
     }
 }

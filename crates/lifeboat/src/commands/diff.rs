@@ -5,9 +5,13 @@ use crate::cli::flags::moment::MomentArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::Bar;
 use crate::cli::source::SourceArgs;
+use crate::commands::objects::which::WhenArgs;
+use crate::commands::raw;
+use crate::commands::raw::select::{Keys, RawArgs, when_of};
+use backup_store::past::When;
 use backup_store::repository::DEFAULT_ROOT;
 use backup_store::restore::{
-    ChangeType, ChangedKey, Difference, KeyRecord, Side, Source, Summary, Totals, kind_of,
+    ChangeType, ChangedKey, Difference, KeyRecord, Side, Source, Summary, Totals, Wanted, kind_of,
     temporary_snapshot, write_json,
 };
 use kubernetes_objects::Object;
@@ -30,12 +34,18 @@ Examples:
   etcd-lifeboat diff --output json now.db 2026-11-22_031500
   etcd-lifeboat diff now.db latest --to 2026-11-22T03:15:00Z
 
+With --raw, FROM is a key, and its values at two points in time are compared. The second one is --to
+or --to-revision, and defaults to the newest known state:
+  diff --raw /gateway/ --prefix --since 1h
+
 Exit codes: 0 compared, 1 not compared, 2 wrong usage.")]
+#[command(mut_arg("raw", |raw| raw.requires("first").conflicts_with("wal_dir")))]
 pub(crate) struct Args {
     /// What is there now: a data directory, a backup or a snapshot file
     from: OsString,
     /// What would take its place: a backup, a snapshot file, a data directory, or the URL of copies off the node
-    to: OsString,
+    #[arg(required_unless_present = "raw", conflicts_with = "raw")]
+    to: Option<OsString>,
     /// Directory of the log of a data directory, if it is not in it
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
@@ -49,6 +59,26 @@ pub(crate) struct Args {
     moment: MomentArgs,
     #[command(flatten)]
     source: SourceArgs,
+    #[command(flatten)]
+    raw: RawArgs,
+    /// With --raw: the first point in time, such as 1h (ago) or "2026-12-20 22:00"
+    #[arg(
+        long,
+        value_name = "WHEN",
+        requires = "raw",
+        group = "first",
+        help_heading = "Plain keys"
+    )]
+    since: Option<String>,
+    /// With --raw: the first point in time, as a revision
+    #[arg(
+        long,
+        value_name = "N",
+        requires = "raw",
+        group = "first",
+        help_heading = "Plain keys"
+    )]
+    since_revision: Option<i64>,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
@@ -60,8 +90,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
     };
     let (root, dir) = (&args.backup_path, Path::new("."));
+    let Some(to) = &args.to else {
+        let since = when_of(&WhenArgs {
+            at: args.since,
+            at_revision: args.since_revision,
+        })?;
+        let until = moment.map_or(When::Newest, |moment| match moment {
+            Wanted::Time(time) => When::Time(time),
+            Wanted::Revision(revision) => When::Revision(revision),
+        });
+        let keys = Keys::of(&[args.from], args.raw.prefix)?;
+        return raw::diff::run(&keys, [since, until], root, args.output);
+    };
     let from = args.source.find(&args.from, root, dir)?;
-    let (to, found) = args.source.find_at(&args.to, root, dir, moment)?;
+    let (to, found) = args.source.find_at(to, root, dir, moment)?;
     let (from, to) = (&from.chosen, &to.chosen);
     if let Some(latest) = from.latest.as_ref().or(to.latest.as_ref()) {
         output::note(&latest.reason);

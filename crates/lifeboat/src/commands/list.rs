@@ -59,6 +59,9 @@ struct Listed {
     /// Why the backup is unreadable, or what the disk has damaged, or what is missing from it.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
+    /// Whether a restore would refuse the backup although it is intact.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    not_restorable: bool,
     /// What the problem is about, for people.
     #[serde(skip)]
     what: &'static str,
@@ -74,7 +77,10 @@ impl Listed {
         };
         let what = match &entry.kind {
             Kind::Backup(backup) if backup.record.damage.is_some() => "the disk has damaged backup",
-            Kind::Backup(_) => "records are missing from backup",
+            Kind::Backup(backup) if backup.record.incomplete.is_some() => {
+                "records are missing from backup"
+            }
+            Kind::Backup(_) => "cannot restore backup",
             _ => "cannot read backup",
         };
         let record = entry.record().cloned();
@@ -87,6 +93,9 @@ impl Listed {
             provenance: entry.provenance,
             held: entry.held,
             problem,
+            not_restorable: record
+                .as_ref()
+                .is_some_and(|one| one.not_restorable.is_some()),
             what,
             origin: record.as_ref().map(|record| record.origin.clone()),
             time: record.as_ref().map(|record| record.started_at),
@@ -251,7 +260,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                         or_dash(line.size_bytes.map(output::bytes)),
                         or_dash(line.written_bytes.map(output::bytes)),
                         or_dash(line.own_disk_bytes.map(output::bytes)),
-                        or_dash((!line.verified.is_empty()).then(|| names_of(&line.verified, ","))),
+                        match line.verified.as_slice() {
+                            _ if line.not_restorable => "not restorable".into(),
+                            [] => "-".into(),
+                            levels => names_of(levels, ","),
+                        },
                         or_dash(line.held.then(|| "held".into())),
                     ]
                 }),

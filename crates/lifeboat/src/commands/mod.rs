@@ -27,6 +27,7 @@ pub(crate) mod operator;
 pub(crate) mod prune_backups;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod put_back;
+pub(crate) mod raw;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod request_backup;
 pub(crate) mod restore;

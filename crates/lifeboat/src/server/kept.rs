@@ -49,6 +49,8 @@ pub(crate) struct Kept {
     pub(crate) history_cost: Option<Cost>,
     /// Damaged backups: name and reason.
     pub(crate) unreadable: Vec<(String, String)>,
+    /// Intact backups that a restore would refuse, newer than all verified ones: name and reason.
+    pub(crate) not_restorable: Vec<(String, String)>,
     pub(crate) held: u64,
     pub(crate) space: Option<Space>,
     /// Why the repository could not be read.
@@ -101,8 +103,15 @@ pub(super) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> K
         let (Some(record), Some(candidate)) = (entry.record(), entry.candidate()) else {
             continue;
         };
-        if let Some(problem) = record.problem() {
-            kept.unreadable.push((entry.name.clone(), problem.into()));
+        if let Some(problem) = record.damage.as_ref().or(record.incomplete.as_ref()) {
+            kept.unreadable.push((entry.name.clone(), problem.clone()));
+        }
+        if let Some(reason) = &record.not_restorable
+            && kept.entries.is_empty()
+            && !entry.is_imported()
+        {
+            kept.not_restorable
+                .push((entry.name.clone(), reason.clone()));
         }
         if !candidate.verified {
             continue;

@@ -270,6 +270,11 @@ impl View {
             number(self.kept.unreadable.len() as u64),
         )?;
         out.gauge(
+            "not_restorable_backups",
+            "Backups since the newest verified one that a restore would refuse",
+            number(self.kept.not_restorable.len() as u64),
+        )?;
+        out.gauge(
             "backups_in_memory",
             "Whether the backups are in memory, and so are lost when the machine restarts",
             flag(self.kept.in_memory.is_some()),

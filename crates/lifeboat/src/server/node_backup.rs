@@ -393,6 +393,7 @@ fn problem(view: &View) -> Option<String> {
     }
     let kept = view.kept.problem.clone();
     kept.or(view.attempts.problem.clone())
+        .or_else(|| not_restorable_problem(view))
         // It explains why etcd remains nearly full.
         .or_else(|| view.defragmentation.problem.clone())
         .or_else(|| view.space_warning())
@@ -449,6 +450,11 @@ fn archive_problem(view: &View) -> Option<String> {
     Some(format!(
         "the archive of the newest backup is incomplete, and a restore on a new machine needs the missing files: {first}"
     ))
+}
+
+fn not_restorable_problem(view: &View) -> Option<String> {
+    let (name, reason) = view.kept.not_restorable.first()?;
+    Some(format!("backup {name} is not restorable, because {reason}"))
 }
 
 fn unreadable_problem(view: &View) -> Option<String> {

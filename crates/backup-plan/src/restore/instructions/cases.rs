@@ -113,13 +113,7 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
             "On each other node that still runs ({others}):"
         )));
     }
-    let or_disk = match platform.restored_by() {
-        Some(RestoredBy::OneService) => "",
-        _ => {
-            ". If its disk is newer than every backup, write --from-this-disk in place of `latest`"
-        }
-    };
-    quorum_lost.push(restore(format!("On {first}{or_disk}:"), "latest"));
+    quorum_lost.push(restore(format!("On {first}:"), "--newest"));
     quorum_lost.extend(ours::after_restore(platform, first, &names.others));
     cases.push(Case {
         title: QUORUM_LOST,
@@ -261,7 +255,7 @@ mod tests {
     fn the_commands_have_the_names_of_the_nodes() {
         let kubeadm = commands(Platform::Kubeadm, 3);
         for expected in [
-            "cluster-restore latest --without node2,node3\n",
+            "cluster-restore --newest --without node2,node3\n",
             "cluster-restore NAME-OF-THE-BACKUP --without node2,node3\n",
             "kubectl delete node node3\n",
         ] {

@@ -22,12 +22,13 @@ pub fn join() -> String {
     format!("{COMMAND} --join")
 }
 
-/// Begins a new cluster. `source` is a backup, or `--from-this-disk`. `without` are all other members of the old cluster.
+/// Starts a new cluster. `source` is fixed text, such as `latest`, `--newest` or a placeholder.
+/// `without` lists all other members of the old cluster.
 #[must_use]
-pub fn restore(source: &str, without: &[&str]) -> String {
+pub fn restore(source: &'static str, without: &[&str]) -> String {
     let without = (!without.is_empty()).then(|| without.join(","));
     ShellCommand::new(COMMAND)
-        .arg(source)
+        .literal(source)
         .options("--without", without)
         .into()
 }

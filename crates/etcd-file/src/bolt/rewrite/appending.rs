@@ -3,7 +3,7 @@
 use super::change::Rewrite;
 use super::error::RewriteError;
 use super::pages::{Child, Leaf, MAX_ELEMENTS};
-use super::spine::edge;
+use super::spine::{edge, leaves_before};
 use crate::bolt::meta::PAGE_HEADER_BYTES;
 
 /// Elements that are added after all others of a top-level bucket, which may have any size. Only the pages from the root to the last leaf are read and
@@ -63,6 +63,48 @@ impl<'b, 'f> Rewrite<'b, 'f> {
         })
     }
 
+    /// Removes the elements of a bucket from `end` on, and begins to add after the rest. Its leaves
+    /// are reused. All branches are written again, because bbolt needs two children in each.
+    ///
+    /// # Errors
+    /// The bucket can't be read.
+    pub fn truncating<'r>(
+        &'r mut self,
+        bucket: &[u8],
+        end: &[u8],
+    ) -> Result<Appending<'r, 'b, 'f>, RewriteError> {
+        let (bolt, root) = (self.bolt, self.page_of(bucket)?);
+        let mut appending = Appending {
+            rewrite: self,
+            bucket: bucket.into(),
+            last: None,
+            leaf_bytes: PAGE_HEADER_BYTES,
+            leaf: Vec::new(),
+            levels: Vec::new(),
+            is_changed: true,
+        };
+        // The last leaf can have elements on both sides of `end`.
+        let mut cut: Option<Child> = None;
+        if let Some(root) = root {
+            leaves_before(bolt, (root, 0), end, &mut |leaf| {
+                let whole = cut.replace(leaf);
+                whole.map_or(Ok(()), |whole| appending.add_leaf(whole))
+            })?;
+        }
+        if let Some(mut cursor) = bolt.cursor(bucket)? {
+            if let Some(cut) = cut {
+                cursor.seek(&cut.key)?;
+            }
+            while let Some(mut item) = cursor.next()?.filter(|item| item.key < end) {
+                let (mut value, length) = (Vec::new(), item.value.len());
+                item.value
+                    .pieces(0, length, |piece| value.extend_from_slice(piece))?;
+                appending.push(item.key, &value)?;
+            }
+        }
+        Ok(appending)
+    }
+
     /// Adds one element after all others of a bucket.
     ///
     /// # Errors
@@ -108,10 +150,11 @@ impl<'r, 'b, 'f> Appending<'r, 'b, 'f> {
         let first = self.leaf.first().map(|leaf| leaf.key.clone());
         self.leaf.clear();
         self.leaf_bytes = PAGE_HEADER_BYTES;
-        let mut child = Child {
-            key: first.unwrap_or_default(),
-            page,
-        };
+        let key = first.unwrap_or_default();
+        self.add_leaf(Child { key, page })
+    }
+
+    fn add_leaf(&mut self, mut child: Child) -> Result<(), RewriteError> {
         for level in 0.. {
             if level == self.levels.len() {
                 self.levels.push(Vec::new());

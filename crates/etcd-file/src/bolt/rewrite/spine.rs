@@ -32,6 +32,35 @@ pub(super) fn edge(bolt: &Bolt<'_>, root: u64) -> Result<Edge, RewriteError> {
     Ok((levels, last.max(Some(key(bolt, &mut page, last_element)?))))
 }
 
+/// Passes the leaves below `id` that start before `end`, in order.
+pub(super) fn leaves_before(
+    bolt: &Bolt<'_>,
+    (id, depth): (u64, usize),
+    end: &[u8],
+    on_leaf: &mut dyn FnMut(Child) -> Result<(), RewriteError>,
+) -> Result<(), RewriteError> {
+    let mut page = Page::default();
+    load(bolt, &mut page, id, depth)?;
+    if page.kind == Some(Kind::Branch) {
+        let children = children(bolt, &mut page)?;
+        // The first child also has the keys before its own.
+        let before = children
+            .iter()
+            .skip(1)
+            .take_while(|child| *child.key < *end);
+        let mut wanted = children.first().into_iter().chain(before);
+        return wanted
+            .try_for_each(|child| leaves_before(bolt, (child.page, depth + 1), end, on_leaf));
+    }
+    match (page.count > 0)
+        .then(|| key(bolt, &mut page, 0))
+        .transpose()?
+    {
+        Some(key) if *key < *end => on_leaf(Child { key, page: id }),
+        _ => Ok(()),
+    }
+}
+
 /// The last key of a tree; nothing if its last leaf is empty.
 pub(super) fn last_key(bolt: &Bolt<'_>, root: u64) -> Result<Option<Vec<u8>>, RewriteError> {
     let (_, mut page) = right_edge(bolt, root)?;

@@ -118,6 +118,10 @@ impl<'s, 'f> Applier<'s, 'f> {
         Ok(())
     }
 
+    pub(super) fn revision(&self) -> i64 {
+        self.store.revision()
+    }
+
     pub(super) fn finish(self) -> (BTreeMap<Vec<u8>, Option<Changed>>, i64) {
         self.store.finish()
     }

@@ -231,6 +231,10 @@ impl<'s, 'f> Store<'s, 'f> {
         }
     }
 
+    pub(super) fn revision(&self) -> i64 {
+        self.revision
+    }
+
     /// Ends a transaction: its changes have one revision.
     pub(super) fn end_transaction(&mut self) {
         if self.changes > 0 {

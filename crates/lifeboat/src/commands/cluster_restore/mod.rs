@@ -17,10 +17,10 @@ use backup_plan::restore::journal::Together;
 use backup_plan::restore::token::RestoreId;
 use backup_store::repository::DEFAULT_ROOT;
 use backup_store::restore::random_id;
-use recovery::{Node, RecoveryError, RestoreOptions, survey};
+use recovery::{Node, RecoveryError, RestoreFrom, RestoreOptions};
 use serde::Serialize;
 use std::path::PathBuf;
-use terminal::Terminal;
+use terminal::{Terminal, options_table};
 
 /// Restore the control plane of this node after a disaster, or let it join again
 ///
@@ -34,10 +34,11 @@ use terminal::Terminal;
 Examples:
   etcd-lifeboat cluster-restore
   etcd-lifeboat cluster-restore --stand-down
-  etcd-lifeboat cluster-restore latest --without node2,node3 --plan
+  etcd-lifeboat cluster-restore --newest --without node2,node3 --plan
+  etcd-lifeboat cluster-restore --newest --without node2,node3
   etcd-lifeboat cluster-restore latest --without node2,node3
   etcd-lifeboat cluster-restore latest --to 2026-11-22T03:15:00Z --without node2,node3
-  etcd-lifeboat cluster-restore --from-this-disk --without node2,node3
+  etcd-lifeboat cluster-restore --from-this-disk --without node2,node3 --plan
   etcd-lifeboat cluster-restore --continue
   etcd-lifeboat cluster-restore --join
 
@@ -46,7 +47,10 @@ pub(crate) struct Args {
     /// Restore this backup: its name, `latest`, its directory, or the URL of copies off the node, such as s3://BUCKET/PREFIX#NODE
     #[arg(value_name = "BACKUP", group = "action")]
     backup: Option<String>,
-    /// Restore what the member on this node's own disk has, with the entries that are only in its log
+    /// Restore the newest recoverable state: the best of this node's database, WAL, backups and change log
+    #[arg(long, group = "action")]
+    newest: bool,
+    /// Restore this node's own database, with as much of its WAL as can be read
     #[arg(long, group = "action")]
     from_this_disk: bool,
     /// Stop the control plane of this node, and move its member aside
@@ -84,6 +88,12 @@ pub(crate) struct Args {
     /// Only show what a restore would do, after all checks
     #[arg(long)]
     plan: bool,
+    /// Do not compare the SHA-256 at the end of BACKUP; needed for the database file of a stopped member
+    #[arg(long)]
+    skip_hash_check: bool,
+    /// Restore data that has a CORRUPT alarm, and clear the alarm
+    #[arg(long)]
+    allow_corrupt_alarm: bool,
     /// A member to join, such as <https://10.0.0.1:2379> [default: one with a quorum that is known here]
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
@@ -115,10 +125,13 @@ struct Diagnosis<'f> {
 }
 
 impl Args {
+    fn is_restore(&self) -> bool {
+        self.backup.is_some() || self.newest || self.from_this_disk
+    }
+
     /// Whether more than a diagnosis is wanted.
     fn has_action(&self) -> bool {
-        self.backup.is_some()
-            || self.from_this_disk
+        self.is_restore()
             || self.stand_down
             || self.join
             || self.r#continue
@@ -128,12 +141,18 @@ impl Args {
 
     /// Flags that the chosen action does not have. It would ignore them.
     fn misplaced_flag(&self) -> Option<&'static str> {
-        let is_restore = self.backup.is_some() || self.from_this_disk;
+        let is_restore = self.is_restore();
         if !self.without.is_empty() && !is_restore && (!self.rollback || self.force) {
-            return Some("--without needs a BACKUP, --from-this-disk or --rollback");
+            return Some("--without needs a BACKUP, --newest, --from-this-disk or --rollback");
         }
         if self.plan && !is_restore {
-            return Some("--plan needs a BACKUP, or --from-this-disk");
+            return Some("--plan needs a BACKUP, --newest or --from-this-disk");
+        }
+        if self.allow_corrupt_alarm && !is_restore {
+            return Some("--allow-corrupt-alarm needs a BACKUP, --newest or --from-this-disk");
+        }
+        if self.skip_hash_check && self.backup.is_none() {
+            return Some("--skip-hash-check needs a BACKUP");
         }
         if self.members.is_some() && self.backup.is_none() {
             return Some("--members needs a BACKUP");
@@ -218,22 +237,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         consent: Consent { is_given: args.yes },
         print: output::print,
     };
-    if let Some(backup) = backup {
+    if args.is_restore() {
         let options = RestoreOptions {
-            backup,
-            moment,
+            from: match backup {
+                Some(backup) => RestoreFrom::Backup { backup, moment },
+                None if args.newest => RestoreFrom::Newest,
+                None => RestoreFrom::ThisDisk,
+            },
             without: args.without,
             together,
+            skip_hash_check: args.skip_hash_check,
+            allow_corrupt_alarm: args.allow_corrupt_alarm,
             is_plan: args.plan,
         };
         runtime.block_on(recovery::restore(node, options, terminal))?;
-    } else if args.from_this_disk {
-        runtime.block_on(recovery::restore_from_this_disk(
-            node,
-            args.without,
-            args.plan,
-            terminal,
-        ))?;
     } else if args.stand_down {
         runtime.block_on(recovery::stand_down(node, terminal))?;
     } else if args.join {
@@ -247,21 +264,21 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     } else if args.r#continue {
         recovery::go_on(node, terminal)?;
     } else {
-        return diagnose(&node, args.output, &runtime);
+        let facts = runtime.block_on(recovery::diagnose(&node, terminal));
+        return print_diagnosis(&node, &facts, args.output);
     }
     Ok(exit_code::DONE)
 }
 
-fn diagnose(node: &Node, format: Format, runtime: &tokio::runtime::Runtime) -> anyhow::Result<u8> {
-    let facts = runtime.block_on(survey(node)).facts;
-    let advice = advise(&facts);
+fn print_diagnosis(node: &Node, facts: &NodeFacts, format: Format) -> anyhow::Result<u8> {
+    let advice = advise(facts);
     let text = match format {
         Format::Json => output::json(&Diagnosis {
             node: node.name(),
-            facts: &facts,
+            facts,
             advice: &advice,
         })?,
-        Format::Table => for_people(node, &facts, &advice),
+        Format::Table => for_people(node, facts, &advice),
     };
     output::print(&text);
     Ok(match advice.situation {
@@ -326,14 +343,17 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
             format!("{} {member}", node.name()),
         ],
         [node.data_dir().display().to_string(), disk],
-        ["best proven backup".into(), backup],
+        ["latest backup".into(), backup],
     ];
+    if let Some(error) = &facts.etcd_error {
+        rows.insert(1, ["its last fatal error".into(), error.clone()]);
+    }
     for peer in &facts.peers {
         let text = format!("{} ({})", peer.state.text(), peer.urls.join(", "));
         rows.push([format!("member {}", peer.name), output::one_line(&text)]);
     }
-    let mut text = output::table(["FOUND", ""], rows);
-    text += &format!("\n{}\n", output::one_line(&advice.text));
+    let mut text = output::table(["FOUND", ""], rows) + "\n" + &options_table(&facts.options);
+    text += &format!("{}\n", output::one_line(&advice.text));
     if !advice.next.is_empty() {
         text += "\nNext:\n";
         for next in &advice.next {

@@ -3,6 +3,7 @@
 use crate::cli::ask::{Consent, choose, report_step};
 use crate::cli::output::{self, one_line, table};
 use crate::cli::progress_bar::Bar;
+use backup_plan::restore::options::{RecoveryOption, best};
 use backup_store::progress::Monitor;
 use kubernetes_objects::{Concern, VolumeAttachment};
 use recovery::{Console, NotConfirmed, Shown};
@@ -23,6 +24,7 @@ impl Console for Terminal {
             Shown::Reason(text) => output::note(text),
             Shown::Result(text) => (self.print)(text),
             Shown::Plan(rows) => (self.print)(&table(["PLAN", ""], rows.iter().cloned())),
+            Shown::Options(all) => (self.print)(&options_table(all)),
             Shown::Concerns(all) => (self.print)(&concerns(all)),
             Shown::Attachments(all) => (self.print)(&attachments(all)),
         }
@@ -44,6 +46,23 @@ impl Console for Terminal {
     fn progress(&self) -> Box<dyn Monitor + Send + Sync> {
         Box::new(Bar::new())
     }
+}
+
+/// The recovery options, followed by an empty line. Empty if there are none.
+pub(crate) fn options_table(all: &[RecoveryOption]) -> String {
+    if all.is_empty() {
+        return String::new();
+    }
+    let best = best(all);
+    let rows = all.iter().map(|option| {
+        let mark = if Some(option) == best { " (best)" } else { "" };
+        [
+            format!("{}{mark}", option.source),
+            option.recovery_point(),
+            one_line(&option.verdict.to_string()),
+        ]
+    });
+    table(["RECOVERY OPTION", "RECOVERY POINT", "STATUS"], rows) + "\n"
 }
 
 fn attachments(all: &[VolumeAttachment]) -> String {

@@ -46,6 +46,7 @@ impl Between {
             at: last.at,
             is_exact: last.is_exact,
             version: i64::from(self.is_new),
+            lease: 0,
             is_deletion: last.is_deletion,
         };
         let state = last.state.as_ref();

@@ -3,6 +3,8 @@
 use super::print::{Printer, ShowArgs};
 use super::read::read;
 use super::which::{PlaceArgs, WhenArgs, WhichArgs};
+use crate::commands::raw;
+use crate::commands::raw::select::{Keys, RawArgs};
 use std::ops::ControlFlow;
 
 /// Show objects of Kubernetes as they were at any moment
@@ -15,8 +17,10 @@ Examples:
   etcd-lifeboat get all -n shop --at before-deletion
   etcd-lifeboat get deployments -A --at \"2026-12-20 22:00\"
   etcd-lifeboat get secrets -n shop --from snapshot.db -o yaml
+  etcd-lifeboat get --raw /gateway/ --prefix --at 1h
 
 Exit codes: 0 shown, 1 does not exist, or some objects are unreadable or unknown, 2 wrong usage.")]
+#[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "clean"])))]
 pub(crate) struct Args {
     #[command(flatten)]
     which: WhichArgs,
@@ -26,9 +30,19 @@ pub(crate) struct Args {
     show: ShowArgs,
     #[command(flatten)]
     place: PlaceArgs,
+    #[command(flatten)]
+    raw: RawArgs,
+    /// With --raw: write only the bytes of the value
+    #[arg(long, requires = "raw", conflicts_with_all = ["prefix", "output"], help_heading = "Plain keys")]
+    print_value_only: bool,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
+    if args.raw.raw {
+        let keys = Keys::of(&args.which.what, args.raw.prefix)?;
+        let format = (&args.show.output, args.print_value_only);
+        return raw::get::run(&keys, &args.when, &args.place, format);
+    }
     let mut printer = Printer::new(args.show, args.which.is_one());
     let mut problem = None;
     read(

@@ -6,6 +6,8 @@ use super::log_table::{LogFormat, LogPrinter};
 use super::newest::Newest;
 use super::versions::{Versions, event};
 use super::which::{PlaceArgs, WhichArgs};
+use crate::commands::raw;
+use crate::commands::raw::select::{Keys, RawArgs};
 use anyhow::Context;
 use backup_plan::moment::moment;
 use jiff::{Timestamp, Zoned};
@@ -20,7 +22,9 @@ Examples:
   etcd-lifeboat log deployment/web -n shop
   etcd-lifeboat log deployment/web -n shop --since 2d -p
   etcd-lifeboat log all -n shop --since 1h
-  etcd-lifeboat log all -n shop --since yesterday --sum")]
+  etcd-lifeboat log all -n shop --since yesterday --sum
+  etcd-lifeboat log --raw /gateway/ --prefix --since 1h -p")]
+#[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "sum", "status", "from"])))]
 pub(crate) struct Args {
     #[command(flatten)]
     which: WhichArgs,
@@ -28,6 +32,8 @@ pub(crate) struct Args {
     how: LogArgs,
     #[command(flatten)]
     place: PlaceArgs,
+    #[command(flatten)]
+    raw: RawArgs,
 }
 
 #[derive(Debug, Clone, clap::Args)]
@@ -57,6 +63,16 @@ pub(crate) struct LogArgs {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (which, how) = (&args.which, &args.how);
+    if args.raw.raw {
+        let shown = raw::log::Shown {
+            since: since_of(how)?,
+            limit: how.limit,
+            has_values: how.patch,
+            format: how.output,
+        };
+        let keys = Keys::of(&which.what, args.raw.prefix)?;
+        return raw::log::run(&keys, &args.place.backup_path, &shown);
+    }
     let mut printer = LogPrinter::new(how.output, how.patch);
     if how.sum {
         let (since, until) = (how.since.as_deref(), how.until.as_deref());
@@ -67,6 +83,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     Ok(printer.finish())
 }
 
+fn since_of(how: &LogArgs) -> anyhow::Result<Timestamp> {
+    Ok(match &how.since {
+        Some(text) => moment(text, &Zoned::now())?,
+        None => Timestamp::MIN,
+    })
+}
+
 /// Prints the newest changes, the newest one first, with the gaps between them.
 fn read(
     which: &WhichArgs,
@@ -75,10 +98,7 @@ fn read(
     printer: &mut LogPrinter,
 ) -> anyhow::Result<()> {
     const FAILED: &str = "cannot use a temporary file";
-    let since = match &how.since {
-        Some(text) => moment(text, &Zoned::now())?,
-        None => Timestamp::MIN,
-    };
+    let since = since_of(how)?;
     let log = Versions::open(which, place)?;
     let mut newest = Newest::new(how.limit, log.scratch());
     let mut before: Option<(usize, Vec<u8>, Option<Stored>)> = None;

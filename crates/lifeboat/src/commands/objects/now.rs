@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 /// Brings the change log up to date, unless it already reaches `until`, which is `None` for the newest
 /// state. If the server cannot do that, prints a warning and returns it.
-pub(super) fn catch_up(repository: &Repository, until: Option<Timestamp>) -> Option<String> {
+pub(crate) fn catch_up(repository: &Repository, until: Option<Timestamp>) -> Option<String> {
     let log = ChangeLog::of(repository);
     let reach = || log.reach().ok().flatten();
     let is_known = |until| reach().is_some_and(|reach| until <= reach.until);

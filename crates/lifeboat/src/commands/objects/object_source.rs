@@ -160,7 +160,7 @@ impl ObjectSource {
             }
         }
         found.ok_or_else(|| {
-            anyhow!("no resource had the name {name:?} then: write it as `kubectl api-resources` shows it")
+            anyhow!("no resource had the name {name:?} then: write it as `kubectl api-resources` shows it. For a plain key of etcd, use `etcd-lifeboat get --raw KEY` on a node, and `etcd-lifeboat restore-keys` to write it back")
         })
     }
 

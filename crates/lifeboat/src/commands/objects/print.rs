@@ -26,7 +26,7 @@ use std::ops::ControlFlow;
 pub(crate) struct ShowArgs {
     /// Output format. `jsonpath=TEMPLATE` is as in `kubectl get`
     #[arg(short, long, value_parser = FormatParser, default_value = "table")]
-    output: ObjectFormat,
+    pub(super) output: ObjectFormat,
     /// Leave out what belongs to the old object, such as its uid and status: for `kubectl create` and `kubectl diff`
     #[arg(long)]
     clean: bool,

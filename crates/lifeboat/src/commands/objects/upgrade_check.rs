@@ -226,6 +226,7 @@ fn see_earlier(check: &mut Check, changes: &Changes, pieces: &Pieces<'_>) -> any
             let prefix = format!("{root}{resource}/").into_bytes();
             changes.each(&prefix, (since, Timestamp::MAX), &mut |change| {
                 let one = Found {
+                    lease: change.lease,
                     key: change.key,
                     revision: change.revision,
                     value: change.value.unwrap_or_default(),

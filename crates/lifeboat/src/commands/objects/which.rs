@@ -49,8 +49,8 @@ pub(crate) struct WhenArgs {
     /// The moment: 1h (ago), yesterday, "yesterday 22:00", "2026-12-20 22:00", 2026-12-20T22:00:00Z, or before-deletion [default: the newest known state]
     #[arg(long, value_name = "WHEN")]
     pub(crate) at: Option<String>,
-    /// The state at a revision of etcd. `put-back --undo` asks for it
-    #[arg(long, value_name = "N", hide = true, conflicts_with = "at")]
+    /// The state at a revision of etcd
+    #[arg(long, value_name = "N", conflicts_with = "at")]
     pub(crate) at_revision: Option<i64>,
 }
 

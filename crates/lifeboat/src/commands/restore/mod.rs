@@ -1,11 +1,14 @@
 //! `etcd-lifeboat restore`.
 
+mod newest;
+
 use crate::cli::exit_code;
 use crate::cli::flags::bump::{BumpArgs, parse_bump};
 use crate::cli::flags::moment::MomentArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::Bar;
-use crate::cli::source::SourceArgs;
+use crate::cli::runtime::runtime;
+use crate::cli::source::{Source, SourceArgs};
 use backup_plan::logbook::Event;
 use backup_plan::logbook::event::{Restore, short};
 use backup_plan::restore::etcd_version::EtcdVersion;
@@ -16,15 +19,18 @@ use backup_plan::restore::token::RestoreId;
 use backup_store::logbook::note_in;
 use backup_store::repository::DEFAULT_ROOT;
 use backup_store::restore::{
-    Chosen, Identity, Placing, Plan, Proof, RestoreError, RestorePoint, RestoreSettings, Wanted,
-    Witnesses, one_before, plan, prove_source, raise_snapshot, random_id, restore,
+    Accepted, ChoiceError, Chosen, Identity, LATEST, OldMember, Placing, Plan, Proof, RestoreError,
+    RestorePoint, RestoreSettings, Wanted, Witnesses, caveats, is_locked, one_before, plan,
+    raise_snapshot, random_id, restore,
 };
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kubernetes_objects::encryption::EncryptedResources;
+use recovery::Node;
 use serde::Serialize;
 use shell_command::{ShellCommand, quote};
 use std::ffi::OsString;
+use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -55,7 +61,11 @@ Examples:
 Exit codes: 0 restored, 1 not restored, 2 wrong usage.")]
 pub(crate) struct Args {
     /// Name of a backup, `latest`, backup directory, snapshot file, or the URL of copies off the node
-    snapshot: OsString,
+    #[arg(required_unless_present = "newest")]
+    snapshot: Option<OsString>,
+    /// Restore the newest recoverable state: the best of the backups, the change log and the database in --replaces
+    #[arg(long, conflicts_with_all = ["snapshot", "moment", "to_revision", "restore_id"])]
+    newest: bool,
     /// Data directory to make; it must not exist, or be empty [default: NAME.etcd]
     #[arg(long, value_name = "DIR", conflicts_with = "to_snapshot")]
     data_dir: Option<PathBuf>,
@@ -123,14 +133,14 @@ struct RestoreResult {
     member_id: String,
     revision: i64,
     took_ms: u64,
-    snapshot: PathBuf,
+    snapshot: String,
     /// The copy off the node that was restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     url: Option<String>,
     /// The last revision that is restored, if it is later than the snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     to_revision: Option<i64>,
-    data_dir: PathBuf,
+    data_dir: String,
     token: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     restore_id: Option<String>,
@@ -150,7 +160,7 @@ struct RestoreResult {
     encryption: Vec<EncryptedResources>,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
+pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     let usage = |problem: String| {
         output::error(&problem);
         Ok(exit_code::USAGE)
@@ -163,23 +173,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         Ok(moment) => moment,
         Err(problem) => return usage(problem),
     };
-    // A copy off the node is brought to the disk that it is restored on.
-    let data_dir = args.data_dir();
-    let place = args.to_snapshot.as_ref().unwrap_or(&data_dir);
-    let beside = place.parent().filter(|dir| dir.is_dir());
-    let beside = beside.unwrap_or(Path::new("."));
-    let (source, found) = args
-        .source
-        .find_at(&args.snapshot, &args.backup_path, beside, moment)?;
+    let (source, point) = args.find(moment)?;
     let chosen = &source.chosen;
-    if let Some(latest) = &chosen.latest {
-        output::note(&latest.reason);
-    }
-    if let Some(found) = &found {
-        let rows = found.rows(&TimeZone::system());
-        output::note(output::table(["MOMENT", ""], rows).trim_end());
-    }
-    let point = found.and_then(|found| found.point);
     if args.to_snapshot.is_some() {
         return to_snapshot(&args, chosen, (moment, point), bump);
     }
@@ -203,8 +198,21 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if let Identity::Token(_) = settings.identity {
         bar.print("warning: members with this token that were restored from another snapshot would form a cluster that serves different data");
     }
+    if let Some(warning) = second_cluster(&args.backup_path, &plan) {
+        bar.print(&output::one_line(&warning));
+    }
+    // --newest has already shown them.
+    let caveats = (!args.newest).then(|| caveats(plan.source(), &bar));
+    for caveat in caveats.iter().flatten().flatten() {
+        bar.print(&output::one_line(&format!("note: {caveat}")));
+    }
     let (proof, restored) = match args.plan {
-        true => (prove_source(&plan, &bar).map_err(other)?, None),
+        true => {
+            // Damage to the backup also breaks the change log's replay, and is the better explanation.
+            let proof = plan.prove_source(&bar).map_err(other)?;
+            caveats.transpose()?;
+            (proof, None)
+        }
         false => {
             let restored = restore(&plan, now, &bar).map_err(other)?;
             log(&args.backup_path, &plan);
@@ -221,10 +229,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         member_id: format!("{:x}", plan.member_id),
         revision: plan.revision(),
         took_ms: started.elapsed().as_millis() as u64,
-        snapshot: plan.source().path.clone(),
+        snapshot: plan.source().path.display().to_string(),
         url: source.url.clone(),
         to_revision: plan.settings.point.as_ref().map(|point| point.revision),
-        data_dir: plan.settings.data_dir.clone(),
+        data_dir: plan.settings.data_dir.display().to_string(),
         token: plan.token.clone(),
         restore_id,
         etcd_version: plan.etcd_version.to_string(),
@@ -248,6 +256,22 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     output::print(&text);
     Ok(exit_code::DONE)
+}
+
+/// A warning if this machine is configured as a member of a cluster that still has a quorum.
+fn second_cluster(backup_path: &Path, plan: &Plan) -> Option<String> {
+    // A name lookup that hangs must not delay the restore.
+    let runtime = ManuallyDrop::new(runtime().ok()?);
+    let node = runtime.block_on(Node::read(backup_path, (None, None), None));
+    let members = plan.facts.membership.as_ref();
+    let members = members.map_or(&[][..], |all| &all.members);
+    let peers = runtime.block_on(recovery::peers_with_quorum(&node.ok()?, members));
+    (!peers.is_empty()).then(|| {
+        format!(
+            "warning: the other members of this machine's cluster still have a quorum ({}). Starting etcd from the restored data creates a second cluster. To replace only this member, run `etcd-lifeboat cluster-restore --join` instead",
+            peers.join(", ")
+        )
+    })
 }
 
 /// Who restores at night should not have to look for another backup.
@@ -285,21 +309,17 @@ fn for_people(plan: &Plan, result: &RestoreResult) -> String {
         Some(Target { reason, .. }) => format!("{}: {reason}", result.revision),
     };
     let placed = match result.placed {
-        None => format!("{} (not made: --plan)", result.data_dir.display()),
+        None => format!("{} (not made: --plan)", result.data_dir),
         Some(Placing::Clone) => format!(
             "{}; it shares blocks with the snapshot until they change",
-            result.data_dir.display()
+            result.data_dir
         ),
-        Some(Placing::Copy) => result.data_dir.display().to_string(),
+        Some(Placing::Copy) => result.data_dir.clone(),
     };
     let mut rows = vec![
         [
             "snapshot".to_string(),
-            format!(
-                "{}, {}",
-                result.snapshot.display(),
-                result.proof.description()
-            ),
+            format!("{}, {}", result.snapshot, result.proof.description()),
         ],
         ["data directory".into(), placed],
         ["etcd".into(), format!("{} or later", result.etcd_version)],
@@ -356,7 +376,7 @@ fn to_snapshot(
     let Some(out) = &args.to_snapshot else {
         return Ok(exit_code::USAGE);
     };
-    if bump == Bump::None && moment.is_none() {
+    if bump == Bump::None && moment.is_none() && !args.newest {
         output::error(
             "--to-snapshot needs --bump-revision, --bump-to-revision, --to or --to-revision: without it the snapshot would be the same",
         );
@@ -365,6 +385,11 @@ fn to_snapshot(
     let bar = Bar::new();
     let mut source = backup_store::restore::Source::open(&chosen.path)?;
     source.point = point;
+    // An error comes again when the snapshot is written.
+    let caveats = (!args.newest).then(|| caveats(&source, &bar));
+    for caveat in caveats.iter().flatten().flatten() {
+        bar.print(&output::one_line(&format!("note: {caveat}")));
+    }
     let (made, target) = raise_snapshot(
         &source,
         out,
@@ -400,6 +425,55 @@ impl Args {
     fn data_dir(&self) -> PathBuf {
         let default = || format!("{}.etcd", self.name).into();
         self.data_dir.clone().unwrap_or_else(default)
+    }
+
+    /// What to restore, and the point in time that it is rolled forward to.
+    fn find(&mut self, moment: Option<Wanted>) -> anyhow::Result<(Source, Option<RestorePoint>)> {
+        // An off-site backup is downloaded to the disk that it is restored on.
+        let data_dir = self.data_dir();
+        let place = self.to_snapshot.as_ref().unwrap_or(&data_dir);
+        let beside = place.parent().filter(|dir| dir.is_dir());
+        let beside = beside.unwrap_or(Path::new(".")).to_path_buf();
+        let Some(snapshot) = &self.snapshot else {
+            return self.find_newest(&beside);
+        };
+        let root = &self.backup_path;
+        let (source, found) = self.source.find_at(snapshot, root, &beside, moment)?;
+        if let Some(latest) = &source.chosen.latest {
+            output::note(&latest.reason);
+        }
+        if let Some(found) = &found {
+            let rows = found.rows(&TimeZone::system());
+            output::note(output::table(["MOMENT", ""], rows).trim_end());
+        }
+        Ok((source, found.and_then(|found| found.point)))
+    }
+
+    fn find_newest(&mut self, beside: &Path) -> anyhow::Result<(Source, Option<RestorePoint>)> {
+        let root = &self.backup_path;
+        let latest = match self.source.find(LATEST, root, beside) {
+            Ok(latest) => Some(latest.chosen.path),
+            Err(error) if error.is::<ChoiceError>() => None,
+            Err(error) => return Err(error),
+        };
+        let wal_dir = self.replaced_wal_dir.as_deref();
+        let replaced = self.replaces.as_deref().map(|data_dir| (data_dir, wal_dir));
+        if let Some((path, _)) = replaced.filter(|(data_dir, _)| is_locked(data_dir)) {
+            return Err(RestoreError::EtcdRuns { path: path.into() }.into());
+        }
+        let accepted = Accepted {
+            etcd_version: self.etcd_version.as_deref().map(str::parse).transpose()?,
+            skip_hash_check: false,
+            allow_corrupt_alarm: self.allow_corrupt_alarm,
+        };
+        let newest = newest::find(root, latest.as_deref(), replaced, accepted)?;
+        let source = self.source.find(&newest.path, root, beside)?;
+        self.skip_hash_check = newest.is_database;
+        // The table has said what is wrong with it, and it cannot show which revisions were reached.
+        if replaced.is_some_and(|(data_dir, wal_dir)| OldMember::read(data_dir, wal_dir).is_err()) {
+            (self.replaces, self.replaced_wal_dir) = (None, None);
+        }
+        Ok((source, newest.point))
     }
 
     fn witnesses(&self, chosen: &Chosen) -> Witnesses {

@@ -1,0 +1,215 @@
+//! What a node can restore from, and which of these options loses the least data.
+
+use jiff::Timestamp;
+use serde::Serialize;
+use std::fmt;
+
+/// Where the data of a recovery option comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(tag = "source", rename_all = "kebab-case")]
+pub enum RecoverySource {
+    /// The member's database, with the rest of its WAL replayed.
+    DatabaseAndWal,
+    /// The same with a damaged WAL, as far as it can be read.
+    DatabaseAndPartialWal,
+    Database,
+    Backup {
+        backup: String,
+    },
+    /// A backup, rolled forward.
+    BackupAndChangeLog {
+        backup: String,
+        /// The number of the history in the change log.
+        #[serde(skip)]
+        history: u64,
+    },
+}
+
+/// The result of validating a recovery option.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(tag = "status", content = "reason", rename_all = "kebab-case")]
+pub enum Verdict {
+    /// Every key is covered by a checksum, or matches a source that has checksums.
+    Verified,
+    /// It can be restored, but nothing confirms its keys. bbolt has no checksums on data pages.
+    Unverified(String),
+    /// It can be restored on request, but it is not part of the history of the backups: the database
+    /// is corrupt, or etcd was emptied or restored since.
+    Diverged(String),
+    /// A restore would refuse it or fail.
+    Rejected(String),
+    /// It cannot be the best option, so the remaining checks were skipped.
+    Superseded,
+}
+
+/// One way to recover. Scripts depend on its JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RecoveryOption {
+    #[serde(flatten)]
+    pub source: RecoverySource,
+    /// The recovery point: the last revision that is restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<i64>,
+    /// When the cluster was at that revision, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<Timestamp>,
+    #[serde(flatten)]
+    pub verdict: Verdict,
+    /// How the restored state can differ from the cluster at that revision.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub caveats: Vec<String>,
+}
+
+impl RecoverySource {
+    /// The name of the backup. `None` for the member's own files.
+    #[must_use]
+    pub fn backup(&self) -> Option<&str> {
+        match self {
+            Self::Backup { backup } | Self::BackupAndChangeLog { backup, .. } => Some(backup),
+            Self::DatabaseAndWal | Self::DatabaseAndPartialWal | Self::Database => None,
+        }
+    }
+
+    /// Decides between equal revisions. Changes to users, roles and leases create no revision, and
+    /// only the member's own files have the newest ones.
+    fn completeness(&self) -> u8 {
+        match self {
+            Self::DatabaseAndWal | Self::DatabaseAndPartialWal => 3,
+            Self::Database => 2,
+            Self::Backup { .. } => 1,
+            Self::BackupAndChangeLog { .. } => 0,
+        }
+    }
+}
+
+impl fmt::Display for RecoverySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DatabaseAndWal => f.write_str("database + WAL"),
+            Self::DatabaseAndPartialWal => f.write_str("database + readable part of the WAL"),
+            Self::Database => f.write_str("database alone"),
+            Self::Backup { backup } => write!(f, "backup {backup}"),
+            Self::BackupAndChangeLog { backup, .. } => write!(f, "backup {backup} + change log"),
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Verified => f.write_str("verified"),
+            Self::Unverified(reason) => write!(f, "unverified: {reason}"),
+            Self::Diverged(reason) => write!(f, "diverged: {reason}"),
+            Self::Rejected(reason) => write!(f, "rejected: {reason}"),
+            Self::Superseded => f.write_str("not needed"),
+        }
+    }
+}
+
+impl RecoveryOption {
+    #[must_use]
+    pub fn new(source: RecoverySource, revision: Option<i64>, verdict: Verdict) -> Self {
+        RecoveryOption {
+            source,
+            revision,
+            time: None,
+            verdict,
+            caveats: Vec::new(),
+        }
+    }
+
+    /// Whether it may be chosen automatically.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        matches!(self.verdict, Verdict::Verified | Verdict::Unverified(_))
+    }
+
+    /// A higher rank is better.
+    #[must_use]
+    pub fn rank(&self) -> (Option<i64>, bool, u8) {
+        let is_verified = self.verdict == Verdict::Verified;
+        (self.revision, is_verified, self.source.completeness())
+    }
+
+    /// The revision, and its time if that is known.
+    #[must_use]
+    pub fn recovery_point(&self) -> String {
+        match (self.revision, self.time) {
+            (Some(revision), Some(time)) => format!("revision {revision}, {time:.0}"),
+            (Some(revision), None) => format!("revision {revision}"),
+            (None, _) => "unknown".into(),
+        }
+    }
+}
+
+/// The valid option with the newest recovery point.
+#[must_use]
+pub fn best(options: &[RecoveryOption]) -> Option<&RecoveryOption> {
+    // Of equal options the first wins, and backups are listed newest first.
+    let valid = options.iter().rev().filter(|option| option.is_valid());
+    valid.max_by_key(|option| option.rank())
+}
+
+/// What is lost by restoring `chosen`. `logged` is the last revision that the change log should have.
+#[must_use]
+pub fn data_loss(chosen: &RecoveryOption, all: &[RecoveryOption], logged: Option<i64>) -> String {
+    let revision = chosen.revision.unwrap_or_default();
+    // The revision of a database that failed its checks may itself be corrupt.
+    let is_credible =
+        |option: &&RecoveryOption| option.is_valid() || option.source.backup().is_some();
+    let known = all.iter().filter(is_credible).map(|option| option.revision);
+    let mut text = format!("every change after revision {revision}");
+    match known.chain([logged]).flatten().max() {
+        Some(known) if known > revision => {
+            text += &format!("; the cluster had reached at least revision {known}");
+        }
+        _ => text += "; whether there were any is unknown",
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup(name: &str, revision: i64, verdict: Verdict) -> RecoveryOption {
+        let backup = name.into();
+        RecoveryOption::new(RecoverySource::Backup { backup }, Some(revision), verdict)
+    }
+
+    fn database(revision: i64, verdict: Verdict) -> RecoveryOption {
+        RecoveryOption::new(RecoverySource::Database, Some(revision), verdict)
+    }
+
+    #[test]
+    fn the_newest_valid_option_wins_and_a_verified_one_breaks_a_tie() {
+        let why = String::new;
+        for (member, wins) in [
+            (database(11, Verdict::Unverified(why())), true),
+            (database(10, Verdict::Verified), true),
+            (database(10, Verdict::Unverified(why())), false),
+            (database(99, Verdict::Diverged(why())), false),
+            (database(99, Verdict::Rejected(why())), false),
+        ] {
+            let all = [
+                member,
+                backup("new", 10, Verdict::Verified),
+                backup("old", 10, Verdict::Verified),
+            ];
+            assert_eq!(best(&all), Some(&all[usize::from(!wins)]), "{:?}", all[0]);
+        }
+        assert_eq!(best(&[database(5, Verdict::Superseded)]), None);
+    }
+
+    #[test]
+    fn the_loss_names_the_newest_credible_revision() {
+        let all = [
+            database(9000, Verdict::Diverged(String::new())),
+            backup("new", 20, Verdict::Rejected(String::new())),
+            backup("old", 10, Verdict::Verified),
+        ];
+        assert!(data_loss(&all[2], &all, None).ends_with("at least revision 20"));
+        assert!(data_loss(&all[2], &all, Some(25)).ends_with("at least revision 25"));
+        assert!(data_loss(&all[2], &all[2..], Some(10)).ends_with("unknown"));
+    }
+}

@@ -1,0 +1,78 @@
+//! Reads and writes single keys.
+
+use super::api::kv_client::KvClient;
+use super::{MemberClient, MemberError, api};
+use prost::Message;
+use std::time::Duration;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same as the largest value in the change log, with room for its key.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
+
+/// The current state of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LiveKey {
+    pub value: Vec<u8>,
+    pub mod_revision: i64,
+    /// 0 if it has none.
+    pub lease: i64,
+}
+
+impl MemberClient {
+    /// A linearizable read. `None` if the key does not exist.
+    pub async fn get(&self, key: &[u8]) -> Result<Option<LiveKey>, MemberError> {
+        let range = api::RangeRequest {
+            key: key.into(),
+            ..api::RangeRequest::default()
+        };
+        let client = KvClient::new(self.channel.clone());
+        let mut client = client.max_decoding_message_size(MAX_RESPONSE_BYTES);
+        let answer = client.range(self.request(range, REQUEST_TIMEOUT));
+        let answer = self.answered("a read", REQUEST_TIMEOUT, answer).await?;
+        let found = answer.map_err(|status| self.refused(status))?.into_inner();
+        let decoded = found
+            .kvs
+            .first()
+            .map(|kv| api::KeyValue::decode(kv.as_slice()));
+        let decoded = decoded.transpose().map_err(|error| MemberError::Endpoint {
+            endpoint: self.endpoint.clone(),
+            problem: error.to_string(),
+        })?;
+        Ok(decoded.map(|kv| LiveKey {
+            value: kv.value,
+            mod_revision: kv.mod_revision,
+            lease: kv.lease,
+        }))
+    }
+
+    /// Writes a key if its last change is still `mod_revision`, which is 0 for a key that must not
+    /// exist. Returns whether it was written.
+    pub async fn put_if_unchanged(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        mod_revision: i64,
+    ) -> Result<bool, MemberError> {
+        const MOD: i32 = 2;
+        let txn = api::TxnRequest {
+            compare: vec![api::Compare {
+                target: MOD,
+                key: key.into(),
+                mod_revision: Some(mod_revision),
+            }],
+            success: vec![api::RequestOp {
+                request_put: Some(api::PutRequest {
+                    key: key.into(),
+                    value: value.into(),
+                }),
+            }],
+        };
+        let mut client = KvClient::new(self.channel.clone());
+        let answer = client.txn(self.request(txn, REQUEST_TIMEOUT));
+        let answer = self.answered("a write", REQUEST_TIMEOUT, answer).await?;
+        Ok(answer
+            .map_err(|status| self.refused(status))?
+            .into_inner()
+            .succeeded)
+    }
+}

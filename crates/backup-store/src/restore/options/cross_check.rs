@@ -1,0 +1,165 @@
+//! Checks a member's database against sources that have checksums. bbolt has none on its data pages,
+//! so a flipped bit in a value passes every structural check.
+//!
+//! A database is verified if the newest backup with the WAL replayed onto it has the same keys.
+//! Failing that, it is at least compared with what the backup and the change log do cover.
+
+use crate::change_log::ChangeLog;
+use crate::disk::scratch_file;
+use crate::progress::Monitor;
+use crate::restore::log_files::LogFiles;
+use crate::restore::source::Source;
+use backup_plan::restore::options::Verdict;
+use change_log::{Database, SegmentName, has_same_past};
+use etcd_file::finding::printable;
+use etcd_file::keyspace::{
+    Fingerprints, KeyState, LiveKeys, Replayed, SortedKeys, read, replay_up_to,
+};
+use std::error::Error;
+use std::path::Path;
+
+type Checked<T> = Result<T, Box<dyn Error>>;
+
+/// A verified backup, and the intact part of the change log after it.
+pub(super) struct Reference {
+    pub(super) source: Source,
+    pub(super) revision: i64,
+    pub(super) log: ChangeLog,
+    pub(super) segments: Vec<SegmentName>,
+}
+
+impl Reference {
+    /// Judges a database that is at `revision`.
+    pub(super) fn cross_check(
+        &self,
+        (database, revision): (&Source, i64),
+        wal_dir: &Path,
+        monitor: &dyn Monitor,
+    ) -> Verdict {
+        if revision < self.revision {
+            return Verdict::Superseded;
+        }
+        self.compare((database, revision), wal_dir, monitor)
+            .unwrap_or_else(|error| {
+                Verdict::Unverified(format!("it cannot be compared with the backup: {error}"))
+            })
+    }
+
+    fn compare(
+        &self,
+        (database, revision): (&Source, i64),
+        wal_dir: &Path,
+        monitor: &dyn Monitor,
+    ) -> Checked<Verdict> {
+        let mut fingerprints = Fingerprints::default();
+        let mut keys_of = |source: &Source| {
+            monitor.step("compare", source.data_bytes);
+            let (data, progress) = (source.data(), &mut |bytes| monitor.advance(bytes));
+            read(&data, &mut fingerprints, &scratch_file::create, progress)
+        };
+        let (own, of_backup) = (keys_of(database)?, keys_of(&self.source)?);
+        let log = LogFiles::open(wal_dir).ok();
+        let segments = log.as_ref().map_or_else(Vec::new, LogFiles::segments);
+        let backup = self.source.data();
+        let scratch = &scratch_file::create;
+        let replayed = replay_up_to(
+            revision,
+            &backup,
+            &of_backup,
+            &segments,
+            &mut fingerprints,
+            scratch,
+        );
+        let obstacle = match replayed {
+            Ok((replayed, _)) if replayed.revision == revision => {
+                let differs = first_difference(&own, LiveKeys::of(&of_backup, &replayed))?;
+                return Ok(differs.map_or(Verdict::Verified, |key| {
+                    diverged(&key, "the backup and the WAL")
+                }));
+            }
+            Ok((
+                Replayed {
+                    stopped: Some(stopped),
+                    ..
+                },
+                _,
+            )) => stopped.reason,
+            Ok(_) => "the WAL does not have all of them".into(),
+            Err(error) => error.to_string(),
+        };
+        if let Some(verdict) = self.contradiction(database, &own, &of_backup)? {
+            return Ok(verdict);
+        }
+        Ok(Verdict::Unverified(format!(
+            "it does not contradict the backup or the change log, but the changes after revision {} cannot be confirmed: {obstacle}",
+            self.revision
+        )))
+    }
+
+    fn contradiction(
+        &self,
+        database: &Source,
+        own: &SortedKeys,
+        of_backup: &SortedKeys,
+    ) -> Checked<Option<Verdict>> {
+        let nothing = Replayed::default();
+        let (mut own, mut of_backup) = (
+            LiveKeys::of(own, &nothing),
+            LiveKeys::of(of_backup, &nothing),
+        );
+        let mut earlier = next_key(&mut of_backup)?;
+        // An etcd that was emptied and has since passed the backup's revision shares no key with it.
+        let mut is_related = earlier.is_none();
+        while let Some(key) = next_key(&mut own)? {
+            while earlier.as_ref().is_some_and(|one| one.key < key.key) {
+                earlier = next_key(&mut of_backup)?;
+            }
+            if key.create_revision.min(key.mod_revision.main) > self.revision {
+                continue;
+            }
+            let is_unchanged = key.mod_revision.main <= self.revision;
+            let fits = earlier.as_ref().is_some_and(|one| {
+                let is_same_key =
+                    (&one.key, one.create_revision) == (&key.key, key.create_revision);
+                is_same_key && (!is_unchanged || one.is_same_version(&key))
+            });
+            if !fits {
+                return Ok(Some(diverged(&key.key, "the backup")));
+            }
+            is_related = true;
+        }
+        let (data, backup) = (database.data(), self.source.data());
+        let database = Database::open(&data)?;
+        if !is_related && has_same_past(&database, &Database::open(&backup)?)? != Some(true) {
+            let reason = "it has nothing in common with the backup, so etcd may have been emptied";
+            return Ok(Some(Verdict::Diverged(reason.into())));
+        }
+        let (history, _) = self.log.history_of(self.segments.iter());
+        Ok(history.contradiction(&database)?.map(|revision| {
+            Verdict::Diverged(format!("revision {revision} differs from the change log"))
+        }))
+    }
+}
+
+fn diverged(key: &[u8], from: &str) -> Verdict {
+    Verdict::Diverged(format!("the key {} differs from {from}", printable(key)))
+}
+
+/// Skips the empty key, which marks a revision bump and is invisible to clients.
+fn next_key(keys: &mut LiveKeys<'_>) -> Checked<Option<KeyState>> {
+    Ok(match keys.next()? {
+        Some(marker) if marker.key.is_empty() => keys.next()?,
+        next => next,
+    })
+}
+
+fn first_difference(own: &SortedKeys, mut expected: LiveKeys<'_>) -> Checked<Option<Vec<u8>>> {
+    let nothing = Replayed::default();
+    let mut own = LiveKeys::of(own, &nothing);
+    loop {
+        match (next_key(&mut own)?, next_key(&mut expected)?) {
+            (Some(one), Some(other)) if one.key == other.key && one.is_same_version(&other) => {}
+            (one, other) => return Ok(one.into_iter().chain(other).map(|one| one.key).min()),
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! A member's own files as recovery options.
+
+use super::cross_check::Reference;
+use crate::disk::durable_file;
+use crate::disk::hidden_dir::HiddenDir;
+use crate::progress::Monitor;
+use crate::restore::error::RestoreError;
+use crate::restore::old_data_dir::wal_dir_of;
+use crate::restore::plan::Accepted;
+use crate::restore::source::Source;
+use crate::restore::survivor::{Survived, Survivor};
+use backup_plan::restore::options::RecoverySource::{
+    Database, DatabaseAndPartialWal, DatabaseAndWal,
+};
+use backup_plan::restore::options::{RecoveryOption, Verdict};
+use std::path::{Path, PathBuf};
+
+/// A data directory. Nothing in its `member` directory is changed.
+pub struct MemberFiles<'m> {
+    pub data_dir: &'m Path,
+    /// The WAL directory, if it is not in the data directory.
+    pub wal_dir: Option<&'m Path>,
+    /// Provides the etcd binary, and may copy it into the directory that it is given.
+    pub etcd: &'m dyn Fn(&Path) -> Result<PathBuf, String>,
+}
+
+/// Space for a replay, on the filesystem that the restore will use for its own.
+struct Workspace(HiddenDir);
+
+impl Drop for Workspace {
+    fn drop(&mut self) {
+        // The next one removes what is left.
+        let _ = durable_file::remove_dir(&self.0.path);
+    }
+}
+
+impl MemberFiles<'_> {
+    pub(super) fn options(
+        &self,
+        reference: Option<&Reference>,
+        accepted: Accepted,
+        monitor: &dyn Monitor,
+    ) -> Vec<RecoveryOption> {
+        let rejected =
+            |source, reason| RecoveryOption::new(source, None, Verdict::Rejected(reason));
+        let survivor = match Survivor::open(self.data_dir, self.wal_dir, accepted, monitor) {
+            Ok(survivor) => survivor,
+            Err(error) => return vec![rejected(Database, error.reason())],
+        };
+        let judge = |database: &Path, revision| -> Result<Verdict, RestoreError> {
+            let source = Source::open(database)?;
+            if database != survivor.database() {
+                accepted.without_hash().verify(&source, monitor)?;
+            }
+            let wal_dir = wal_dir_of(self.data_dir, self.wal_dir);
+            Ok(match reference {
+                Some(reference) => reference.cross_check((&source, revision), &wal_dir, monitor),
+                None => Verdict::Unverified("there is no valid backup to compare it with".into()),
+            })
+        };
+        let judge = |database: &Path, revision| {
+            judge(database, revision).unwrap_or_else(|error| Verdict::Rejected(error.reason()))
+        };
+        let mut options = Vec::new();
+        let mut needs_database_alone = true;
+        match self.replayed(&survivor, monitor) {
+            Err(error) => options.push(rejected(DatabaseAndWal, error.reason())),
+            Ok((survived, _workspace)) => {
+                let problem = survived.wal_problem.clone();
+                let source = problem
+                    .as_ref()
+                    .map_or(DatabaseAndWal, |_| DatabaseAndPartialWal);
+                options.extend(problem.map(|problem| rejected(DatabaseAndWal, problem)));
+                if survived.replayed_entries > 0 || source == DatabaseAndWal {
+                    let verdict = judge(&survived.db, survived.revision);
+                    let option = RecoveryOption {
+                        caveats: caveats(&survived),
+                        ..RecoveryOption::new(source, Some(survived.revision), verdict)
+                    };
+                    needs_database_alone = survived.replayed_entries > 0 && !option.is_valid();
+                    options.push(option);
+                }
+            }
+        }
+        if needs_database_alone {
+            let verdict = judge(survivor.database(), survivor.revision);
+            options.push(RecoveryOption::new(
+                Database,
+                Some(survivor.revision),
+                verdict,
+            ));
+        }
+        options
+    }
+
+    fn replayed(
+        &self,
+        survivor: &Survivor,
+        monitor: &dyn Monitor,
+    ) -> Result<(Survived, Workspace), RestoreError> {
+        let dir = HiddenDir::create(self.data_dir, "", "lifeboat-replay-", str::is_empty);
+        let dir = Workspace(dir.map_err(RestoreError::io("create a directory in", self.data_dir))?);
+        let path = &dir.0.path;
+        let survived = survivor.collect(&path.join("data"), &|| (self.etcd)(path), monitor)?;
+        Ok((survived, dir))
+    }
+}
+
+fn caveats(survived: &Survived) -> Vec<String> {
+    let count = survived.maybe_unconfirmed_entries;
+    let text = format!(
+        "WAL entries that are restored although no client may have received an answer to them: {count}"
+    );
+    Vec::from_iter((count > 0).then_some(text))
+}

@@ -1,0 +1,40 @@
+//! Why a restore refuses an intact database. Backups are flagged by the same rule.
+
+use etcd_file::new_cluster::Facts;
+
+/// A state of the cluster that must not be carried into a new one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// The IDs of the members, in hex.
+    #[error("it has a CORRUPT alarm of member {}, whose data differed from that of the other members", .0.join(", "))]
+    CorruptAlarm(Vec<String>),
+    #[error("its cluster was being downgraded to etcd {0}, and etcd would continue the downgrade")]
+    Downgrade(String),
+}
+
+impl Refusal {
+    #[must_use]
+    pub fn of(facts: &Facts) -> Option<Self> {
+        Self::corrupt_alarm(facts).or_else(|| Self::downgrade(facts))
+    }
+
+    pub(super) fn corrupt_alarm(facts: &Facts) -> Option<Self> {
+        let members: Vec<_> = facts.corrupt.iter().map(|id| format!("{id:x}")).collect();
+        (!members.is_empty()).then_some(Refusal::CorruptAlarm(members))
+    }
+
+    #[must_use]
+    pub fn downgrade(facts: &Facts) -> Option<Self> {
+        facts.downgrade.clone().map(Refusal::Downgrade)
+    }
+
+    pub(super) fn advice(&self) -> &'static str {
+        match self {
+            Refusal::CorruptAlarm(_) => {
+                "use a backup from before the alarm, or restore this data anyway with --allow-corrupt-alarm"
+            }
+            Refusal::Downgrade(_) => "use a backup from before or after the downgrade",
+        }
+    }
+}

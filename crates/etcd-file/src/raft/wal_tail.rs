@@ -1,0 +1,263 @@
+//! The tail of a WAL: the entries after the last one that a database has applied.
+
+use super::wal_reader::{Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal, segment_name};
+
+/// `EntryConfChangeV2` in `raftpb/raft.proto`.
+const LAST_ENTRY_KIND: u64 = 2;
+const SCANNED_BYTES: usize = 256 << 10;
+
+/// Why a WAL may have had more entries than its tail.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TailProblem {
+    /// A record is corrupt, or a segment is missing.
+    #[error(transparent)]
+    Unreadable(#[from] WalError),
+    /// Entries are missing.
+    #[error("the WAL continues with entry {next} after entry {last}, so part of it is missing")]
+    Gap {
+        /// The index before the gap.
+        last: u64,
+        /// The index after it.
+        next: u64,
+    },
+    /// The database is ahead of the WAL.
+    #[error(
+        "the WAL ends with entry {last}, but the database has applied entry {applied}, so the WAL is truncated or belongs to another database"
+    )]
+    EndsEarly {
+        /// The last index in the WAL.
+        last: u64,
+        /// The last index in the database.
+        applied: u64,
+    },
+    /// A crash during a write leaves this, and so does a zeroed block.
+    #[error("{segment}: there is unreadable data after offset {offset_bytes}")]
+    DataAfterEnd {
+        /// The name of the segment.
+        segment: String,
+        /// Where its last readable record ends.
+        offset_bytes: u64,
+    },
+}
+
+/// The entries that continue a database without a gap, as far as the WAL can be read.
+///
+/// A readable prefix of a WAL is what the disk held at some earlier time, so replaying it gives a
+/// state that the member could have reached after a crash at that time.
+pub struct WalTail<'t, 's> {
+    segments: &'t [Segment<'s>],
+    applied: u64,
+    /// The position of each entry among all entry records, and its term. A new leader can replace
+    /// entries, and the later record then counts.
+    entries: Vec<(u64, u64)>,
+    /// The last of these entries that is known to be committed.
+    commit: u64,
+    /// `None` if the WAL is intact.
+    pub problem: Option<TailProblem>,
+}
+
+impl<'t, 's> WalTail<'t, 's> {
+    /// Finds the entries after `applied`. Like etcd, it ignores older segments (`searchIndex` in
+    /// `server/storage/wal/util.go`), so damage to them does not matter.
+    #[must_use]
+    pub fn after(segments: &'t [Segment<'s>], applied: u64) -> Self {
+        let first_index = |segment: &Segment<'_>| segment_name(&segment.name).map_or(0, |n| n.1);
+        let start = segments
+            .iter()
+            .rposition(|segment| first_index(segment) <= applied.saturating_add(1));
+        let segments = segments.get(start.unwrap_or(0)..).unwrap_or_default();
+        let mut tail = WalTail {
+            segments,
+            applied,
+            entries: Vec::new(),
+            commit: 0,
+            problem: None,
+        };
+        let mut last = segments.first().map_or(0, first_index).saturating_sub(1);
+        let mut position = 0;
+        let end = read_wal(segments, &mut |record| match record {
+            WalRecord::Entry(entry) => {
+                position += 1;
+                last = entry.index;
+                tail.take_entry(position, &entry)
+            }
+            WalRecord::State { commit, .. } => {
+                tail.commit = tail.commit.max(commit.min(tail.last_index()));
+                Ok(())
+            }
+            WalRecord::Snapshot { index, term, .. } => {
+                last = last.max(index);
+                tail.take_snapshot(index, term)
+            }
+            WalRecord::Metadata { .. } => Ok(()),
+        });
+        if tail.problem.is_none() {
+            tail.problem = match end {
+                Err(error) => Some(error.into()),
+                Ok(end) => data_after(segments.last(), end),
+            };
+        }
+        if last < applied && !matches!(tail.problem, Some(TailProblem::Unreadable(_))) {
+            tail.problem = Some(TailProblem::EndsEarly { last, applied });
+        }
+        tail
+    }
+
+    fn take_entry(&mut self, position: u64, entry: &WalEntry<'_>) -> Result<(), String> {
+        // The checksum of a record does not cover its type, so this can be another record.
+        if entry.kind > LAST_ENTRY_KIND || !entry.is_request() && entry.data.is_empty() {
+            return Err(format!("entry {} has an invalid type", entry.index));
+        }
+        if entry.index > self.last_index().saturating_add(1) {
+            return self.stop_at_gap(entry.index);
+        }
+        let kept = entry.index.saturating_sub(self.applied).checked_sub(1);
+        self.entries.truncate(kept.unwrap_or(0) as usize);
+        self.entries.extend(kept.map(|_| (position, entry.term)));
+        self.commit = self.commit.min(self.last_index());
+        Ok(())
+    }
+
+    /// A snapshot from the leader replaces the log, including entries that were never committed.
+    fn take_snapshot(&mut self, index: u64, term: u64) -> Result<(), String> {
+        let Some(offset) = index.saturating_sub(self.applied).checked_sub(1) else {
+            return Ok(());
+        };
+        match self.entries.get(offset as usize) {
+            Some((_, own)) if *own == term => Ok(()),
+            _ => {
+                let committed = self.commit.saturating_sub(self.applied);
+                self.entries.truncate(committed as usize);
+                self.stop_at_gap(index.saturating_add(1))
+            }
+        }
+    }
+
+    fn stop_at_gap(&mut self, next: u64) -> Result<(), String> {
+        let last = self.last_index();
+        self.problem = Some(TailProblem::Gap { last, next });
+        Err(String::new())
+    }
+
+    fn last_index(&self) -> u64 {
+        self.applied.saturating_add(self.len())
+    }
+
+    /// The number of entries.
+    #[must_use]
+    pub fn len(&self) -> u64 {
+        self.entries.len() as u64
+    }
+
+    /// Whether there is no entry.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// How many of the first `count` entries are not known to be committed.
+    #[must_use]
+    pub fn uncommitted_of(&self, count: u64) -> u64 {
+        count.saturating_sub(self.commit.saturating_sub(self.applied))
+    }
+
+    /// Reads the entries again, in order.
+    ///
+    /// # Errors
+    /// The WAL has changed, or can no longer be read.
+    pub fn each(&self, on_entry: &mut dyn FnMut(&WalEntry<'_>)) -> Result<(), WalError> {
+        let mut wanted = self.entries.iter().peekable();
+        let mut position = 0;
+        let read = read_wal(self.segments, &mut |record| {
+            if let WalRecord::Entry(entry) = record {
+                position += 1;
+                if wanted.next_if(|(next, _)| *next == position).is_some() {
+                    on_entry(&entry);
+                }
+            }
+            wanted.peek().map(|_| ()).ok_or_else(String::new)
+        });
+        match (wanted.peek(), read) {
+            (None, _) => Ok(()),
+            (Some(_), Err(error)) => Err(error),
+            (Some(_), Ok(_)) => Err(WalError::Changed),
+        }
+    }
+}
+
+/// etcd preallocates segments with zeros, and takes the first zero length for the end of the WAL.
+fn data_after(segment: Option<&Segment<'_>>, end: WalEnd) -> Option<TailProblem> {
+    let segment = segment?;
+    let size_bytes = segment.bytes.size_bytes().unwrap_or_default();
+    let (zeros, mut buffer) = (vec![0; SCANNED_BYTES], vec![0; SCANNED_BYTES]);
+    let mut offsets = (end.offset_bytes..size_bytes).step_by(SCANNED_BYTES);
+    let has_data = offsets.any(|offset| {
+        buffer.truncate((size_bytes - offset).min(SCANNED_BYTES as u64) as usize);
+        let read = segment.bytes.read_exact_at(&mut buffer, offset);
+        read.is_err() || !zeros.starts_with(&buffer)
+    });
+    has_data.then(|| TailProblem::DataAfterEnd {
+        segment: segment.name.clone(),
+        offset_bytes: end.offset_bytes,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::WalWriter;
+    use super::*;
+    use crate::membership::{MemberIdentity, cluster_id};
+
+    const REQUESTS: u8 = 6;
+
+    /// Entry 1 adds the member, and entry N + 2 has the data `[N]`.
+    fn wal() -> Vec<u8> {
+        let members = [MemberIdentity::new("a", vec!["http://a:1".into()], "")];
+        let mut wal = WalWriter::begin(&members, members[0].id, cluster_id(&members));
+        for number in 0..REQUESTS {
+            wal.request(&[number]);
+            wal.commit();
+        }
+        wal.take()
+    }
+
+    fn tail_of(bytes: &Vec<u8>, applied: u64) -> (Vec<u8>, Option<TailProblem>) {
+        let name = WalWriter::FILE.into();
+        let segments = [Segment { name, bytes }];
+        let tail = WalTail::after(&segments, applied);
+        let mut data = Vec::new();
+        tail.each(&mut |entry| data.push(entry.data.first().copied().unwrap_or(u8::MAX)))
+            .unwrap();
+        (data, tail.problem)
+    }
+
+    #[test]
+    fn the_tail_starts_after_the_applied_entry() {
+        assert!(matches!(tail_of(&wal(), 4), (data, None) if data == [3, 4, 5]));
+        assert!(matches!(tail_of(&wal(), 7), (data, None) if data.is_empty()));
+        let (_, problem) = tail_of(&wal(), 8);
+        assert!(matches!(problem, Some(TailProblem::EndsEarly { .. })));
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_or_skips_an_entry() {
+        let (intact, all) = (wal(), Vec::from_iter(0..REQUESTS));
+        for bit in 0..intact.len() * 8 {
+            let mut flipped = intact.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            let (data, _) = tail_of(&flipped, 1);
+            assert!(all.starts_with(&data), "bit {bit}: {data:?}");
+        }
+    }
+
+    #[test]
+    fn a_zeroed_range_is_not_taken_for_the_end() {
+        let intact = wal();
+        for start in (0..intact.len() - 64).step_by(8) {
+            let mut zeroed = intact.clone();
+            zeroed[start..start + 32].fill(0);
+            assert!(tail_of(&zeroed, 1).1.is_some(), "offset {start}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! `etcd-lifeboat get --raw`.
+
+use super::select::{Keys, State, when_of};
+use super::text::{JsonArray, base64, shown};
+use crate::cli::{exit_code, output};
+use crate::commands::objects::print::ObjectFormat;
+use crate::commands::objects::which::{PlaceArgs, WhenArgs};
+use anyhow::ensure;
+use serde_json::json;
+use std::io::Write;
+
+pub(crate) fn run(
+    keys: &Keys,
+    when: &WhenArgs,
+    place: &PlaceArgs,
+    (format, is_value_only): (&ObjectFormat, bool),
+) -> anyhow::Result<u8> {
+    ensure!(
+        matches!(
+            format,
+            ObjectFormat::Table | ObjectFormat::Name | ObjectFormat::Json
+        ),
+        "with --raw, --output is table, name or json"
+    );
+    let from = place.from.as_deref().map(|from| (from, &place.source));
+    let state = State::open(keys, when_of(when)?, &place.backup_path, from)?;
+    let (mut array, mut count) = (JsonArray::default(), 0u64);
+    let uncertain = state.each(keys, &mut |one| {
+        count += 1;
+        match format {
+            _ if is_value_only => std::io::stdout().write_all(one.value)?,
+            ObjectFormat::Json => array.print(&json!({
+                "key": base64(one.key),
+                "value": base64(one.value),
+                "mod_revision": one.revision,
+                "version": one.version,
+                "lease": one.lease,
+            })),
+            ObjectFormat::Name => output::print(&format!("{}\n", shown(one.key))),
+            _ => output::print(&format!("{}\n{}\n", shown(one.key), shown(one.value))),
+        }
+        Ok(())
+    })?;
+    std::io::stdout().flush()?;
+    if *format == ObjectFormat::Json {
+        array.finish();
+    }
+    if let Some(warning) = uncertain {
+        output::error(&warning);
+        return Ok(exit_code::FAILED);
+    }
+    let (keys, state) = (keys.described(), state.described());
+    ensure!(count > 0, "there is no key {keys} at {state}");
+    output::note(&format!("as of {state}"));
+    Ok(exit_code::DONE)
+}

@@ -1,0 +1,201 @@
+//! `etcd-lifeboat restore-keys`.
+
+use super::select::{Keys, State, when_of};
+use super::text::shown;
+use crate::cli::ask::Consent;
+use crate::cli::flags::node::NodeArgs;
+use crate::cli::runtime::runtime;
+use crate::cli::source::SourceArgs;
+use crate::cli::{exit_code, output};
+use crate::commands::objects::which::WhenArgs;
+use anyhow::{Context, ensure};
+use backup_plan::record::{ON_DEMAND, Trigger};
+use backup_store::member::MemberClient;
+use backup_store::past::sorter::Sorter;
+use backup_store::past::{Found, ScratchDir};
+use backup_store::repository::DEFAULT_ROOT;
+use kubernetes_objects::selection::{USUAL_ROOTS, root_of};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// The plan names this many keys for each action, and counts the rest.
+const MAX_NAMED: u64 = 20;
+
+/// Write keys from a point in time back into a running etcd
+///
+/// For an etcd without Kubernetes. The command shows a plan and asks before it writes. It creates
+/// missing keys, changes existing ones only with --overwrite, and never deletes a key. A key that
+/// changes after the plan is left alone.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  etcd-lifeboat restore-keys /gateway/ --prefix --at 1h --plan
+  etcd-lifeboat restore-keys /gateway/routes/1 --at-revision 1234 --overwrite
+  etcd-lifeboat restore-keys /gateway/ --prefix --from snapshot.db
+
+Exit codes: 0 done, 1 failed or some keys were left alone after the plan, 2 wrong usage.")]
+#[command(group = clap::ArgGroup::new("state").required(true).args(["at", "at_revision", "from"]))]
+pub(crate) struct Args {
+    /// The key
+    #[arg(value_name = "KEY")]
+    name: OsString,
+    /// All keys that start with KEY
+    #[arg(long)]
+    prefix: bool,
+    #[command(flatten)]
+    when: WhenArgs,
+    /// Read this instead: the name of a backup, `latest`, a snapshot file, or an off-site URL
+    #[arg(long, value_name = "SOURCE")]
+    from: Option<OsString>,
+    /// Also replace the values of keys that exist
+    #[arg(long)]
+    overwrite: bool,
+    /// Only show the plan
+    #[arg(long)]
+    plan: bool,
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+    /// Directory of the backups
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_ROOT)]
+    backup_path: PathBuf,
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
+    download: SourceArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Action {
+    Create,
+    Overwrite,
+    KeepChanged,
+    SkipLeased,
+    Unchanged,
+}
+
+impl Action {
+    /// `live` is the current value and its lease.
+    fn of(past: &Found<'_>, live: Option<(&[u8], i64)>, overwrites: bool) -> Self {
+        match live {
+            Some((value, _)) if value == past.value => Action::Unchanged,
+            // Written without its lease, a lock or a registration would never expire.
+            _ if past.lease != 0 || live.is_some_and(|(_, lease)| lease != 0) => Action::SkipLeased,
+            None => Action::Create,
+            Some(_) if overwrites => Action::Overwrite,
+            Some(_) => Action::KeepChanged,
+        }
+    }
+
+    fn text(self) -> &'static str {
+        match self {
+            Action::Create => "create",
+            Action::Overwrite => "overwrite",
+            Action::KeepChanged => "skip: it has another value (see --overwrite)",
+            Action::SkipLeased => "skip: it is attached to a lease",
+            Action::Unchanged => "nothing: it has this value",
+        }
+    }
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
+    if let Err(problem) = args.node.check() {
+        output::error(&problem);
+        return Ok(exit_code::USAGE);
+    }
+    let keys = Keys::of(&[&args.name], args.prefix)?;
+    let from = args.from.as_deref().map(|from| (from, &args.download));
+    let state = State::open(&keys, when_of(&args.when)?, &args.backup_path, from)?;
+    let connection = args.node.runs(ON_DEMAND, Trigger::Command)?.main.connection;
+    let runtime = runtime()?;
+    let connect = || runtime.block_on(MemberClient::connect(&connection));
+    let etcd = connect()?;
+
+    let scratch = ScratchDir::new(&args.backup_path);
+    let mut writes = Sorter::of_all(&scratch);
+    let (mut counts, mut rows) = (BTreeMap::<Action, u64>::new(), Vec::new());
+    let uncertain = state.each(&keys, &mut |past| {
+        ensure!(
+            root_of(past.key).is_none_or(|root| !USUAL_ROOTS.contains(&root)),
+            "nothing was changed: {} belongs to Kubernetes, and writing it would bypass the API server; use `kubectl lifeboat put-back`",
+            shown(past.key)
+        );
+        let live = runtime.block_on(etcd.get(past.key))?;
+        let current = live.as_ref().map(|live| (live.value.as_slice(), live.lease));
+        let action = Action::of(&past, current, args.overwrite);
+        let count = counts.entry(action).or_default();
+        *count += 1;
+        if *count <= MAX_NAMED && action != Action::Unchanged {
+            rows.push([shown(past.key), action.text().into()]);
+        }
+        if matches!(action, Action::Create | Action::Overwrite) {
+            let seen = live.map_or(0, |live| live.mod_revision).to_be_bytes();
+            writes.push(past.key, &[&seen, past.value].concat())?;
+        }
+        Ok(())
+    })?;
+    if let Some(warning) = uncertain {
+        output::note(&format!("warning: {warning}"));
+    }
+    let (selected, at) = (keys.described(), state.described());
+    ensure!(!counts.is_empty(), "there is no key {selected} at {at}");
+    let endpoint = etcd.endpoint().to_string();
+    output::print(&plan_text(&counts, rows, &at, &endpoint));
+    let written = [Action::Create, Action::Overwrite].map(|action| counts.get(&action));
+    let planned: u64 = written.into_iter().flatten().sum();
+    if args.plan || planned == 0 {
+        return Ok(exit_code::DONE);
+    }
+    let question = format!("This writes to etcd at {endpoint}.");
+    Consent { is_given: args.yes }.ask_for(
+        "the number of keys",
+        &planned.to_string(),
+        &question,
+    )?;
+
+    // A login can expire while the question is open.
+    let (etcd, mut writes, mut done) = (connect()?, writes.finish()?, 0u64);
+    while let Some((key, write)) = writes.next()? {
+        let (seen, value) = write
+            .split_first_chunk()
+            .context("a temporary file is corrupt")?;
+        let put = runtime.block_on(etcd.put_if_unchanged(key, value, i64::from_be_bytes(*seen)));
+        let failed =
+            || format!("stopped after {done} of {planned} keys; run the command again to continue");
+        match put.with_context(failed)? {
+            true => done += 1,
+            false => output::error(&format!(
+                "{} changed after the plan, and was left alone",
+                shown(key)
+            )),
+        }
+    }
+    output::print(&format!("Keys restored: {done} of {planned}.\n"));
+    Ok(if done == planned {
+        exit_code::DONE
+    } else {
+        exit_code::FAILED
+    })
+}
+
+fn plan_text(
+    counts: &BTreeMap<Action, u64>,
+    rows: Vec<[String; 2]>,
+    at: &str,
+    endpoint: &str,
+) -> String {
+    let mut text = format!("Plan for the keys of {at}, in etcd at {endpoint}:\n\n");
+    if !rows.is_empty() {
+        text += &(output::table(["KEY", "ACTION"], rows) + "\n");
+    }
+    let totals = counts
+        .iter()
+        .map(|(action, count)| [count.to_string(), action.text().into()]);
+    text += &output::table(["TOTAL", "ACTION"], totals);
+    text += "\nKeys that were created since then are left alone.\n";
+    if counts.contains_key(&Action::Overwrite) {
+        text += "An overwritten value survives only in backups, the change log and etcd's uncompacted history.\n";
+    }
+    text
+}

@@ -1,0 +1,47 @@
+//! Collects everything that the advice for a node is based on.
+
+use super::console::Console;
+use super::etcd_log;
+use super::node::Node;
+use super::options;
+use super::survey::{name_or_id, survey};
+use backup_plan::restore::diagnosis::{CorruptAlarm, MemberState, NodeFacts, needs_options};
+use backup_store::member::{AlarmKind, MemberClient, MemberError};
+
+/// Changes nothing, apart from temporary files that it removes again.
+pub async fn diagnose(node: &Node, console: &dyn Console) -> NodeFacts {
+    let mut facts = survey(node).await.facts;
+    let has_quorum = matches!(facts.member, MemberState::Quorum { .. });
+    if has_quorum {
+        match corrupt_alarms(node).await {
+            Ok(alarms) => facts.corrupt_alarms = alarms,
+            Err(error) => console.report(&format!("warning: cannot list etcd's alarms: {error}")),
+        }
+    }
+    if matches!(facts.member, MemberState::Silent { .. }) {
+        facts.etcd_error = node.etcd().ok().and_then(etcd_log::failure_of);
+    }
+    if needs_options(&facts) {
+        let latest = facts.backup.as_ref().map(|backup| backup.name.as_str());
+        let member = (!has_quorum).then(|| node.old_data());
+        let accepted = options::accepted(node, None);
+        facts.options = options::find(node, latest, member, accepted, console).all;
+    }
+    facts
+}
+
+async fn corrupt_alarms(node: &Node) -> Result<Vec<CorruptAlarm>, MemberError> {
+    let own = MemberClient::connect(&node.own_member()).await?;
+    let (alarms, members) = (own.alarms().await?, own.members().await?);
+    let is_only_member = members.iter().filter(|member| !member.learner).count() == 1;
+    let corrupt = alarms.iter().filter(|one| one.kind == AlarmKind::Corrupt);
+    let described = corrupt.map(|alarm| {
+        let member = members.iter().find(|member| member.id == alarm.member_id);
+        CorruptAlarm {
+            member_id: format!("{:x}", alarm.member_id),
+            member: member.map(|member| name_or_id(member.name.clone(), member.id)),
+            is_only_member: is_only_member && member.is_some_and(|member| !member.learner),
+        }
+    });
+    Ok(described.collect())
+}
