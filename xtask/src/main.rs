@@ -14,6 +14,7 @@ mod image_layout;
 mod licenses;
 mod manual;
 mod packages;
+mod recovery;
 mod release;
 mod skew;
 mod soak;
@@ -57,6 +58,8 @@ enum Command {
     Demo,
     /// Let servers run for long under disturbances, or kill one over and over
     Soak(soak::Args),
+    /// Damage a member at random and follow the recovery advice, for many seeds
+    Recovery(recovery::Args),
     /// Test this version beside another one, which it builds
     Skew(skew::Args),
     /// Build the documentation as a book, in target/book
@@ -100,6 +103,7 @@ fn main() -> anyhow::Result<()> {
         Command::Types => types::run(),
         Command::Upgrades => types::upgrades(),
         Command::Demo => demo::run(),
+        Command::Recovery(args) => recovery::run(&args),
         Command::Skew(args) => skew::run(&args),
         Command::Soak(args) => soak::run(&args),
         Command::Kubernetes(args) => in_cluster_crate("kubernetes", &args),
