@@ -2,7 +2,7 @@
 
 use backup_plan::record::Record;
 use backup_plan::restore::diagnosis::{PeerFacts, PeerState};
-use backup_store::member::{Connection, MemberClient};
+use backup_store::member::{Connection, MemberClient, client_urls_of_peer};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -69,6 +69,25 @@ pub(super) async fn with_quorum(members: &Names, own: &Connection) -> Vec<Endpoi
     all.retain(|one| one.has_quorum);
     all.sort_by(|one, other| one.name.cmp(&other.name));
     all
+}
+
+/// Asks the peers whose client URLs are unknown. The database of etcd 3.5 does not always have them.
+pub(super) async fn discover_client_urls(peers: &mut [Peer]) {
+    let mut asked = JoinSet::new();
+    let unknown = peers
+        .iter()
+        .enumerate()
+        .filter(|(_, peer)| peer.client_urls.is_empty());
+    for (place, peer) in unknown {
+        for url in peer.peer_urls.clone() {
+            asked.spawn(async move { (place, client_urls_of_peer(&url).await) });
+        }
+    }
+    for (place, urls) in asked.join_all().await {
+        if let Some(peer) = peers.get_mut(place).filter(|_| !urls.is_empty()) {
+            peer.client_urls = urls;
+        }
+    }
 }
 
 /// Where it listens to clients. One that never said it is looked for at the port of the member of this node, and at the usual one.

@@ -3,7 +3,10 @@
 use super::backups;
 use super::console::{Console, Shown};
 use super::node::Node;
-use super::peers::{Endpoint, Names, Peer, client_endpoints, look_at, names_of, peers_of_record};
+use super::peers::{
+    Endpoint, Names, Peer, client_endpoints, discover_client_urls, look_at, names_of,
+    peers_of_record,
+};
 use super::signs;
 use crate::error::{Result, problem};
 use backup_plan::restore::diagnosis::{
@@ -306,7 +309,8 @@ pub(super) fn chosen_backup(node: &Node, text: &str, console: &dyn Console) -> R
 }
 
 /// All at once, because each may take its time.
-async fn look_at_peers(node: &Node, peers: Vec<Peer>) -> (Vec<PeerFacts>, Vec<Endpoint>) {
+async fn look_at_peers(node: &Node, mut peers: Vec<Peer>) -> (Vec<PeerFacts>, Vec<Endpoint>) {
+    discover_client_urls(&mut peers).await;
     let mut looks = JoinSet::new();
     for (place, peer) in peers.into_iter().enumerate() {
         let connections: Vec<_> = client_endpoints(&peer, &node.found().endpoint)

@@ -273,8 +273,8 @@ fn restore_warns_if_the_other_members_still_have_a_quorum() {
     machine.ok(&format!(
         "rm -r /var/lib/etcd/member && for n in 2 3; do url=http://127.0.0.$n; \
          systemd-run --unit m$n --property DefaultDependencies=no /programs/etcd --name m$n \
-         --data-dir /root/m$n --initial-cluster {all} --listen-client-urls $url:2379 \
-         --advertise-client-urls $url:2379 --listen-peer-urls $url:2380 \
+         --data-dir /root/m$n --initial-cluster {all} --listen-client-urls $url:3379 \
+         --advertise-client-urls $url:3379 --listen-peer-urls $url:2380 \
          --initial-advertise-peer-urls $url:2380; done"
     ));
     wait_until("a warning about a second cluster", || {

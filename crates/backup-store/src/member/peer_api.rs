@@ -1,0 +1,28 @@
+//! The member list that etcd serves on its peer URLs (etcd-io/etcd:
+//! `server/etcdserver/api/etcdhttp/peer.go`).
+
+use super::channel::Connection;
+use super::http_get::get;
+use etcd_file::membership::StoredMember;
+
+/// Asks the member at a peer URL for its client URLs. The result is empty if it does not tell.
+///
+/// A peer URL with TLS is not asked, because it may accept only the certificates of peers, and it
+/// would log every other attempt.
+pub async fn client_urls_of_peer(peer_url: &str) -> Vec<String> {
+    if !peer_url.starts_with("http://") {
+        return Vec::new();
+    }
+    let connection = Connection {
+        endpoint: peer_url.into(),
+        ca_file: None,
+        cert_file: None,
+        key_file: None,
+        user: None,
+    };
+    let answer = get(&connection, "/members").await.unwrap_or_default();
+    let members: Vec<StoredMember> = serde_json::from_slice(&answer).unwrap_or_default();
+    let mut members = members.into_iter();
+    let own = members.find(|member| member.peer_urls.iter().any(|url| url == peer_url));
+    own.map_or_else(Vec::new, |own| own.client_urls)
+}
