@@ -339,7 +339,7 @@ pub(crate) fn removal(candidate: &Candidate, reason: String) -> Removal {
     }
 }
 
-/// The backups to remove to free `shortage_bytes`, and not more than necessary: history first, then the oldest ones, and at last those that are the newest
+/// The backups to remove to free `shortage_bytes`, and not more than necessary: unverified ones first, then history, then the oldest ones, and at last those that are the newest
 /// of a former life of the cluster. Never removes a held backup, the newest one with data of the running life, or the two newest ones if that helps. `freed_by` returns
 /// what removing these backups together frees: backups can share space.
 ///
@@ -359,6 +359,7 @@ pub fn removals_for_space(
         (
             last.contains(candidate),
             is_spare,
+            candidate.verified,
             !is_history,
             candidate.order(),
         )

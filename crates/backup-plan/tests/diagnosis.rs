@@ -182,18 +182,42 @@ fn a_corrupt_alarm_is_disarmed_after_the_diverged_member_is_replaced() {
     };
     let disarm = "etcdctl alarm disarm";
     assert_eq!(next("4242", None), [disarm]);
-    assert_eq!(
-        next("0", None),
-        ["etcdctl endpoint hashkv --cluster", disarm]
-    );
-    assert_eq!(
-        next("4242", Some("node2")),
-        [
-            "on node2: etcd-lifeboat cluster-restore --stand-down",
-            "on node2: etcd-lifeboat cluster-restore --join",
-            disarm
-        ]
-    );
+    // The named member is never replaced without a comparison.
+    for next in [next("0", None), next("4242", Some("node2"))] {
+        assert_eq!(next[0], "etcdctl endpoint hashkv --cluster");
+        assert!(next[1].ends_with("majority's: etcd-lifeboat cluster-restore --stand-down"));
+        assert_eq!(
+            next[2..],
+            ["then there: etcd-lifeboat cluster-restore --join", disarm]
+        );
+    }
+}
+
+#[test]
+fn the_advice_for_a_corrupt_alarm_does_not_end_the_quorum_unannounced() {
+    let advice = |states: &[PeerState]| {
+        let mut facts = NodeFacts {
+            member: MemberState::Quorum {
+                learner: false,
+                revision: 100,
+            },
+            corrupt_alarms: vec![CorruptAlarm {
+                member_id: "0".into(),
+                member: None,
+                is_only_member: false,
+            }],
+            ..facts()
+        };
+        facts.peers.truncate(states.len());
+        for (peer, state) in facts.peers.iter_mut().zip(states) {
+            peer.state = *state;
+        }
+        advise(&facts)
+    };
+    let (up, down, warning) = (PeerState::Quorum, PeerState::Stopped, "end the quorum");
+    assert!(!advice(&[up, up]).text.contains(warning));
+    assert!(advice(&[up, down]).text.contains(warning));
+    assert!(advice(&[up]).next[2].ends_with("--newest --without node2"));
 }
 
 #[test]

@@ -256,6 +256,14 @@ fn a_short_disk_takes_nothing_in_vain_and_the_last_of_a_lost_cluster_only_after_
 }
 
 #[test]
+fn a_short_disk_takes_unverified_backups_before_verified_ones() {
+    let all: Vec<_> = (1..=6)
+        .map(|n| candidate(n, "default", "c", n <= 4, 10))
+        .collect();
+    assert_eq!(for_space(&all, 30), ["b5", "b6", "b1"]);
+}
+
+#[test]
 fn backups_never_stop_because_the_disk_is_full_of_lost_clusters() {
     // With room for three or four, after one or two restores within a day. The new backup needs the space of one.
     let of = |clusters: &[&str]| -> Vec<_> {

@@ -10,6 +10,7 @@ use backup_plan::printable::size;
 use backup_plan::restore::diagnosis::{MemberState, PeerFacts, PeerState};
 use backup_plan::restore::fit::{Quota, above_quota, compare};
 use backup_plan::restore::journal::Journal;
+use backup_plan::restore::options::{RecoveryOption, RecoverySource};
 use backup_store::disk::local_file::{read_small, text_of};
 use backup_store::member::MemberClient;
 use backup_store::node::certificates::{CertificateProblem, has_expired, problem_of};
@@ -276,10 +277,15 @@ fn begins_together(survey: &Survey, journal: &Journal, peer: &PeerFacts) -> bool
     is_expected && journal.begins_with(&peer.name, &peer.urls)
 }
 
-/// Whether this node has room for the member on its disk. Gives a warning.
-pub(crate) fn check_disk(node: &Node) -> Result<Option<String>> {
-    check_space_for_replay(node, &node.old_data().0)?;
-    check_quota(node, db_bytes(&node.old_data().0))
+/// Checks the space and the quota for a restore of this node's own member. Returns a warning.
+pub(crate) fn check_disk(node: &Node, option: &RecoveryOption) -> Result<Option<String>> {
+    let data_dir = node.old_data().0;
+    if option.source == RecoverySource::Database {
+        check_space_for_member(node, db_bytes(&data_dir))?;
+    } else {
+        check_space_for_replay(node, &data_dir)?;
+    }
+    check_quota(node, db_bytes(&data_dir))
 }
 
 fn db_bytes(data_dir: &Path) -> u64 {

@@ -1,11 +1,13 @@
 //! Collects everything that the advice for a node is based on.
 
+use super::checks::check_disk;
 use super::console::Console;
 use super::etcd_log;
 use super::node::Node;
 use super::options;
 use super::survey::{name_or_id, survey};
 use backup_plan::restore::diagnosis::{CorruptAlarm, MemberState, NodeFacts, needs_options};
+use backup_plan::restore::options::best;
 use backup_store::member::{AlarmKind, MemberClient, MemberError};
 
 /// Changes nothing, apart from temporary files that it removes again.
@@ -27,6 +29,16 @@ pub async fn diagnose(node: &Node, console: &dyn Console) -> NodeFacts {
         let accepted = options::accepted(node, None);
         facts.options = options::find(node, latest, member, accepted, console).all;
     }
+    // A lack of space or quota can be fixed, so it is no reason to propose older data.
+    let own = best(&facts.options).filter(|best| best.source.backup().is_none());
+    if let Some(Err(obstacle)) = own.map(|own| check_disk(node, own)) {
+        console.report(&format!(
+            "warning: --newest will refuse until this is resolved: {}",
+            obstacle
+                .to_string()
+                .trim_start_matches("nothing was changed: ")
+        ));
+    }
     facts
 }
 
@@ -40,7 +52,8 @@ async fn corrupt_alarms(node: &Node) -> Result<Vec<CorruptAlarm>, MemberError> {
         CorruptAlarm {
             member_id: format!("{:x}", alarm.member_id),
             member: member.map(|member| name_or_id(member.name.clone(), member.id)),
-            is_only_member: is_only_member && member.is_some_and(|member| !member.learner),
+            is_only_member: is_only_member
+                && member.map_or(alarm.member_id == 0, |member| !member.learner),
         }
     });
     Ok(described.collect())

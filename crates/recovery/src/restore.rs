@@ -67,8 +67,8 @@ struct Planning<'p> {
 /// How a backup was chosen.
 enum Choice {
     Named(Option<Box<FoundPoint>>),
-    /// With the rows of its recovery option, which has been validated.
-    Newest(Vec<[String; 2]>),
+    /// With the rows and the time of its recovery option, which has been validated.
+    Newest(Vec<[String; 2]>, Option<Timestamp>),
 }
 
 /// Restores this node, up to the point at which the administrator has to look at the cluster.
@@ -135,7 +135,8 @@ impl Planning<'_> {
             rows.push(["note".into(), text.into()]);
         }
         let backup = self.node.backup_path.join(backup);
-        self.backup(&backup, Choice::Newest(rows)).await
+        self.backup(&backup, Choice::Newest(rows, chosen.time))
+            .await
     }
 
     async fn this_disk(self) -> Result<()> {
@@ -174,7 +175,7 @@ impl Planning<'_> {
         let node = &self.node;
         self.journal.restore_member(option);
         let mut warnings = check_certificates(node, Timestamp::now())?;
-        warnings.extend(check_disk(node)?);
+        warnings.extend(check_disk(node, option)?);
         rows.insert(0, ["node".into(), node.name().into()]);
         rows.push(old_member_row(node, &self.journal));
         rows.extend(peer_rows(survey, &self.journal));
@@ -214,10 +215,10 @@ impl Planning<'_> {
         check_space_for_member(node, plan.needed_bytes)?;
         let warnings = check_backup(node, &survey, plan.source(), Timestamp::now()).await?;
         let mut rows = plan_for_people(node, &survey, &plan, journal, &warnings, self.is_plan);
-        match choice {
-            Choice::Newest(chosen) => {
+        let at = match choice {
+            Choice::Newest(chosen, at) => {
                 rows.splice(1..1, chosen);
-                console.show(Shown::Plan(&rows));
+                at
             }
             Choice::Named(found) => {
                 let monitor = console.progress();
@@ -228,11 +229,12 @@ impl Planning<'_> {
                     .iter()
                     .flat_map(|found| found.rows(&TimeZone::system()));
                 rows.splice(1..1, point.chain(notes.map(|note| ["note".into(), note])));
-                console.show(Shown::Plan(&rows));
-                let (at, disk) = (found.and_then(|found| found.at), &survey.facts.disk);
-                loss::show(node, disk, plan.source(), at, self.is_plan, console);
+                found.and_then(|found| found.at)
             }
-        }
+        };
+        console.show(Shown::Plan(&rows));
+        let disk = &survey.facts.disk;
+        loss::show(node, disk, plan.source(), at, self.is_plan, console);
         let cluster = match journal.together {
             None => "with this one member begins from the backup.",
             Some(_) => {

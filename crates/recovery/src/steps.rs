@@ -391,6 +391,9 @@ impl Work<'_> {
         let mut has_kubelet = is_pod && processes::kubelet_runs();
         loop {
             let last = match MemberClient::connect(&member).await {
+                Err(error) if error.is_wrong_password() => bail!(
+                    "etcd serves, but it rejects the user or the password: continue with `etcd-lifeboat cluster-restore --resume --user root`"
+                ),
                 Err(error) => error.to_string(),
                 Ok(own) => match self.is_up(&own, is_join).await {
                     Ok(None) => return Ok(()),

@@ -58,6 +58,14 @@ pub struct RecoveryOption {
     /// How the restored state can differ from the cluster at that revision.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub caveats: Vec<String>,
+    /// The Raft term of the last entry in the member's WAL. Between members it counts before the
+    /// revision, because a deposed leader can have more entries, none of them committed
+    /// (`isUpToDate` in etcd-io/raft, `log.go`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raft_term: Option<u64>,
+    /// The highest revision that a readable WAL could lead to, if it cannot be replayed.
+    #[serde(skip)]
+    pub unreplayed_to: Option<i64>,
 }
 
 impl RecoverySource {
@@ -115,6 +123,8 @@ impl RecoveryOption {
             time: None,
             verdict,
             caveats: Vec::new(),
+            raft_term: None,
+            unreplayed_to: None,
         }
     }
 
@@ -159,11 +169,19 @@ pub fn data_loss(chosen: &RecoveryOption, all: &[RecoveryOption], logged: Option
         |option: &&RecoveryOption| option.is_valid() || option.source.backup().is_some();
     let known = all.iter().filter(is_credible).map(|option| option.revision);
     let mut text = format!("every change after revision {revision}");
-    match known.chain([logged]).flatten().max() {
-        Some(known) if known > revision => {
-            text += &format!("; the cluster had reached at least revision {known}");
-        }
-        _ => text += "; whether there were any is unknown",
+    let known = known.chain([logged]).flatten().max();
+    let known = known.filter(|known| *known > revision);
+    let of_member = all.iter().flat_map(|one| [one.revision, one.unreplayed_to]);
+    let possible = of_member.flatten().max();
+    let possible = possible.filter(|possible| *possible > known.unwrap_or(revision));
+    if let Some(known) = known {
+        text += &format!("; the cluster had reached at least revision {known}");
+    }
+    if let Some(possible) = possible {
+        text += &format!("; the member's own files suggest changes up to revision {possible}");
+    }
+    if known.or(possible).is_none() {
+        text += "; whether there were any is unknown";
     }
     text
 }
@@ -208,8 +226,14 @@ mod tests {
             backup("new", 20, Verdict::Rejected(String::new())),
             backup("old", 10, Verdict::Verified),
         ];
-        assert!(data_loss(&all[2], &all, None).ends_with("at least revision 20"));
-        assert!(data_loss(&all[2], &all, Some(25)).ends_with("at least revision 25"));
+        let loss = data_loss(&all[2], &all, None);
+        assert!(loss.contains("at least revision 20;") && loss.ends_with("up to revision 9000"));
+        assert!(data_loss(&all[2], &all[1..], Some(25)).ends_with("at least revision 25"));
         assert!(data_loss(&all[2], &all[2..], Some(10)).ends_with("unknown"));
+        let wal = RecoveryOption {
+            unreplayed_to: Some(17),
+            ..database(10, Verdict::Rejected(String::new()))
+        };
+        assert!(data_loss(&all[2], &[wal], None).ends_with("up to revision 17"));
     }
 }

@@ -104,6 +104,12 @@ impl MemberError {
         self.answers("etcdserver: user name is empty")
     }
 
+    /// Whether the user does not exist, or the password is wrong (`ErrGRPCAuthFailed`).
+    #[must_use]
+    pub fn is_wrong_password(&self) -> bool {
+        self.answers("etcdserver: authentication failed")
+    }
+
     fn answers(&self, text: &str) -> bool {
         matches!(self, MemberError::Refused { status, .. } if status.message().contains(text))
     }

@@ -66,6 +66,16 @@ fn in_history(root: &Path, backup: &Path, revision: i64) -> Option<FoundPoint> {
     })
 }
 
+/// Names the oldest revision in a snapshot's own history, if the wanted one is before it.
+fn compacted_text(backup: &Path, wanted: Wanted) -> Option<String> {
+    let earlier = earlier_revisions(&Source::open(backup).ok()?).ok()?;
+    let is_before = matches!(wanted, Wanted::Revision(revision) if revision < earlier.start);
+    (is_before && earlier.start > 1 && !earlier.is_empty()).then(|| {
+        let oldest = earlier.start;
+        format!("etcd had compacted it, and the oldest revision in this snapshot is {oldest}")
+    })
+}
+
 /// What to do if no log leads on from a copy that came back. Its moment is not the only one: its place has other copies.
 fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
     let has_log = spans.iter().any(|span| span.to.revision > base.revision);
@@ -308,7 +318,10 @@ pub fn find_point(
             let spans = finding.spans();
             let named = finding.named.as_ref();
             let advice = named.and_then(|named| of_copy_alone(named, &spans));
-            advice.unwrap_or_else(|| nearest_text(&spans, wanted))
+            let compacted = named.and_then(|named| compacted_text(&named.path, wanted));
+            compacted
+                .or(advice)
+                .unwrap_or_else(|| nearest_text(&spans, wanted))
         },
     })
 }

@@ -4,13 +4,17 @@ use super::error::RestoreError;
 use super::facts::read_facts;
 use super::log_files::LogFiles;
 use super::old_data_dir::{OldMember, wal_dir_of};
-use super::plan::Accepted;
+use super::plan::{Accepted, free_bytes};
 use super::replay::replay;
 use super::source::Source;
 use crate::disk::local_file::LocalFile;
 use crate::progress::Monitor;
+use backup_plan::printable::size;
 use etcd_file::raft::{WalTail, changes_data};
 use std::path::{Path, PathBuf};
+
+/// Space for the WAL segments of the replay and of the member, which have 64 MB each.
+const RESERVE_BYTES: u64 = 384 << 20;
 
 /// Provides the node's etcd binary, and says why it cannot. It is only called if there is something
 /// to replay.
@@ -20,7 +24,7 @@ pub type EtcdBinary<'e> = &'e dyn Fn() -> Result<PathBuf, String>;
 pub struct Survivor {
     source: Source,
     wal_dir: PathBuf,
-    applied: u64,
+    pub(super) applied: u64,
     /// The revision of the database alone.
     pub revision: i64,
 }
@@ -95,6 +99,15 @@ impl Survivor {
         let read = tail.each(&mut |entry| has_changes |= changes_data(entry));
         read.map_err(|error| not_replayed(error.to_string()))?;
         if has_changes {
+            // A member that still runs on this filesystem must not run out of space.
+            let needed = self.source.data_bytes.saturating_add(RESERVE_BYTES);
+            let free = free_bytes(scratch)?;
+            if free < needed {
+                let (needed, free) = (size(needed), size(free));
+                return Err(not_replayed(format!(
+                    "that needs {needed} of free space in the data directory, which has {free}"
+                )));
+            }
             let etcd = etcd().map_err(not_replayed)?;
             survived.db = replay(&self.source, &tail, &etcd, scratch, monitor)?;
             let facts = read_facts(&LocalFile::open(&survived.db)?, &survived.db)?;
@@ -104,4 +117,15 @@ impl Survivor {
         }
         Ok(survived)
     }
+}
+
+/// The last term in a WAL, and the highest revision to which it can take a database that has this
+/// revision and has applied this index. A request creates at most one revision.
+pub(super) fn wal_reach(wal_dir: &Path, (revision, applied): (i64, u64)) -> Option<(u64, i64)> {
+    let log = LogFiles::open(wal_dir).ok()?;
+    let segments = log.segments();
+    let (tail, mut requests) = (WalTail::after(&segments, applied), 0);
+    let read = tail.each(&mut |entry| requests += i64::from(changes_data(entry)));
+    read.ok()
+        .map(|()| (tail.last_term, revision.saturating_add(requests)))
 }

@@ -53,6 +53,8 @@ pub struct WalTail<'t, 's> {
     entries: Vec<(u64, u64)>,
     /// The last of these entries that is known to be committed.
     commit: u64,
+    /// The term of the last entry or snapshot that can be read.
+    pub last_term: u64,
     /// `None` if the WAL is intact.
     pub problem: Option<TailProblem>,
 }
@@ -72,6 +74,7 @@ impl<'t, 's> WalTail<'t, 's> {
             applied,
             entries: Vec::new(),
             commit: 0,
+            last_term: 0,
             problem: None,
         };
         let mut last = segments.first().map_or(0, first_index).saturating_sub(1);
@@ -79,7 +82,7 @@ impl<'t, 's> WalTail<'t, 's> {
         let end = read_wal(segments, &mut |record| match record {
             WalRecord::Entry(entry) => {
                 position += 1;
-                last = entry.index;
+                (last, tail.last_term) = (entry.index, entry.term);
                 tail.take_entry(position, &entry)
             }
             WalRecord::State { commit, .. } => {
@@ -87,7 +90,7 @@ impl<'t, 's> WalTail<'t, 's> {
                 Ok(())
             }
             WalRecord::Snapshot { index, term, .. } => {
-                last = last.max(index);
+                (last, tail.last_term) = (last.max(index), tail.last_term.max(term));
                 tail.take_snapshot(index, term)
             }
             WalRecord::Metadata { .. } => Ok(()),
@@ -122,6 +125,11 @@ impl<'t, 's> WalTail<'t, 's> {
     /// A snapshot from the leader replaces the log, including entries that were never committed.
     fn take_snapshot(&mut self, index: u64, term: u64) -> Result<(), String> {
         let Some(offset) = index.saturating_sub(self.applied).checked_sub(1) else {
+            // Terms never decrease along a log, so these entries are those of a deposed leader.
+            if self.entries.first().is_some_and(|(_, own)| *own < term) {
+                self.entries.clear();
+                self.commit = self.commit.min(self.applied);
+            }
             return Ok(());
         };
         match self.entries.get(offset as usize) {
@@ -238,6 +246,17 @@ mod tests {
         assert!(matches!(tail_of(&wal(), 7), (data, None) if data.is_empty()));
         let (_, problem) = tail_of(&wal(), 8);
         assert!(matches!(problem, Some(TailProblem::EndsEarly { .. })));
+    }
+
+    #[test]
+    fn an_applied_snapshot_of_a_later_term_discards_the_tail() {
+        let (name, bytes) = (WalWriter::FILE.into(), &wal());
+        let segments = [Segment { name, bytes }];
+        let mut tail = WalTail::after(&segments, 4);
+        tail.take_snapshot(4, tail.last_term).unwrap();
+        assert_eq!(tail.len(), 3);
+        tail.take_snapshot(4, tail.last_term + 1).unwrap();
+        assert!(tail.is_empty());
     }
 
     #[test]

@@ -164,6 +164,57 @@ fn a_member_that_was_emptied_never_wins_with_a_higher_revision() {
 }
 
 #[test]
+fn a_database_that_the_change_log_confirms_is_restored_with_its_users() {
+    let Some((machine, mut workload)) = backed_up("") else {
+        return;
+    };
+    machine.start_server();
+    workload.write(30, &mut Random(2));
+    machine.ok("etcdctl user add app:secret");
+    machine.wait_until_logged(workload.revision());
+    machine.kill("server");
+    machine.ok(&format!("systemctl stop etcd && rm {WAL}"));
+    let said = machine.follow_advice();
+    assert!(said.contains("database alone (best)"), "{said}");
+    assert_eq!(&machine.state(), workload.state());
+    assert_eq!(machine.ok("etcdctl user list").trim(), "app");
+}
+
+#[test]
+fn the_plan_says_that_the_wal_of_a_lost_database_had_later_changes() {
+    let Some((machine, mut workload)) = backed_up("") else {
+        return;
+    };
+    workload.write(30, &mut Random(2));
+    machine.ok(&format!("systemctl stop etcd && rm {DB}"));
+    let plan = machine.ok(&format!("{NEWEST} --plan"));
+    assert!(plan.contains("suggest changes up to revision 5"), "{plan}");
+    let (code, said) =
+        machine.run("etcd-lifeboat restore --newest --replaces /var/lib/ectd --plan");
+    assert!(
+        code == Some(1) && said.contains("no such directory"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_second_failure_does_not_undo_the_restore_of_an_older_backup() {
+    let Some((machine, mut workload)) = backed_up(LAZY_DATABASE) else {
+        return;
+    };
+    workload.write(30, &mut Random(2));
+    machine.ok(BACK_UP);
+    machine.kill("etcd");
+    machine.ok(&format!(
+        "etcd-lifeboat cluster-restore $(ls -d {BACKUPS}/2* | head -n 1) --yes && etcdctl put after restore"
+    ));
+    let restored = machine.state();
+    machine.kill("etcd");
+    machine.follow_advice();
+    assert_eq!(machine.state(), restored);
+}
+
+#[test]
 fn a_plan_refuses_a_damaged_backup_and_the_diagnosis_proposes_an_older_one() {
     let Some((machine, mut workload)) = backed_up("") else {
         return;

@@ -13,7 +13,7 @@ pub use unfinished::older_than_backup;
 
 use super::instructions::ours::{self, COMMAND};
 use super::options::best;
-use unfinished::go_on;
+use unfinished::{go_on, suspects_data};
 use without_quorum::{NEWEST, names, next_without_quorum, quorum_lost};
 
 /// The revision of an etcd into which nobody has written.
@@ -24,10 +24,7 @@ const EMPTY: i64 = 1;
 pub fn needs_options(facts: &NodeFacts) -> bool {
     match advise(facts).situation {
         Situation::DataLost | Situation::QuorumLost | Situation::NothingHere => true,
-        Situation::StoodDown => {
-            let had_quorum = facts.unfinished.as_ref().is_some_and(|one| one.had_quorum);
-            !had_quorum && names(facts, PeerState::Quorum).is_empty()
-        }
+        Situation::StoodDown => !suspects_data(facts) && names(facts, PeerState::Quorum).is_empty(),
         Situation::Unfinished
         | Situation::Healthy
         | Situation::Corrupt

@@ -116,6 +116,12 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
     )
 }
 
+/// Whether the node was stood down while etcd worked, so that its newest data is probably wrong.
+pub(super) fn suspects_data(facts: &NodeFacts) -> bool {
+    let had_alarm = matches!(facts.disk, DiskState::Readable { corrupt: true, .. });
+    !had_alarm && facts.unfinished.as_ref().is_some_and(|one| one.had_quorum)
+}
+
 fn is_stood_down(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
     let mut next = Vec::new();
     let mut text =
@@ -124,7 +130,7 @@ fn is_stood_down(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
     let with_quorum = names(facts, PeerState::Quorum);
     if with_quorum.is_empty() {
         text += " No quorum answers. Restore one node first, this one or another, and then let the others join it.";
-        if unfinished.had_quorum {
+        if suspects_data(facts) {
             text += " The cluster had a quorum when this node was stood down. If its data was wrong, the newest backup and the old member have the mistake, too: choose a backup from before it.";
             next.push("etcd-lifeboat list".into());
             next.extend(next_without_quorum(facts, "NAME-OF-THE-BACKUP"));

@@ -43,6 +43,11 @@ pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
     );
     if !facts.peers.is_empty() {
         text += " Run this command on the other nodes too, and restore on the one with the highest revision.";
+        if let Some(term) = best.raft_term {
+            text += &format!(
+                " If the nodes show different Raft terms, the highest term wins, whatever the revision. This node's is {term}."
+            );
+        }
     }
     text + IF_DATA_IS_WRONG
 }

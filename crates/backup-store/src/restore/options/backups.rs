@@ -11,6 +11,7 @@ use crate::restore::point::RestorePoint;
 use crate::restore::source::Source;
 use backup_plan::restore::options::{RecoveryOption, RecoverySource, Verdict};
 use change_log::{Database, Position, SegmentName, known_to};
+use etcd_file::new_cluster::Facts;
 use std::path::Path;
 
 /// Which backups to consider.
@@ -56,11 +57,13 @@ impl Backups<'_> {
                 )
             };
             match open(&entry, &path, accepted, monitor) {
-                Ok((source, revision)) => {
+                Ok((source, facts)) => {
                     let log = ChangeLog::of(&repository);
                     let mut reference = Reference {
                         source,
-                        revision,
+                        revision: facts.current_revision,
+                        applied: facts.consistent_index,
+                        rolled_forward: None,
                         log,
                         segments: Vec::new(),
                     };
@@ -96,13 +99,13 @@ impl Backups<'_> {
     }
 }
 
-/// The source of a backup that a restore accepts, and its revision.
+/// The source of a backup that a restore accepts, and what is in it.
 fn open(
     entry: &Entry,
     path: &Path,
     accepted: Accepted,
     monitor: &dyn Monitor,
-) -> Result<(Source, i64), String> {
+) -> Result<(Source, Facts), String> {
     if let Kind::Unreadable(problem) = &entry.kind {
         return Err(problem.clone());
     }
@@ -111,8 +114,7 @@ fn open(
     }
     let source = Source::open(path).map_err(|error| error.reason())?;
     let facts = accepted.verify(&source, monitor);
-    let revision = facts.map_err(|error| error.reason())?.current_revision;
-    Ok((source, revision))
+    Ok((source, facts.map_err(|error| error.reason())?))
 }
 
 /// The part of the change log that follows a backup.
@@ -170,7 +172,7 @@ impl Found {
                     },
                     Err(error) => option(reached, Verdict::Rejected(error.reason())),
                 });
-            reference.source.point = None;
+            reference.rolled_forward = reference.source.point.take();
         }
         reference.segments = intact;
     }

@@ -1,13 +1,16 @@
 //! Checks a member's database against sources that have checksums. bbolt has none on its data pages,
 //! so a flipped bit in a value passes every structural check.
 //!
-//! A database is verified if the newest backup with the WAL replayed onto it has the same keys.
+//! A database is verified if the newest backup with the WAL replayed onto it has the same keys, or
+//! the backup rolled forward by the change log does.
 //! Failing that, it is at least compared with what the backup and the change log do cover.
 
 use crate::change_log::ChangeLog;
 use crate::disk::scratch_file;
 use crate::progress::Monitor;
 use crate::restore::log_files::LogFiles;
+use crate::restore::point::RestorePoint;
+use crate::restore::snapshot::{TemporarySnapshot, temporary_snapshot};
 use crate::restore::source::Source;
 use backup_plan::restore::options::Verdict;
 use change_log::{Database, SegmentName, has_same_past};
@@ -24,6 +27,10 @@ type Checked<T> = Result<T, Box<dyn Error>>;
 pub(super) struct Reference {
     pub(super) source: Source,
     pub(super) revision: i64,
+    /// The index of the last entry in the backup.
+    pub(super) applied: Option<u64>,
+    /// How far the change log takes the backup.
+    pub(super) rolled_forward: Option<RestorePoint>,
     pub(super) log: ChangeLog,
     pub(super) segments: Vec<SegmentName>,
 }
@@ -87,6 +94,16 @@ impl Reference {
             Ok(_) => "the WAL does not have all of them".into(),
             Err(error) => error.to_string(),
         };
+        // A difference proves nothing here, because the change log can omit prefixes.
+        if let Some((_snapshot, expected)) = self.state_at(revision, monitor) {
+            let (data, nothing) = (expected.data(), Replayed::default());
+            let expected = read(&data, &mut fingerprints, scratch, &mut |bytes| {
+                monitor.advance(bytes)
+            })?;
+            if first_difference(&own, LiveKeys::of(&expected, &nothing))?.is_none() {
+                return Ok(Verdict::Verified);
+            }
+        }
         if let Some(verdict) = self.contradiction(database, &own, &of_backup)? {
             return Ok(verdict);
         }
@@ -94,6 +111,26 @@ impl Reference {
             "it does not contradict the backup or the change log, but the changes after revision {} cannot be confirmed: {obstacle}",
             self.revision
         )))
+    }
+
+    /// The backup rolled forward, if the change log ends at this revision. The database then wins
+    /// the tie if it has the same keys, because only it has the latest users and roles.
+    fn state_at(
+        &self,
+        revision: i64,
+        monitor: &dyn Monitor,
+    ) -> Option<(TemporarySnapshot, Source)> {
+        let point = self.rolled_forward.as_ref()?;
+        let backup = self
+            .source
+            .path
+            .parent()
+            .filter(|_| point.revision == revision)?;
+        let mut source = Source::open(backup).ok()?;
+        source.point = Some(point.clone());
+        let snapshot = temporary_snapshot(&source, monitor).ok()?;
+        let opened = Source::open(&snapshot.path).ok()?;
+        Some((snapshot, opened))
     }
 
     fn contradiction(

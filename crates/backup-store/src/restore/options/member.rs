@@ -7,8 +7,9 @@ use crate::progress::Monitor;
 use crate::restore::error::RestoreError;
 use crate::restore::old_data_dir::wal_dir_of;
 use crate::restore::plan::Accepted;
+use crate::restore::restored_cluster;
 use crate::restore::source::Source;
-use crate::restore::survivor::{Survived, Survivor};
+use crate::restore::survivor::{Survived, Survivor, wal_reach};
 use backup_plan::restore::options::RecoverySource::{
     Database, DatabaseAndPartialWal, DatabaseAndWal,
 };
@@ -43,19 +44,31 @@ impl MemberFiles<'_> {
     ) -> Vec<RecoveryOption> {
         let rejected =
             |source, reason| RecoveryOption::new(source, None, Verdict::Rejected(reason));
+        let missing = match reference {
+            Some(_) => "it was restored, and there is no backup of the restored cluster yet",
+            None => "there is no valid backup to compare it with",
+        };
+        let reference = reference.filter(|reference| !self.was_restored_after(reference));
+        let wal_dir = wal_dir_of(self.data_dir, self.wal_dir);
         let survivor = match Survivor::open(self.data_dir, self.wal_dir, accepted, monitor) {
             Ok(survivor) => survivor,
-            Err(error) => return vec![rejected(Database, error.reason())],
+            Err(error) => {
+                let base = reference.and_then(|one| Some((one.revision, one.applied?)));
+                let reach = base.and_then(|base| wal_reach(&wal_dir, base));
+                return vec![RecoveryOption {
+                    unreplayed_to: reach.map(|(_, revision)| revision),
+                    ..rejected(Database, error.reason())
+                }];
+            }
         };
         let judge = |database: &Path, revision| -> Result<Verdict, RestoreError> {
             let source = Source::open(database)?;
             if database != survivor.database() {
                 accepted.without_hash().verify(&source, monitor)?;
             }
-            let wal_dir = wal_dir_of(self.data_dir, self.wal_dir);
             Ok(match reference {
                 Some(reference) => reference.cross_check((&source, revision), &wal_dir, monitor),
-                None => Verdict::Unverified("there is no valid backup to compare it with".into()),
+                None => Verdict::Unverified(missing.into()),
             })
         };
         let judge = |database: &Path, revision| {
@@ -63,8 +76,12 @@ impl MemberFiles<'_> {
         };
         let mut options = Vec::new();
         let mut needs_database_alone = true;
+        let tail = wal_reach(&wal_dir, (survivor.revision, survivor.applied));
         match self.replayed(&survivor, monitor) {
-            Err(error) => options.push(rejected(DatabaseAndWal, error.reason())),
+            Err(error) => options.push(RecoveryOption {
+                unreplayed_to: tail.map(|(_, revision)| revision),
+                ..rejected(DatabaseAndWal, error.reason())
+            }),
             Ok((survived, _workspace)) => {
                 let problem = survived.wal_problem.clone();
                 let source = problem
@@ -90,7 +107,17 @@ impl MemberFiles<'_> {
                 verdict,
             ));
         }
+        for option in &mut options {
+            option.raft_term = tail.map(|(term, _)| term).filter(|term| *term > 0);
+        }
         options
+    }
+
+    /// Whether a restore has started another cluster here. The backup then has the history that was
+    /// given up on purpose.
+    pub(super) fn was_restored_after(&self, reference: &Reference) -> bool {
+        let ids = restored_cluster(self.data_dir).zip(reference.source.record.as_ref());
+        ids.is_some_and(|(own, record)| own != record.member.cluster_id)
     }
 
     fn replayed(

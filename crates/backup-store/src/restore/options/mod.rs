@@ -13,6 +13,8 @@ use super::plan::Accepted;
 use crate::progress::Monitor;
 use backup_plan::restore::options::{RecoveryOption, data_loss};
 
+const BEFORE_RESTORE: &str = "this backup is not of the cluster that was last restored here, so it can bring back what that restore undid";
+
 /// What a node can restore from.
 #[derive(Debug, Clone)]
 pub struct RecoveryOptions {
@@ -30,7 +32,19 @@ impl RecoveryOptions {
         accepted: Accepted,
         monitor: &dyn Monitor,
     ) -> Self {
-        let backups = backups.options(accepted, monitor);
+        // A backup with a CORRUPT alarm is only restored by name, and can confirm nothing.
+        let strict = Accepted {
+            allow_corrupt_alarm: false,
+            ..accepted
+        };
+        let mut backups = backups.options(strict, monitor);
+        if let (Some(member), Some(reference)) = (member, &backups.reference)
+            && member.was_restored_after(reference)
+        {
+            for option in &mut backups.options {
+                option.caveats.push(BEFORE_RESTORE.into());
+            }
+        }
         let mut all = member.map_or_else(Vec::new, |member| {
             member.options(backups.reference.as_ref(), accepted, monitor)
         });

@@ -11,6 +11,7 @@ use anyhow::{bail, ensure};
 use backup_plan::moment::moment;
 use backup_store::past::{About, Found, Past, When};
 use backup_store::repository::Repository;
+use backup_store::restore::Source;
 use jiff::Zoned;
 use std::ffi::OsStr;
 use std::ops::ControlFlow;
@@ -64,6 +65,9 @@ impl Keys {
 
 pub(crate) fn when_of(args: &WhenArgs) -> anyhow::Result<When> {
     Ok(match (&args.at, args.at_revision) {
+        (Some(text), _) if text == "before-deletion" => bail!(
+            "before-deletion only works for Kubernetes objects; `log --raw` shows the revision of a deletion, and --at-revision takes the one before it"
+        ),
         (Some(text), _) => When::Time(moment(text, &Zoned::now())?),
         (None, Some(revision)) => When::Revision(revision),
         (None, None) => When::Newest,
@@ -84,6 +88,14 @@ impl State {
                 "--from has only one state, so omit either it or the point in time"
             );
             let source = source.find(from, root, &std::env::temp_dir())?;
+            let record = Source::open(&source.chosen.path)
+                .ok()
+                .and_then(|one| one.record);
+            if let Some(reason) = record.and_then(|record| record.not_restorable) {
+                output::note(&output::one_line(&format!(
+                    "warning: this backup is not restorable, so its values may be wrong: {reason}"
+                )));
+            }
             return Ok(State {
                 past: Past::of_snapshot(&source.chosen.path)?,
                 _source: Some(source),

@@ -461,6 +461,9 @@ impl Args {
         if let Some((path, _)) = replaced.filter(|(data_dir, _)| is_locked(data_dir)) {
             return Err(RestoreError::EtcdRuns { path: path.into() }.into());
         }
+        if let Some((path, _)) = replaced.filter(|(data_dir, _)| !data_dir.is_dir()) {
+            anyhow::bail!("--replaces {}: there is no such directory", path.display());
+        }
         let accepted = Accepted {
             etcd_version: self.etcd_version.as_deref().map(str::parse).transpose()?,
             skip_hash_check: false,
