@@ -13,6 +13,10 @@ pub(super) fn names(facts: &NodeFacts, state: PeerState) -> Vec<String> {
 }
 
 pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
+    if facts.peers.is_empty() {
+        let text = "etcd does not work on this node, which is its only known member. First try to start it again: then nothing has to be restored, and nothing is lost.";
+        return text.to_string() + &best_option(facts, best);
+    }
     let all = facts.peers.len() + 1;
     let quorum = all / 2 + 1;
     let mut text = match facts.member {
