@@ -2609,6 +2609,15 @@ spec:
       for: 5m
       labels:
         severity: warning
+    - alert: EtcdLifeboatBackupNotRestorable
+      annotations:
+        description: >-
+          etcd has a CORRUPT alarm, or a downgrade is in progress. Earlier verified
+          backups are retained. For a diagnosis, run etcd-lifeboat cluster-restore on the node.
+        summary: The newest backup of etcd on {{ `{{` }} $labels.instance }} is not restorable
+      expr: etcd_lifeboat_not_restorable_backups > 0
+      labels:
+        severity: critical
     - alert: EtcdLifeboatBackupsInMemory
       annotations:
         description: >-
