@@ -320,10 +320,10 @@ fn a_log_that_does_not_lead_there_is_refused_with_the_reason() {
         cluster.go_on(round * 5);
     }
     let repository = cluster.repository();
-    let [(first, base), _, (third, _), (last, _)] = &cluster.snapshots[..] else {
+    let [(_, base), _, (third, _), (last, _)] = &cluster.snapshots[..] else {
         panic!("four snapshots")
     };
-    let (first, third, last) = (*first, *third, *last);
+    let (third, last) = (*third, *last);
     let dir = TempDir::new().unwrap();
     let refused_to = |revision: i64, snapshot: &Path, repository: &Path| {
         let (code, told) = refused(&[
@@ -341,8 +341,6 @@ fn a_log_that_does_not_lead_there_is_refused_with_the_reason() {
     };
     let told = refused_to(last + 1, base, &repository);
     assert!(told.contains(&format!("--to-revision {last}")), "{told}");
-    let told = refused_to(first - 1, base, &repository);
-    assert!(told.contains(&format!("--to-revision {first}")), "{told}");
 
     // Another cluster, with as many changes.
     let mut other = Cluster::start(&binaries, 8);

@@ -279,8 +279,8 @@ fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup()
     person(&nodes, "node1", "stand-down");
     // Nobody has to choose: the newest backup has no mistake.
     let next = diagnosis(&nodes, "node1")["next"].to_string();
-    assert!(next.contains("cluster-restore 20"), "{next}");
-    person(&nodes, "node1", "restore-alone");
+    assert!(next.contains("cluster-restore --newest"), "{next}");
+    person(&nodes, "node1", "newest-alone");
     assert!(config_map(&nodes, "before-the-backup") && !config_map(&nodes, "after-the-backup"));
     person(&nodes, "node1", "continue");
     nodes.cluster.wait_until_ready().unwrap();

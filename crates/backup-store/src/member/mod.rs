@@ -23,7 +23,6 @@ pub use crate::member::channel::{Connection, User};
 use crate::member::channel::{DIAL_TIMEOUT, causes, open};
 pub use crate::member::error::MemberError;
 use crate::member::error::{STALL_TIMEOUT, hint};
-pub use crate::member::keys::LiveKey;
 pub use crate::member::metrics::{Metrics, local_metrics, peer_metrics};
 pub use crate::member::peer_api::client_urls_of_peer;
 pub use crate::member::trust::Trust;

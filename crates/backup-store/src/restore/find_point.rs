@@ -190,7 +190,8 @@ impl Finding<'_> {
     fn find_revision(&mut self, revision: i64) -> Result<Option<FoundPoint>, RestoreError> {
         let mut found: Vec<(Moment, Found)> = Vec::new();
         let mut of_running = None;
-        let mut lost = None;
+        // Earlier histories that are known to have had this revision, or to have gone past it.
+        let (mut lost, mut passed) = (None, None);
         for (life, known) in self.timeline.lives() {
             let at = self.timeline.at_revision(life, revision)?;
             let moment = at.unwrap_or(Moment {
@@ -208,13 +209,21 @@ impl Finding<'_> {
                 }
             } else if let Some(at) = at {
                 lost = lost.or(self.timeline.life_of(&at));
+            } else if self
+                .bases_of(life)
+                .iter()
+                .any(|base| base.revision > revision)
+            {
+                passed = passed.or(self.timeline.life_of(&moment));
             }
         }
         let Some((moment, oldest)) = found.pop() else {
             let running = self.running.filter(|_| self.named.is_none());
             let bases = running.map_or_else(Vec::new, |life| self.bases_of(life));
             let mut later = bases.iter().filter(|base| base.revision > revision);
-            return Ok(later.find_map(|base| in_history(self.root, &base.path, revision)));
+            let point = later.find_map(|base| in_history(self.root, &base.path, revision));
+            let other = lost.or(passed);
+            return Ok(point.map(|point| FoundPoint { other, ..point }));
         };
         // The running cluster had this revision, too, and cannot be brought back to it.
         let other = of_running.filter(|running| running.life != moment.life && found.is_empty());
