@@ -233,6 +233,12 @@ fn start_phantom(nodes: &Nodes) {
     });
 }
 
+/// Leaves etcd frozen, because it would exit by itself when it next purges its old files.
+fn delete_data(nodes: &mut Nodes, node: &str) {
+    nodes.fault(Fault::Freeze, &format!("etcd/{node}"));
+    run(nodes.node(node), &format!("rm -rf {DATA_DIR}/member"));
+}
+
 /// All files of the node that a restore may touch, with their content.
 fn files(node: &RealNode, dirs: &[&str]) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
@@ -271,7 +277,7 @@ fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup()
     opt_out(&nodes);
     create_config_map(&nodes, "after-the-backup");
 
-    run(nodes.node("node1"), &format!("rm -rf {DATA_DIR}/member"));
+    delete_data(&mut nodes, "node1");
     nodes.fault(Fault::Restart, "etcd/node1");
     wait_until("that etcd began again with nothing", || {
         (situation(&nodes, "node1") == "data-lost").then_some(())
@@ -280,7 +286,10 @@ fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup()
     // Nobody has to choose: the newest backup has no mistake.
     let next = diagnosis(&nodes, "node1")["next"].to_string();
     assert!(next.contains("cluster-restore --newest"), "{next}");
-    person(&nodes, "node1", "newest-alone");
+    // That would also restore the opt-out, which is in the change log.
+    let plan = run(nodes.node("node1"), &(block("newest-alone") + " --plan"));
+    assert!(plan.status.success(), "{}", told(&plan));
+    person(&nodes, "node1", "restore-alone");
     assert!(config_map(&nodes, "before-the-backup") && !config_map(&nodes, "after-the-backup"));
     person(&nodes, "node1", "continue");
     nodes.cluster.wait_until_ready().unwrap();
@@ -344,7 +353,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     assert!(seen > 1_000_000_000, "{seen}");
 
     // Then its data is deleted, and etcd starts again.
-    run(nodes.node("node1"), &format!("rm -rf {DATA_DIR}/member"));
+    delete_data(&mut nodes, "node1");
     nodes.fault(Fault::Restart, "etcd/node1");
     wait_until("that etcd began again with nothing", || {
         let found = diagnosis(&nodes, "node1");
@@ -429,7 +438,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     );
 
     // A quorum is alive, and the member of one node is lost: never a restore.
-    run(nodes.node("node3"), &format!("rm -rf {DATA_DIR}/member"));
+    delete_data(&mut nodes, "node3");
     nodes.fault(Fault::Restart, "etcd/node3");
     wait_until("that node3 is lost", || {
         (situation(&nodes, "node3") == "member-lost").then_some(())
@@ -456,7 +465,7 @@ fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
     nodes.edit("@yearly", "");
     create_config_map(&nodes, "after-the-backup");
     for node in all {
-        run(nodes.node(node), &format!("rm -rf {DATA_DIR}/member"));
+        delete_data(&mut nodes, node);
     }
     for node in all {
         nodes.fault(Fault::Restart, &format!("etcd/{node}"));

@@ -151,7 +151,10 @@ impl Crash {
             };
         }
         let command = diagnosis["next"][0].as_str().unwrap();
-        let (code, said) = machine.run(&format!("timeout 300 {command} --yes"));
+        let (code, said) = machine.run(&format!(
+            "LIFEBOAT_TEST_STARTS_WITHIN_S=120 timeout 300 {command} --yes || \
+             {{ systemctl status etcd --no-pager; exit 1; }}"
+        ));
         let failure = |what: &str| failure(format!("{what}\n$ {command}\n{said}"));
         if let Some(flag) = unknown_flag("cluster-restore", &format!("{said} {diagnosis}")) {
             return Err(failure(&format!(
