@@ -12,7 +12,7 @@ pub(crate) struct Args {
     /// The first seed
     #[arg(long, default_value = "0")]
     first: u64,
-    /// The binary to test, instead of a new build
+    /// The binary that diagnoses and restores, instead of a new build
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }

@@ -30,7 +30,7 @@ pub(crate) type State = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
 
 pub(crate) struct Machine {
     machine: SystemdMachine,
-    _programs: ScratchDir,
+    programs: ScratchDir,
 }
 
 impl Machine {
@@ -41,8 +41,7 @@ impl Machine {
             return None;
         };
         let programs = ScratchDir::create("lifeboat-programs-");
-        let lifeboat = std::env::var_os(OTHER_PROGRAM);
-        let lifeboat = lifeboat.map_or(env!("CARGO_BIN_EXE_etcd-lifeboat").into(), PathBuf::from);
+        let lifeboat = PathBuf::from(env!("CARGO_BIN_EXE_etcd-lifeboat"));
         for (program, name) in [
             (&binaries.etcd, "etcd"),
             (&binaries.etcdctl, "etcdctl"),
@@ -56,14 +55,21 @@ impl Machine {
         network.enter();
         let mut machine = SystemdMachine::create(&Arc::new(network), programs.path(), &[])?;
         machine.switch_on();
-        let machine = Machine {
-            machine,
-            _programs: programs,
-        };
+        let machine = Machine { machine, programs };
         machine.configure(flags);
         machine.ok("install -d -m 700 /var/lib/etcd");
         machine.start_etcd();
         Some(machine)
+    }
+
+    /// Installs the binary that [`OTHER_PROGRAM`] names, if it is set.
+    pub(crate) fn install_other_program(&self) {
+        if let Some(other) = std::env::var_os(OTHER_PROGRAM) {
+            let place = self.programs.path().join("etcd-lifeboat");
+            // It can be a hard link to the build.
+            std::fs::remove_file(&place).unwrap();
+            std::fs::copy(other, place).unwrap();
+        }
     }
 
     pub(crate) fn configure(&self, flags: &str) {

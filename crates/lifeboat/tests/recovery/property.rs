@@ -224,6 +224,8 @@ fn run(seeds: Range<u64>, threads: usize) {
             let Some(crash) = Crash::prepare(number) else {
                 return;
             };
+            // Only now, because earlier versions do not write the change log on request.
+            crash.machine.install_other_program();
             let own = number * SEEDS_PER_CRASH..(number + 1) * SEEDS_PER_CRASH;
             for seed in own.filter(|seed| seeds.contains(seed)) {
                 let outcome = crash.recover(seed).unwrap_or_else(|failure| {
