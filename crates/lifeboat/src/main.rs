@@ -1,6 +1,7 @@
-//! `etcd-lifeboat`: backups of etcd that are proven to be restorable.
+//! The `etcd-lifeboat` binary, which is also the kubectl plugin.
 //!
-//! Parses the command line and starts the command; `commands` has a file for each.
+//! This file parses the command line and dispatches to the modules in `commands`. A renamed command
+//! keeps its released name as a hidden alias.
 
 mod cli;
 mod commands;
@@ -19,7 +20,7 @@ mod volume_pod;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use cli::version::VERSION;
-use cli::{exit_code, output};
+use cli::{exit_code, help, output};
 use commands::{
     backup_server, cluster_backup, cluster_restore, completions, diff, hold, list, logbook,
     man_pages, prune_backups, restore, send_backup, space, verify,
@@ -37,14 +38,16 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
-/// Backups of etcd that are proven to be restorable.
+/// Automated, verified backups and disaster recovery for etcd
 #[derive(Parser)]
 #[command(
     name = "etcd-lifeboat",
     version,
     long_version = VERSION.as_str(),
-    about,
-    after_help = "Exit codes: 0 done, 1 failed or not verified, 2 wrong usage."
+    after_help = "\
+To restore individual Kubernetes objects, use the kubectl plugin: kubectl lifeboat restore --help
+
+Exit codes: 0 success, 1 failure or failed verification, 2 usage error."
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -53,16 +56,25 @@ pub(crate) struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    Backup(cluster_backup::Args),
     BackupServer(Box<backup_server::Args>),
+    // The released spelling of `backup`, with its released defaults.
+    #[command(
+        hide = true,
+        mut_arg("backup_dir", |dir| dir.default_value(None).required(true)),
+        mut_arg("lock_timeout", |timeout| timeout.default_value("0s"))
+    )]
     ClusterBackup(cluster_backup::Args),
     ClusterRestore(cluster_restore::Args),
     #[cfg(feature = "kubernetes")]
     Export(export::Args),
     #[cfg(feature = "kubernetes")]
+    #[command(name = "support-bundle", alias = "gather")]
     Gather(gather::Args),
     Get(Box<commands::objects::get::Args>),
     Hold(hold::Args),
     List(list::Args),
+    #[command(name = "history", alias = "log")]
     Log(Box<commands::objects::log::Args>),
     Logbook(logbook::Args),
     #[cfg(feature = "kubernetes")]
@@ -70,17 +82,21 @@ enum Command {
     #[cfg(feature = "kubernetes")]
     MoveResources(move_resources::Args),
     #[cfg(feature = "kubernetes")]
+    #[command(hide = true)]
     Operator(operator::Args),
     #[cfg(feature = "offsite")]
     Offsite(commands::offsite::Args),
+    #[command(name = "prune", alias = "prune-backups")]
     PruneBackups(prune_backups::Args),
     #[cfg(feature = "kubernetes")]
+    #[command(hide = true)]
     RequestBackup(request_backup::Args),
     Restore(restore::Args),
     RestoreKeys(Box<commands::raw::restore_keys::Args>),
     #[cfg(feature = "kubernetes")]
     Runbook(runbook::Args),
     Diff(diff::Args),
+    #[command(hide = true)]
     SendBackup(send_backup::Args),
     Space(Box<space::Args>),
     Top(commands::objects::top::Args),
@@ -93,9 +109,12 @@ enum Command {
     Status(status::Args),
     Verify(verify::Args),
     #[cfg(feature = "kubernetes")]
+    #[command(hide = true)]
     VolumeServer(volume_server::Args),
     Completions(completions::Args),
     ManPages(man_pages::Args),
+    /// Print the version
+    Version,
 }
 
 impl Command {
@@ -120,7 +139,8 @@ impl Command {
     /// kubeconfig can name a credentials plugin.
     fn is_for_a_node(&self) -> bool {
         match self {
-            Command::BackupServer(_)
+            Command::Backup(_)
+            | Command::BackupServer(_)
             | Command::ClusterBackup(_)
             | Command::Diff(_)
             | Command::Get(_)
@@ -141,7 +161,10 @@ impl Command {
             #[cfg(feature = "offsite")]
             Command::Offsite(_) => true,
             // It starts etcd, which replays a log.
-            Command::ClusterRestore(_) | Command::Completions(_) | Command::ManPages(_) => false,
+            Command::ClusterRestore(_)
+            | Command::Completions(_)
+            | Command::ManPages(_)
+            | Command::Version => false,
             #[cfg(feature = "kubernetes")]
             Command::Export(_)
             | Command::Gather(_)
@@ -158,15 +181,14 @@ impl Command {
 }
 
 #[cfg(feature = "kubernetes")]
-/// Backups of a cluster's etcd that are proven to be restorable.
+/// Manage a cluster's etcd backups, and inspect or restore Kubernetes objects from them
 #[derive(Parser)]
 #[command(
     name = "kubectl-lifeboat",
     bin_name = "kubectl lifeboat",
     version,
     long_version = VERSION.as_str(),
-    about,
-    after_help = "Exit codes: 0 done, 1 failed or a problem was found, 2 wrong usage."
+    after_help = "Exit codes: 0 success, 1 failure or a problem was found, 2 usage error."
 )]
 struct Plugin {
     #[command(subcommand)]
@@ -178,22 +200,26 @@ struct Plugin {
 enum PluginCommand {
     Diff(Box<commands::objects::in_cluster::DiffArgs>),
     Status(status::Args),
-    /// Show the newest backups of all nodes
+    /// List the most recent backups on all nodes
     List(status::Args),
-    /// Make a backup now and wait until it is complete
+    /// Take a backup now and wait for it to complete
     Backup(request_backup::Args),
     Export(export::Args),
+    #[command(name = "support-bundle", alias = "gather")]
     Gather(gather::Args),
     Get(Box<commands::objects::in_cluster::GetArgs>),
     Hold(hold_on_node::Args),
+    #[command(name = "history", alias = "log")]
     Log(Box<commands::objects::in_cluster::LogInClusterArgs>),
     MoveResources(move_resources::Args),
-    #[command(alias = "undelete")]
+    #[command(name = "restore", aliases = ["put-back", "undelete"])]
     PutBack(Box<commands::put_back::Args>),
     Runbook(runbook::Args),
     Space(Box<space::in_cluster::Args>),
     Top(Box<commands::objects::in_cluster::TopArgs>),
     UpgradeCheck(Box<commands::objects::in_cluster::UpgradeCheckArgs>),
+    /// Print the version
+    Version,
 }
 
 /// Whether the program was started as a kubectl plugin.
@@ -207,7 +233,7 @@ fn is_plugin() -> bool {
 fn main() -> ExitCode {
     #[cfg(feature = "kubernetes")]
     if is_plugin() {
-        return ended(match Plugin::parse().command {
+        return ended(match help::parse::<Plugin>(help::PLUGIN_GROUPS).command {
             PluginCommand::Diff(args) => commands::objects::in_cluster::diff(*args),
             PluginCommand::Status(args) => status::run(args),
             PluginCommand::List(args) => status::list(args),
@@ -225,14 +251,15 @@ fn main() -> ExitCode {
             PluginCommand::UpgradeCheck(args) => {
                 commands::objects::in_cluster::upgrade_check(*args)
             }
+            PluginCommand::Version => print_version(&Plugin::command()),
         });
     }
-    let command = Cli::parse().command;
+    let command = help::parse::<Cli>(help::GROUPS).command;
     if command.is_for_a_node()
         && let Err(problem) = sandbox::enter()
     {
         output::error(&format!(
-            "cannot restrict the system calls of this process: {problem}; continuing without this restriction"
+            "cannot install the seccomp filter: {problem}; continuing without it"
         ));
     }
     raise_open_files_limit();
@@ -242,7 +269,7 @@ fn main() -> ExitCode {
     };
     ended(match command {
         Command::BackupServer(args) => backup_server::run(*args),
-        Command::ClusterBackup(args) => cluster_backup::run(args),
+        Command::Backup(args) | Command::ClusterBackup(args) => cluster_backup::run(args),
         Command::ClusterRestore(args) => cluster_restore::run(args),
         Command::Diff(args) => diff::run(args),
         #[cfg(feature = "kubernetes")]
@@ -284,7 +311,13 @@ fn main() -> ExitCode {
         Command::VolumeServer(args) => volume_server::run(args),
         Command::Completions(args) => completions::run(args, Cli::command()),
         Command::ManPages(args) => man_pages::run(args, Cli::command()),
+        Command::Version => print_version(&Cli::command()),
     })
+}
+
+fn print_version(command: &clap::Command) -> anyhow::Result<u8> {
+    output::print(&command.render_long_version());
+    Ok(exit_code::DONE)
 }
 
 /// A reader keeps every segment of the change log open, so that a merge cannot remove it. After a

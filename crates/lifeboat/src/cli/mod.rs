@@ -6,6 +6,7 @@ pub(crate) mod copies;
 pub(crate) mod duration;
 pub(crate) mod exit_code;
 pub(crate) mod flags;
+pub(crate) mod help;
 #[cfg(feature = "offsite")]
 pub(crate) mod logged_copy;
 pub(crate) mod logging;

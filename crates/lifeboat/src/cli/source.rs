@@ -22,7 +22,7 @@ use {
 };
 
 #[derive(Debug, Clone, clap::Args)]
-#[command(next_help_heading = "Copies off the node")]
+#[command(next_help_heading = "Off-site backups")]
 pub(crate) struct SourceArgs {
     /// File with the private key, if the backup is a copy off the node: s3://BUCKET/PREFIX is the newest one, and s3://BUCKET/PREFIX#NAME that of a
     /// backup, or the newest one of a node

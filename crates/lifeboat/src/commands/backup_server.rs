@@ -72,14 +72,15 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ZONE", default_value = "UTC")]
     timezone: String,
     /// Directory of the backups
-    #[arg(long, alias = "backupPath", value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Retention policy
     #[arg(
         long = "type",
         value_enum,
         value_name = "TYPE",
-        default_value = "RetentionNumber"
+        default_value = "RetentionNumber",
+        help_heading = "Retention"
     )]
     kind: Type,
     #[command(flatten)]
@@ -94,7 +95,7 @@ pub(crate) struct Args {
     keep_daily: Option<u64>,
     /// Defragment this node's member by itself, in this part of the day in the time zone of the schedule, such as 02:00-05:00. Only if its database has 80 % of
     /// its quota and gets a tenth smaller, and one member at a time [default: never]
-    #[arg(long, value_name = "HH:MM-HH:MM")]
+    #[arg(long, value_name = "HH:MM-HH:MM", help_heading = None)]
     defragment_between: Option<Window>,
     #[command(flatten)]
     node: NodeArgs,
@@ -107,23 +108,24 @@ pub(crate) struct Args {
     #[arg(
         long,
         value_name = "NAME",
+        help_heading = None,
         conflicts_with_all = ["schedule", "timezone", "kind", "max_number_of_backups", "max_size_of_backups_gb", "keep_hourly", "keep_daily", "enabled"]
     )]
     follow_backup: Option<String>,
     /// Address of /metrics, /healthz and /readyz; port 0 selects a free port
-    #[arg(long, value_name = "ADDRESS", default_value = LISTEN)]
+    #[arg(long, value_name = "ADDRESS", default_value = LISTEN, help_heading = None)]
     listen: SocketAddr,
     #[cfg(feature = "kubernetes")]
     #[command(flatten)]
     secure_metrics: SecureMetricsArgs,
     /// Show what was found on the node and where, make no backup, and exit
-    #[arg(long)]
+    #[arg(long, help_heading = None)]
     dry_run: bool,
     /// Output format of --dry-run
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table", help_heading = None)]
     output: output::Format,
     /// Format of log lines
-    #[arg(long, value_enum, default_value = "text")]
+    #[arg(long, value_enum, default_value = "text", help_heading = None)]
     log_format: LogFormat,
 }
 

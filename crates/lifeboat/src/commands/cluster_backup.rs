@@ -13,7 +13,7 @@ use backup_plan::history::Keep;
 use backup_plan::record::{ON_DEMAND, Record, Trigger, is_origin, names_of};
 use backup_plan::space::warning;
 use backup_store::disk::Disk;
-use backup_store::repository::{Repository, RepositoryError};
+use backup_store::repository::{DEFAULT_ROOT, Repository, RepositoryError};
 use backup_store::run::{Finished, RunError, RunSettings, Runner};
 use jiff::Timestamp;
 use serde::Serialize;
@@ -36,7 +36,7 @@ Examples:
       --cacert ca.crt --cert client.crt --key client.key --output json")]
 pub(crate) struct Args {
     /// Directory in which to create the backup
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_dir: PathBuf,
     /// Origin of the backup, such as the name of a Backup; retention counts the backups of each origin separately
     #[arg(long, value_name = "NAME", default_value = ON_DEMAND)]
@@ -47,10 +47,10 @@ pub(crate) struct Args {
     #[command(flatten)]
     retention: RetentionArgs,
     /// How long to wait while another run uses the same directory, such as 10m
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = crate::cli::duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::cli::duration::parse)]
     lock_timeout: Duration,
     /// Output format
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
     #[command(flatten)]
     node: NodeArgs,

@@ -40,6 +40,7 @@ or --to-revision, and defaults to the newest known state:
 
 Exit codes: 0 compared, 1 not compared, 2 wrong usage.")]
 #[command(mut_arg("raw", |raw| raw.requires("first").conflicts_with("wal_dir")))]
+#[command(mut_arg("moment", |at| at.visible_alias("until")))]
 pub(crate) struct Args {
     /// What is there now: a data directory, a backup or a snapshot file
     from: OsString,
@@ -50,10 +51,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
     /// Directory of the backups
-    #[arg(long, alias = "backupPath", value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Output format
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
     #[command(flatten)]
     moment: MomentArgs,
@@ -67,7 +68,7 @@ pub(crate) struct Args {
         value_name = "WHEN",
         requires = "raw",
         group = "first",
-        help_heading = "Plain keys"
+        help_heading = "Raw keys"
     )]
     since: Option<String>,
     /// With --raw: the first point in time, as a revision
@@ -76,7 +77,7 @@ pub(crate) struct Args {
         value_name = "N",
         requires = "raw",
         group = "first",
-        help_heading = "Plain keys"
+        help_heading = "Raw keys"
     )]
     since_revision: Option<i64>,
 }

@@ -21,7 +21,7 @@ pub(crate) struct Args {
     #[arg(long)]
     release: bool,
     /// Directory of the backups
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
 }
 

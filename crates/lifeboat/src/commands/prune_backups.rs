@@ -24,7 +24,7 @@ Examples:
   etcd-lifeboat prune-backups --type RetentionSize --max-size-of-backups-gb 20")]
 pub(crate) struct Args {
     /// Directory of the backups
-    #[arg(long, alias = "backupPath", value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Retention policy [RetentionNumber keeps 15 backups by default, RetentionSize keeps 10 GiB]
     #[arg(
@@ -43,7 +43,7 @@ pub(crate) struct Args {
     #[arg(long)]
     dry_run: bool,
     /// Output format
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
 }
 

@@ -24,7 +24,7 @@ Examples:
   etcd-lifeboat runbook --output html > runbook.html")]
 pub(crate) struct Args {
     /// Output format
-    #[arg(long, value_enum, default_value = "markdown")]
+    #[arg(short, long, value_enum, default_value = "markdown")]
     output: Format,
     #[command(flatten)]
     cluster: ClusterArgs,

@@ -19,7 +19,7 @@ pub(crate) struct Args {
     /// Name of the backup [default: the newest verified backup that this node made]
     name: Option<String>,
     /// Directory of the backups
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
 }
 

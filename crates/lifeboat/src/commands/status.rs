@@ -28,7 +28,7 @@ Examples:
   etcd-lifeboat status --output json")]
 pub(crate) struct Args {
     /// Output format
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
     #[command(flatten)]
     cluster: ClusterArgs,

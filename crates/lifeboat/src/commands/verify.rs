@@ -41,7 +41,7 @@ pub(crate) struct Args {
     #[arg(value_name = "SNAPSHOT")]
     path: PathBuf,
     /// Directory of the backups
-    #[arg(long, alias = "backupPath", value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// How much to check [default: content, or member with --against]; if you set structure, content or member here, the
     /// file may have no trailer
@@ -51,7 +51,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ENDPOINT")]
     against: Option<String>,
     /// Output format
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
     #[command(flatten)]
     connection: ConnectionArgs,

@@ -60,7 +60,7 @@ Examples:
   etcd-lifeboat volume-server --volume-path /mnt/backups --once")]
 pub(crate) struct Args {
     /// Directory of the backups on the disk of the node
-    #[arg(long, alias = "backupPath", value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Directory of the volume
     #[arg(long, value_name = "DIR")]

@@ -137,8 +137,9 @@ pub(super) fn observe() -> Value {
 }
 
 fn subcommands(help: &str) -> BTreeSet<String> {
-    let section = help.split("\nCommands:\n").nth(1).unwrap_or_default();
-    let lines = section.lines().take_while(|line| !line.is_empty());
+    // The heading is "Commands:", or that of a group, such as "Backup commands:".
+    let sections = help.split("ommands:\n").skip(1);
+    let lines = sections.flat_map(|section| section.lines().take_while(|line| !line.is_empty()));
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     names
         .filter(|name| !["", "help"].contains(name))

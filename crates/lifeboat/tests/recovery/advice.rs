@@ -9,6 +9,8 @@ use std::sync::LazyLock;
 
 const NODE: &str = "etcd-lifeboat";
 const PLUGIN: &str = "kubectl lifeboat";
+/// Commands that `--help` does not list.
+const RUN_BY_PODS: [&str; 4] = ["operator", "request-backup", "send-backup", "volume-server"];
 /// Messages in these places belong to one command, so a flag that they name must be one of its own.
 const PLACES: [(&str, &str); 6] = [
     ("backup-plan/src/restore/diagnosis", "cluster-restore"),
@@ -42,6 +44,7 @@ fn flags_in(text: &str) -> BTreeSet<String> {
 /// The help of each command, by its name with the program.
 static HELP: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
     let mut waiting = vec![(NODE, Vec::<String>::new()), (PLUGIN, Vec::new())];
+    waiting.extend(RUN_BY_PODS.map(|name| (NODE, vec![name.into()])));
     let mut all = Vec::new();
     while let Some((program, words)) = waiting.pop() {
         let help = parse(
@@ -49,8 +52,11 @@ static HELP: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
             &words.iter().map(String::as_str).collect::<Vec<_>>(),
         )
         .unwrap();
-        let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-        let names = listed.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
+        let groups = help.split("ommands:\n").skip(1);
+        let names = groups.flat_map(|group| {
+            let lines = group.lines();
+            lines.map_while(|line| line.strip_prefix("  ")?.split(' ').next())
+        });
         for name in names.filter(|name| !["", "help"].contains(name)) {
             waiting.push((program, [&words[..], &[name.into()]].concat()));
         }

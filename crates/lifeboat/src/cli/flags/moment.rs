@@ -5,13 +5,13 @@ use backup_store::restore::Wanted;
 use jiff::Zoned;
 
 #[derive(Debug, Clone, clap::Args)]
-#[command(next_help_heading = "Any moment, out of a backup and the change log of this node")]
+#[command(next_help_heading = "Point-in-time recovery")]
 pub(crate) struct MomentArgs {
     /// The state at this time: 1h (ago), "yesterday 22:00", 2026-11-22T03:15:00Z. `latest` is then the newest backup before it
-    #[arg(id = "moment", long = "to", value_name = "TIME")]
+    #[arg(id = "moment", long = "at", alias = "to", value_name = "TIME")]
     time: Option<String>,
     /// The state at this revision of etcd. `latest` is then the newest backup before it
-    #[arg(long, value_name = "REVISION", conflicts_with = "moment", value_parser = clap::value_parser!(i64).range(1..))]
+    #[arg(long = "at-revision", alias = "to-revision", value_name = "REVISION", conflicts_with = "moment", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
 }
 
@@ -29,5 +29,5 @@ impl MomentArgs {
 }
 
 fn time(text: &str) -> Result<jiff::Timestamp, String> {
-    moment(text, &Zoned::now()).map_err(|error| format!("--to {error}"))
+    moment(text, &Zoned::now()).map_err(|error| format!("--at {error}"))
 }

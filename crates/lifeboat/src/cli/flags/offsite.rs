@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 #[derive(Debug, Clone, clap::Args)]
-#[command(next_help_heading = "Copies off the node")]
+#[command(next_help_heading = "Off-site backups")]
 pub(crate) struct OffsiteArgs {
     /// Also copy backups to this place: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY
     #[arg(long, value_name = "URL")]

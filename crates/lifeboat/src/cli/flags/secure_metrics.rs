@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Metrics with TLS")]
+#[command(next_help_heading = "Metrics over TLS")]
 pub(crate) struct SecureMetricsArgs {
     /// Also serve /metrics here, with TLS, to clients that the API server authorizes by their bearer token; port 0 selects a free port
     #[arg(

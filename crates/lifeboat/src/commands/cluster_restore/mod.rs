@@ -86,7 +86,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "REVISION", requires = "restore_id", value_parser = clap::value_parser!(i64).range(1..))]
     bump_to_revision: Option<i64>,
     /// Only show what a restore would do, after all checks
-    #[arg(long)]
+    #[arg(long = "dry-run", alias = "plan")]
     plan: bool,
     /// Do not compare the SHA-256 at the end of BACKUP; needed for the database file of a stopped member
     #[arg(long)]
@@ -103,10 +103,16 @@ pub(crate) struct Args {
     #[arg(long)]
     yes: bool,
     /// Directory of the backups
-    #[arg(long, alias = "backupPath", value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Output format, without another action
-    #[arg(long, value_enum, default_value = "table", conflicts_with = "action")]
+    #[arg(
+        short,
+        long,
+        value_enum,
+        default_value = "table",
+        conflicts_with = "action"
+    )]
     output: Format,
     #[command(flatten)]
     moment: MomentArgs,

@@ -33,7 +33,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     raw: RawArgs,
     /// With --raw: write only the bytes of the value
-    #[arg(long, requires = "raw", conflicts_with_all = ["prefix", "output"], help_heading = "Plain keys")]
+    #[arg(long, requires = "raw", conflicts_with_all = ["prefix", "output"], help_heading = "Raw keys")]
     print_value_only: bool,
 }
 

@@ -69,11 +69,11 @@ pub(crate) struct DiffArgs {
     #[command(flatten)]
     which: WhichArgs,
     /// The first moment: 1h (ago), yesterday, "2026-12-20 22:00"
-    #[arg(long, value_name = "WHEN")]
-    at: String,
+    #[arg(long, alias = "at", value_name = "WHEN")]
+    since: String,
     /// The second moment [default: the newest known state]
-    #[arg(long, value_name = "WHEN")]
-    to: Option<String>,
+    #[arg(long, alias = "to", value_name = "WHEN")]
+    until: Option<String>,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     output: LogFormat,
@@ -235,10 +235,10 @@ pub(crate) fn diff(args: DiffArgs) -> anyhow::Result<u8> {
         "log".to_string(),
         "--output=lines".into(),
         "--sum".into(),
-        format!("--since={}", absolute(&args.at)?),
+        format!("--since={}", absolute(&args.since)?),
     ];
-    if let Some(to) = &args.to {
-        command.push(format!("--until={}", absolute(to)?));
+    if let Some(until) = &args.until {
+        command.push(format!("--until={}", absolute(until)?));
     }
     let lines = runtime()?.block_on(async {
         let (client, namespace) = args.nodes.connect().await?;

@@ -32,10 +32,10 @@ Examples:
   etcd-lifeboat top --output json")]
 pub(crate) struct Args {
     /// Directory of the backups
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Output format
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table")]
     output: LogFormat,
     #[command(flatten)]
     prefix: PrefixArgs,

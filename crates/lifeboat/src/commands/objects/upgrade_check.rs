@@ -62,7 +62,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     to: ToArgs,
     /// Output format
-    #[arg(long, value_enum, default_value = "text")]
+    #[arg(short, long, value_enum, default_value = "text")]
     output: UpgradeFormat,
     #[command(flatten)]
     place: PlaceArgs,

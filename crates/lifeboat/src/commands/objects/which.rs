@@ -61,7 +61,7 @@ pub(crate) struct PlaceArgs {
     #[arg(long, value_name = "SOURCE")]
     pub(crate) from: Option<OsString>,
     /// Directory of the backups
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     pub(crate) backup_path: PathBuf,
     /// File with the keys of an API server that encrypts what it stores, if the archives of the backups do not have them
     #[arg(long, value_name = "FILE")]

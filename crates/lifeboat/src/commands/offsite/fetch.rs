@@ -34,7 +34,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "TIME", value_parser = |text: &str| moment(text, &Zoned::now()))]
     not_after: Option<Timestamp>,
     /// File with the private key
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
     /// Public key of the node that must have signed the copy, as `copy --output json` prints it
     #[arg(long, value_name = "KEY")]

@@ -33,10 +33,10 @@ pub(super) struct Args {
     #[command(flatten)]
     which: Which,
     /// File with the private key
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
     /// Output format
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
 }
 

@@ -28,7 +28,7 @@ pub(super) struct Args {
     #[command(flatten)]
     which: Which,
     /// File with the private key
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
     /// Public key of the node that must have signed the copies, as `copy --output json` prints it
     #[arg(long, value_name = "KEY")]

@@ -30,6 +30,12 @@ pub(crate) struct Args {
     /// The moment from which the objects come: 1h (ago), "yesterday 22:00", 2026-12-20T22:00:00Z [default: before they were deleted]
     #[arg(long, value_name = "WHEN", default_value = BEFORE_DELETION, hide_default_value = true)]
     pub(super) at: String,
+    /// Restore the objects as they were at this etcd revision
+    #[arg(long, value_name = "REVISION", conflicts_with = "at", value_parser = clap::value_parser!(i64).range(1..))]
+    pub(super) at_revision: Option<i64>,
+    /// Show the plan and change nothing. This is the default without --yes
+    #[arg(long = "dry-run", conflicts_with = "yes")]
+    _dry_run: bool,
     /// Do what the plan says
     #[arg(long)]
     pub(super) yes: bool,
@@ -48,7 +54,7 @@ pub(crate) struct Args {
     /// Undo the last run on this machine, by its receipt: delete what it has made, and change back what it has changed. Volumes, namespaces and custom resources stay
     #[arg(
         long, value_name = "RECEIPT", num_args = 0..=1, require_equals = true,
-        conflicts_with_all = ["what", "namespace", "all_namespaces", "selector", "at", "overwrite", "include", "with_status", "output"]
+        conflicts_with_all = ["what", "namespace", "all_namespaces", "selector", "at", "at_revision", "overwrite", "include", "with_status", "output"]
     )]
     pub(super) undo: Option<Option<PathBuf>>,
     #[command(flatten)]

@@ -50,11 +50,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 /// The objects that a person means, as the nodes know them.
 async fn read(args: &Args, client: &Client, namespace: &str) -> anyhow::Result<Past> {
     let when = WhenArgs {
-        at: Some(args.at.clone()),
-        ..WhenArgs::default()
+        at: args.at_revision.is_none().then(|| args.at.clone()),
+        at_revision: args.at_revision,
     };
     // Each object was deleted at a time of its own.
-    let questions = match args.at == BEFORE_DELETION {
+    let questions = match when.at.as_deref() == Some(BEFORE_DELETION) {
         true => one_by_one(&args.which),
         false => vec![args.which.clone()],
     };

@@ -52,13 +52,13 @@ pub(crate) struct Args {
     #[arg(long)]
     overwrite: bool,
     /// Only show the plan
-    #[arg(long)]
+    #[arg(long = "dry-run", alias = "plan")]
     plan: bool,
     /// Do not ask
     #[arg(long)]
     yes: bool,
     /// Directory of the backups
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     #[command(flatten)]
     node: NodeArgs,

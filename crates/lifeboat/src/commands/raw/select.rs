@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 #[derive(Debug, Clone, Copy, clap::Args)]
-#[command(next_help_heading = "Plain keys")]
+#[command(next_help_heading = "Raw keys")]
 pub(crate) struct RawArgs {
     /// Take the argument as a key of etcd, not as a Kubernetes object
     #[arg(long)]

@@ -105,17 +105,17 @@ pub(crate) struct Args {
     #[arg(long)]
     allow_corrupt_alarm: bool,
     /// Directory of the backups
-    #[arg(long, alias = "backupPath", value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Only show what would be restored
-    #[arg(long, conflicts_with = "to_snapshot")]
+    #[arg(long = "dry-run", alias = "plan", conflicts_with = "to_snapshot")]
     plan: bool,
     /// Write a snapshot that begins at the new revision, or of the given moment, for the restore of another tool, such as k3s and RKE2; in a
     /// directory, its name has the revision
     #[arg(long, value_name = "FILE|DIR")]
     to_snapshot: Option<PathBuf>,
     /// Output format
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
     /// Ignored: etcdutl has it
     #[arg(long, value_name = "BYTES", hide = true)]

@@ -58,10 +58,10 @@ pub(crate) struct Args {
     #[arg(long, hide = true, conflicts_with = "free")]
     only_back_up: bool,
     /// Directory of the backups
-    #[arg(long, value_name = "DIR", default_value = DEFAULT_ROOT)]
+    #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Output format
-    #[arg(long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
     #[command(flatten)]
     node: NodeArgs,

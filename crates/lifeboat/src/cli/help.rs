@@ -1,0 +1,95 @@
+//! Groups the commands in `--help` by task, which clap cannot do for subcommands.
+
+use clap::{Command, Parser};
+
+/// A heading and the names of the commands under it.
+type Group = (&'static str, &'static [&'static str]);
+
+pub(crate) const GROUPS: &[Group] = &[
+    (
+        "Backup commands",
+        &[
+            "backup",
+            "backup-server",
+            "list",
+            "verify",
+            "hold",
+            "prune",
+            "offsite",
+            "export",
+        ],
+    ),
+    (
+        "Recovery commands",
+        &["cluster-restore", "restore", "restore-keys", "runbook"],
+    ),
+    ("History commands", &["get", "history", "diff"]),
+    (
+        "Troubleshooting commands",
+        &[
+            "status",
+            "space",
+            "top",
+            "upgrade-check",
+            "logbook",
+            "support-bundle",
+        ],
+    ),
+    (
+        "Installation commands",
+        &[
+            "manifests",
+            "sidecar",
+            "sidecar-credential",
+            "move-resources",
+        ],
+    ),
+    (
+        "Other commands",
+        &["completions", "man-pages", "version", "help"],
+    ),
+];
+
+#[cfg(feature = "kubernetes")]
+pub(crate) const PLUGIN_GROUPS: &[Group] = &[
+    ("Backup commands", &["backup", "list", "hold", "export"]),
+    ("Recovery commands", &["restore", "runbook"]),
+    ("History commands", &["get", "history", "diff"]),
+    (
+        "Troubleshooting commands",
+        &["status", "space", "top", "upgrade-check", "support-bundle"],
+    ),
+    ("Other commands", &["move-resources", "version", "help"]),
+];
+
+/// Parses the arguments of this process, and exits after `--help` or a usage error.
+pub(crate) fn parse<P: Parser>(groups: &[Group]) -> P {
+    let mut command = grouped(P::command(), groups);
+    let matches = command.get_matches_mut();
+    P::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
+}
+
+/// Names that this build does not have, because a feature is disabled, are omitted.
+fn grouped(command: Command, groups: &[Group]) -> Command {
+    let styles = command.get_styles();
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let names = groups.iter().flat_map(|(_, names)| *names);
+    let width = names.map(|name| name.len()).max().unwrap_or_default();
+    let mut template = String::from("{about}\n\n{usage-heading} {usage}\n\n");
+    for (heading, names) in groups {
+        let line = |name: &&str| {
+            let about = match *name {
+                // clap adds this command only when it parses.
+                "help" => "Print the help for a command".into(),
+                name => command.find_subcommand(name)?.get_about()?.to_string(),
+            };
+            Some(format!("  {literal}{name:width$}{literal:#}  {about}\n"))
+        };
+        let lines: String = names.iter().filter_map(line).collect();
+        if !lines.is_empty() {
+            template += &format!("{header}{heading}:{header:#}\n{lines}\n");
+        }
+    }
+    template += &format!("{header}Options:{header:#}\n{{options}}{{after-help}}");
+    command.help_template(template)
+}
