@@ -50,6 +50,14 @@ pub fn one_line(text: &str) -> String {
     printable(text).replace('\n', "\\n")
 }
 
+/// A count with its noun, such as `1 key` or `2 keys`. The noun must have a regular plural.
+pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    match count.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        count => format!("{count} {noun}s"),
+    }
+}
+
 /// A size with a suitable unit, such as MiB.
 #[must_use]
 pub fn size(bytes: u64) -> String {
