@@ -62,18 +62,19 @@ pub(crate) const CHUNK_BYTES: usize = 1 << 18;
 const MAX_COMPLAINT_BYTES: u64 = 4096;
 const MAX_WORD_BYTES: usize = 4096;
 const MAX_RESULT_BYTES: usize = 16 << 20;
-const LOST: &str = "the connection to the API server was lost";
+const LOST: &str = "lost the connection to the API server";
 
 /// Finds the pod of the node's backup server.
 pub(crate) async fn find(client: &Client, node: &str) -> anyhow::Result<ServerPod> {
     let looking = server_pods::on_node(client, node);
     let found = tokio::time::timeout(ANSWER_WITHIN, looking)
         .await
-        .context("the API server does not answer")?
+        .context("the API server is not responding")?
         .map_err(anyhow::Error::msg)?;
     found.ok_or_else(|| {
         anyhow!(
-            "no backup server is running on node {node}; on the node, the backups are in {REPOSITORY}"
+            "no backup server is running on node {node}; its backups are in {REPOSITORY} on \
+             the node"
         )
     })
 }
@@ -94,10 +95,10 @@ pub(crate) async fn start(
     let request = pods.exec(&pod.name, whole, &params)?;
     tokio::time::timeout(ANSWER_WITHIN, client.connect(request))
         .await
-        .context("the API server does not answer")?
+        .context("the API server is not responding")?
         .map(RemoteProcess::new)
         .map_err(|error| {
-            let what = "cannot run a command in the pod of the backup server";
+            let what = "cannot run a command in the backup server pod";
             anyhow!("{what}: {}", api_error_message(&error))
         })
 }
@@ -125,7 +126,7 @@ pub(crate) async fn watch(
     silent_at_most: Duration,
     hear: &dyn Fn(&str),
 ) -> anyhow::Result<Said> {
-    let no_stream = || anyhow!("the API server opened no stream for the output");
+    let no_stream = || anyhow!("the API server did not open an output stream");
     let mut stdout = process.stdout().ok_or_else(no_stream)?;
     let mut stderr = process.stderr().ok_or_else(no_stream)?;
     let ending = ending(process);
@@ -138,7 +139,7 @@ pub(crate) async fn watch(
                 let count = count.context(LOST)?;
                 has_results = count > 0;
                 said.extend_from_slice(results.get(..count).unwrap_or_default());
-                ensure!(said.len() <= MAX_RESULT_BYTES, "the node's answer is too long");
+                ensure!(said.len() <= MAX_RESULT_BYTES, "the response from the node is too large");
             }
             count = stderr.read(&mut words), if has_words => {
                 let count = count.context(LOST)?;
@@ -157,7 +158,7 @@ pub(crate) async fn watch(
                 ensure!(ended.is_some(), LOST);
                 status = ended;
             }
-            () = tokio::time::sleep(silent_at_most) => bail!("the node does not answer any more"),
+            () = tokio::time::sleep(silent_at_most) => bail!("the node stopped responding"),
         }
     }
     if status.is_none() {

@@ -33,7 +33,7 @@ impl VolumePod {
         };
         let (namespace, found) = tokio::time::timeout(ANSWER_WITHIN, looking)
             .await
-            .context("the API server does not answer")?
+            .context("the API server is not responding")?
             .map_err(failed)?;
         if let Some(pod) = found {
             return Ok(VolumePod {
@@ -46,18 +46,23 @@ impl VolumePod {
             .await
             .map_err(failed)?
         else {
-            bail!("node {node} has no volume: leave out --from-volume to read its disk")
+            bail!(
+                "node {node} has no backup volume; omit --from-volume to read from its local disk"
+            )
         };
         if let Some(why) = volume_reader::not_fenced(client, node)
             .await
             .map_err(failed)?
         {
             bail!(
-                "the pod of the volume of {node} does not run, and {why}: make sure that the node is off, then delete its Node or give it the taint node.kubernetes.io/out-of-service, and try again. Two nodes that write to one volume destroy it"
+                "the volume pod for {node} is not running, and {why}; make sure the node is \
+                 powered off, then delete its Node object or taint it with \
+                 node.kubernetes.io/out-of-service, and try again (two nodes writing to the \
+                 same volume will corrupt it)"
             );
         }
         report(&format!(
-            "node {node} is lost: creating a pod that reads its volume {pvc}"
+            "node {node} is unavailable; creating a pod to read its volume {pvc}"
         ));
         let pod = volume_reader::create(client, namespace, &pvc, node)
             .await

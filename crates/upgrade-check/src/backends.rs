@@ -121,6 +121,6 @@ pub(crate) fn problem(state: State) -> Option<&'static str> {
     match state {
         State::Ready => None,
         State::NoService => Some("does not exist"),
-        State::NoEndpoint => Some("has no ready endpoint"),
+        State::NoEndpoint => Some("has no ready endpoints"),
     }
 }

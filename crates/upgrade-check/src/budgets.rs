@@ -19,7 +19,7 @@ const LASTS: SignedDuration = SignedDuration::from_hours(1);
 /// A rollout takes less.
 const STAYS: SignedDuration = SignedDuration::from_hours(24);
 
-const WAITS: &str = "`kubectl drain` waits for it forever";
+const WAITS: &str = "`kubectl drain` will hang indefinitely";
 
 /// A budget that allows no pod to be away.
 #[derive(Debug)]
@@ -221,10 +221,14 @@ fn several_budgets(
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "The pods of {workload} in {namespace} have several PodDisruptionBudgets: {}. Then no pod can be evicted, and `kubectl drain` fails.",
+            "The pods of {workload} in namespace {namespace} match multiple \
+             PodDisruptionBudgets: {}. Such pods cannot be evicted, so `kubectl drain` will \
+             fail.",
             names.join(", ")
         ),
-        advice: "Keep one of them, or change their selectors. This shows them.".into(),
+        advice: "Keep only one of the budgets, or change their selectors so that they do not \
+         overlap. To list them:"
+            .into(),
         commands: vec![
             ShellCommand::new("kubectl")
                 .option("-n", namespace)
@@ -258,10 +262,10 @@ impl Budget {
             return None;
         }
         let reason = match is_permanent {
-            true if *pods == 1 => "it must keep its only pod".into(),
-            true => format!("its limits do not fit its {pods} pods"),
+            true if *pods == 1 => "it requires its only pod to remain available".into(),
+            true => format!("it requires all {pods} of its pods to remain available"),
             false => format!(
-                "too few of its pods are ready, for {} h now",
+                "too few of its pods have been ready for the last {}h",
                 lasted.unwrap_or_default().as_hours()
             ),
         };
@@ -269,20 +273,25 @@ impl Budget {
         let describe = kubectl("kubectl describe pdb");
         let (then, advice, command) = match (is_of_operator, is_permanent) {
             (true, _) => (
-                "`kubectl drain` waits until the operator that made it releases the pod",
-                "Normally the operator does that by itself. If a drain does not end, look into the manual of the operator, and do not change the budget: it protects data. This shows which pods it counts.",
+                "`kubectl drain` will wait until the operator that manages the budget \
+                 releases the pod",
+                "The operator normally does this automatically. If a drain hangs, consult \
+                 the operator's documentation. Do not change the budget, because it \
+                 protects data. To see which pods it covers:",
                 describe,
             ),
             (false, true) => (
                 WAITS,
-                "Let it allow one pod to be away. With a single pod, this interrupts its service: ask its owner, or start a second pod first.",
+                "Change the budget to allow one unavailable pod. If there is only one pod, \
+                 evicting it causes downtime, so check with its owner or add a second \
+                 replica first.",
                 kubectl("kubectl patch pdb")
                     .flag("--type=merge")
                     .option("-p", r#"{"spec":{"minAvailable":null,"maxUnavailable":1}}"#),
             ),
             (false, false) => (
                 WAITS,
-                "Let its pods become ready. This shows which pods it counts.",
+                "Fix the pods that are not ready. To see which pods the budget covers:",
                 describe,
             ),
         };
@@ -297,7 +306,8 @@ impl Budget {
                 false => Certainty::Possible,
             },
             problem: format!(
-                "The PodDisruptionBudget {namespace}/{name} allows no pod to be evicted, because {reason}. {then}."
+                "PodDisruptionBudget {namespace}/{name} blocks all evictions because \
+                 {reason}. {then}."
             ),
             advice: advice.into(),
             commands: vec![command.into()],

@@ -52,12 +52,15 @@ pub(crate) fn findings(
         breaks: Breaks::Before,
         certainty: Certainty::Certain,
         problem: format!(
-            "Certificates of {node} {} on {}, the first one is /{path}. Without them, the control plane of this node does not work, and cannot be upgraded.",
-            if is_over { "have ended" } else { "end" },
+            "Control-plane certificates on {node} {} on {} (earliest: /{path}). Without \
+             valid certificates, the control plane on this node cannot run or be upgraded.",
+            if is_over { "expired" } else { "expire" },
             end.strftime("%Y-%m-%d"),
         ),
         advice: format!(
-            "Renew them on {node}, and restart its control plane: move the files of /etc/kubernetes/manifests away for a minute. An upgrade to another minor version before that day renews them, too."
+            "Renew the certificates on {node}, then restart its control plane by moving the \
+             files out of /etc/kubernetes/manifests for a minute. A minor version upgrade \
+             before the expiration date also renews them."
         ),
         commands: vec!["sudo kubeadm certs renew all".into()],
     });

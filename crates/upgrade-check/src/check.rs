@@ -103,13 +103,15 @@ impl Survey {
     /// What runs is unknown, or is newer.
     pub fn upgrade_to(mut self, to: Option<Version>) -> Result<Check, String> {
         let from = self.nodes.version().max(self.flags.version()).ok_or(
-            "no node of Kubernetes is stored in this etcd, so it is unknown what to upgrade",
+            "cannot determine the current Kubernetes version: no Node objects found in this etcd",
         )?;
         let to = to.unwrap_or_else(|| Version::of_minor(from.minor.saturating_add(1)));
         if to.minor < from.minor
             || (to.minor == from.minor && to.patch.is_some_and(|to| Some(to) < from.patch))
         {
-            return Err(format!("the cluster runs {from}, which is newer than {to}"));
+            return Err(format!(
+                "the cluster is already running {from}, which is newer than {to}"
+            ));
         }
         let distribution = match (self.nodes.distribution(), self.flags.distribution()) {
             (Some(distribution), _) => distribution,
@@ -272,24 +274,28 @@ impl Check {
         let mut all = Vec::new();
         if !is_known {
             all.push(format!(
-                "what Kubernetes {} no longer has: this program knows the releases up to 1.{}, and a newer one may know it",
+                "removals in Kubernetes {}: this version of etcd-lifeboat only covers \
+                 releases up to 1.{}; try a newer version",
                 upgrade.to,
                 releases().newest
             ));
         }
         if facts.etcd.listed.is_none() {
-            all.push("the members of etcd: the snapshot has no record of them".into());
+            all.push("etcd membership: no member list was recorded with the snapshot".into());
         } else if upgrade.next_etcd.is_none() {
-            all.push(format!("which etcd comes with Kubernetes {}", upgrade.to));
+            all.push(format!(
+                "the etcd version that ships with Kubernetes {}",
+                upgrade.to
+            ));
         }
         if let Some(reason) = &facts.no_files {
-            all.push(format!("the files of the control plane: {reason}"));
+            all.push(format!("control-plane files: {reason}"));
         }
         if self.budgets.is_incomplete() {
-            all.push("some PodDisruptionBudgets: there are too many workloads".into());
+            all.push("some PodDisruptionBudgets: too many workloads to check".into());
         }
         if self.unreadable.count > 0 {
-            all.push(format!("objects that cannot be read: {}", self.unreadable));
+            all.push(format!("unreadable objects: {}", self.unreadable));
         }
         all
     }
@@ -303,9 +309,13 @@ fn bootstrap_finding(node: &str) -> Finding {
         breaks: Breaks::After,
         certainty: Certainty::Certain,
         problem: format!(
-            "The token in the backup of {node} does not open the certificates that etcd has for new servers. If the upgrade fails, no server can start from this backup."
+            "The token in the backup of {node} cannot decrypt the bootstrap certificates \
+             stored in etcd. If the upgrade fails, no server will be able to start from \
+             this backup."
         ),
-        advice: "Look for the right token in the configuration of the first server, and keep it apart from the cluster. This shows the token of a server.".into(),
+        advice: "Find the correct token in the first server's configuration and store it outside \
+         the cluster. To print a server's token:"
+            .into(),
         commands: vec!["sudo cat /var/lib/rancher/*/server/token".into()],
     }
 }

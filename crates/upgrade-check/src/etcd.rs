@@ -70,7 +70,9 @@ impl Etcd {
                 breaks: Breaks::During,
                 certainty: Certainty::Possible,
                 problem: format!(
-                    "Members run etcd {version}. Its documentation requires {FIRST_BEFORE_3_7} or newer on all members before the first one gets etcd 3.7."
+                    "Members are running etcd {version}. The etcd upgrade guide requires \
+                     {FIRST_BEFORE_3_7} or later on all members before any of them is \
+                     upgraded to 3.7."
                 ),
                 advice: update(upgrade, "3.6", &FIRST_BEFORE_3_7.to_string()),
                 commands: new_image(upgrade, "3[.]6", IMAGE_3_6),
@@ -87,7 +89,8 @@ fn downgrade(version: &str, upgrade: &Upgrade, node: &str) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "etcd is allowed to go back to version {version}. A newer etcd does not start meanwhile."
+            "A downgrade to etcd {version} is enabled. A newer etcd version will not start \
+             while it is in effect."
         ),
         advice: "Cancel the downgrade.".into(),
         commands: vec![etcdctl(upgrade, node).literal("downgrade cancel").into()],
@@ -122,9 +125,14 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
             _ => Certainty::Certain,
         },
         problem: format!(
-            "Users have data in the old API v2 of etcd. etcd 3.6 does not start with it: \"detected disallowed custom content in v2store\". No backup contains this data.{unknown}"
+            "The legacy etcd v2 store contains user data, which prevents etcd 3.6 from \
+             starting (\"detected disallowed custom content in v2store\"). This data is not \
+             included in any backup.{unknown}"
         ),
-        advice: "Find out whose data it is: on a control-plane node, this lists its keys, while etcd runs with --enable-v2. Let that program keep it elsewhere, and delete the keys. Then start each member once with --snapshot-count=1, so that it forgets them. `etcdutl check v2store` says whether it has.".into(),
+        advice: "Identify the application that owns the data: run the command below on a \
+         control-plane node to list the keys (etcd must be running with --enable-v2). \
+         Migrate the data and delete the keys, then restart each member once with \
+         --snapshot-count=1 to purge them. Confirm with `etcdutl check v2store`.".into(),
         // The image of kubeadm's etcd has nothing that sets a variable.
         commands: match upgrade.distribution {
             Distribution::Kubeadm { has_etcd: true } => vec![
@@ -138,7 +146,7 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
 fn when(brings: Brings) -> (&'static str, Certainty, bool) {
     match brings {
         Brings::Unknown => (
-            " Whether this upgrade brings etcd 3.6 is unknown.",
+            " It is not known whether this upgrade includes etcd 3.6.",
             Certainty::Possible,
             false,
         ),
@@ -166,7 +174,8 @@ fn removed(
         breaks: Breaks::During,
         certainty,
         problem: format!(
-            "The database still has {} that {} removed from the cluster: {removed}. etcd 3.6 takes them back, and then the cluster can lose its quorum.{unknown}",
+            "The database still lists {} that {} removed from the cluster: {removed}. etcd \
+             3.6 will re-add removed members, which can cause quorum loss.{unknown}",
             removed.of("a member", "members"),
             removed.of("was", "were"),
         ),
@@ -197,7 +206,9 @@ fn learners(
         breaks: Breaks::During,
         certainty,
         problem: format!(
-            "The database has {wrong} as learners, although they are voters. etcd 3.6 does not start with more than one learner: \"too many learner members in cluster\".{unknown}"
+            "The database lists {wrong} as learners, but they are voting members. etcd 3.6 \
+             refuses to start with more than one learner (\"too many learner members in \
+             cluster\").{unknown}"
         ),
         advice: update(upgrade, "3.5", CORRECTS),
         commands: new_image(upgrade, "3[.]5", IMAGE_3_5),
@@ -205,25 +216,22 @@ fn learners(
 }
 
 fn named(name: &str) -> &str {
-    if name.is_empty() {
-        "without a name"
-    } else {
-        name
-    }
+    if name.is_empty() { "unnamed" } else { name }
 }
 
 fn update(upgrade: &Upgrade, minor: &str, version: &str) -> String {
     let first = match upgrade.distribution {
         Distribution::Kubeadm { has_etcd: true } => {
-            "Run this on each control-plane node, one after the other, and wait until etcd is healthy again"
+            "Run the following on one control-plane node at a time, waiting for etcd to \
+             become healthy after each"
         }
         // The last ones with etcd 3.5, by their release notes.
         Distribution::K3s | Distribution::Rke2 if minor == "3.5" => {
-            "Upgrade all servers to v1.33.9 first, which has it"
+            "To do so, first upgrade all servers to v1.33.9, which includes it"
         }
-        _ => "Update one member after the other, and wait until it is healthy",
+        _ => "Update one member at a time, waiting for each to become healthy",
     };
-    format!("Update etcd to {version} or a newer {minor} before the upgrade. {first}.")
+    format!("Before upgrading, update etcd to {version} or a later {minor} release. {first}.")
 }
 
 fn new_image(upgrade: &Upgrade, minor: &str, tag: &str) -> Vec<String> {

@@ -32,7 +32,8 @@ impl Place {
     fn advice(&self) -> String {
         let then = match self.is_file {
             true => {
-                " This check sees it in the next backup, which `kubectl lifeboat backup` makes at once."
+                " This check picks up the change after the next backup; run `kubectl \
+                 lifeboat backup` to take one now."
             }
             false => "",
         };
@@ -183,11 +184,15 @@ fn damaged_configuration() -> Finding {
         blocks: true,
         breaks: Breaks::During,
         certainty: Certainty::Certain,
-        problem: "The configuration in the ConfigMap kubeadm-config is missing, or is not valid YAML. kubeadm refuses to upgrade without it, and the flags and feature gates in it were not checked.".into(),
-        advice: "Correct it. The second command shows how it was before.".into(),
+        problem:
+            "The configuration in the kubeadm-config ConfigMap is missing or is not valid YAML. \
+         kubeadm cannot upgrade without it, and its flags and feature gates could not be \
+         checked."
+                .into(),
+        advice: "Fix the configuration. The second command shows its earlier contents.".into(),
         commands: vec![
             "kubectl -n kube-system edit configmap kubeadm-config".into(),
-            "kubectl lifeboat log configmap/kubeadm-config -n kube-system -p".into(),
+            "kubectl lifeboat history configmap/kubeadm-config -n kube-system -p".into(),
         ],
     }
 }
@@ -314,13 +319,14 @@ impl Given {
         let mut has_old_data = false;
         for (name, value) in &self.flags {
             if let Some(since) = ends(name) {
-                gone.insert(format!("--{name} (until {since})"));
+                gone.insert(format!("--{name} (removed in {since})"));
                 has_old_data |= name == "enable-v2" && value != "false";
             }
         }
         let mut advice = self.place.advice();
         if has_old_data {
-            advice += " Some program may still have data in the old API of etcd, which also ends: look for it with `etcdutl check v2store`.";
+            advice += " An application may still have data in the etcd v2 store, which is also being \
+             removed. Check with `etcdutl check v2store`.";
         }
         // k3s and RKE2 write flags of etcd into its configuration file, of which it reads only what it knows (k3s-io/k3s: `pkg/daemons/executor/executor.go`,
         // etcd-io/etcd: `server/embed/config.go`).
@@ -332,14 +338,20 @@ impl Given {
             check: if is_etcd { ETCD_FLAGS } else { FLAGS }.into(),
             subject: format!("{component}: {}", self.place.name),
             blocks: !is_in_file,
-            breaks: if is_in_file { Breaks::After } else { Breaks::During },
+            breaks: if is_in_file {
+                Breaks::After
+            } else {
+                Breaks::During
+            },
             certainty: Certainty::Certain,
             problem: match is_in_file {
                 true => format!(
-                    "{component} has flags that the next version does not know. Each of them is ignored from then on: {names}."
+                    "The target version of {component} no longer supports these flags and \
+                     will ignore them: {names}."
                 ),
                 false => format!(
-                    "{component} has flags that the next version does not know, and does not start with them: {names}."
+                    "The target version of {component} no longer supports these flags and \
+                     will fail to start: {names}."
                 ),
             },
             advice,
@@ -359,7 +371,7 @@ impl Given {
             let version = version.map(|(group, version)| format!("{group}/{version}"));
             let since = version.and_then(|version| releases().versions.get(version.as_str()));
             if let Some(since) = since.filter(|since| upgrade.passes(**since)) {
-                gone.insert(format!("{key} (until 1.{since})"));
+                gone.insert(format!("{key} (removed in 1.{since})"));
             }
         }
         let names = Vec::from_iter(gone).join(", ");
@@ -370,7 +382,8 @@ impl Given {
             breaks: Breaks::During,
             certainty: Certainty::Certain,
             problem: format!(
-                "{} has versions in --runtime-config that the next one does not know, and does not start with them: {names}.",
+                "The target version of {} no longer supports these API versions in \
+                 --runtime-config and will fail to start: {names}.",
                 self.component
             ),
             advice: self.place.advice(),
@@ -396,13 +409,13 @@ impl Given {
             let gone = releases().gates.get(name.as_str());
             let locked = releases().locked.get(name.as_str());
             if let Some(since) = gone.filter(|since| upgrade.passes(**since)) {
-                wrong.push(format!("{name} (unknown from 1.{since} on)"));
+                wrong.push(format!("{name} (removed in 1.{since})"));
             } else if let Some(locked) = locked
                 && locked.value != *value
                 && upgrade.passes(locked.since)
             {
                 wrong.push(format!(
-                    "{name}={value} (always {} from 1.{} on)",
+                    "{name}={value} (locked to {} as of 1.{})",
                     locked.value, locked.since
                 ));
             }
@@ -414,7 +427,7 @@ impl Given {
             breaks: Breaks::During,
             certainty: Certainty::Certain,
             problem: format!(
-                "{} has feature gates that the next version refuses, and does not start with them: {}.",
+                "The target version of {} rejects these feature gates and will fail to start: {}.",
                 self.component,
                 wrong.join(", ")
             ),

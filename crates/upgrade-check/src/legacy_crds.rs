@@ -29,9 +29,13 @@ pub(crate) fn finding(crd: &Seen<'_>) -> Option<Finding> {
         breaks: Breaks::During,
         certainty: Certainty::Possible,
         problem: format!(
-            "etcd-lifeboat created the CRD {name} in version v1alpha1. If the new OpenShift release ships this CRD without that version, the API server refuses it and the upgrade stops."
+            "etcd-lifeboat created the CRD {name} with version v1alpha1. If the new \
+             OpenShift release ships this CRD without that version, the API server will \
+             reject it and the upgrade will stall."
         ),
-        advice: "Move the objects to the API group lifeboat.etcd.io, which also deletes the CRD. Backups continue during the move.".into(),
+        advice: "Migrate the resources to the lifeboat.etcd.io API group, which also deletes the \
+         CRD. Backups continue during the migration."
+            .into(),
         commands: vec!["kubectl lifeboat move-resources".into()],
     })
 }

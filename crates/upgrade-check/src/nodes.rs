@@ -153,11 +153,15 @@ impl Nodes {
                 breaks: Breaks::During,
                 certainty: Certainty::Certain,
                 problem: format!(
-                    "{} {nodes} {} a kubelet of version 1.{minor}. An API server of version 1.{to} works with kubelets from 1.{oldest} on.",
-                    nodes.of("The node", "The nodes"),
-                    nodes.of("has", "have"),
+                    "{} {nodes} {} kubelet 1.{minor}. A 1.{to} API server requires kubelet \
+                     1.{oldest} or later.",
+                    nodes.of("Node", "Nodes"),
+                    nodes.of("runs", "run"),
                 ),
-                advice: format!("Update the kubelets to 1.{oldest} or newer first. This shows the version of each node."),
+                advice: format!(
+                    "Upgrade the kubelets to 1.{oldest} or later first. To list each node's \
+                 version:"
+                ),
                 commands: vec!["kubectl get nodes".into()],
             });
         }
@@ -184,11 +188,14 @@ impl Nodes {
             breaks: Breaks::During,
             certainty: Certainty::Likely,
             problem: format!(
-                "{} {nodes} {} cgroups of version 1. A kubelet of version 1.{REFUSES_CGROUP_V1} or newer does not start there.",
-                nodes.of("The node", "The nodes"),
+                "{} {nodes} {} cgroup v1, on which kubelet 1.{REFUSES_CGROUP_V1} and later \
+                 will not start.",
+                nodes.of("Node", "Nodes"),
                 nodes.of("uses", "use"),
             ),
-            advice: "Start these nodes with version 2: the kernel parameter is systemd.unified_cgroup_hierarchy=1. Then this prints cgroup2fs on the node."
+            advice: "Reboot the affected nodes with cgroup v2 (kernel parameter \
+             systemd.unified_cgroup_hierarchy=1). The following command should then print \
+             cgroup2fs on each node:"
                 .into(),
             commands: vec!["stat -fc %T /sys/fs/cgroup".into()],
         });
@@ -204,13 +211,13 @@ fn not_ready_finding(nodes: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "{} {nodes} of the control plane {} not ready, and kubeadm refuses to begin.",
-            nodes.of("The node", "The nodes"),
+            "{} {nodes} {} not ready, so kubeadm will refuse to start the upgrade.",
+            nodes.of("Control-plane node", "Control-plane nodes"),
             nodes.of("is", "are"),
         ),
-        advice:
-            "Let the kubelet there run again, or remove the node. This shows why it is not ready."
-                .into(),
+        advice: "Get the kubelet running again, or remove the node from the cluster. To see why \
+             a node is not ready:"
+            .into(),
         commands: vec!["kubectl describe nodes -l node-role.kubernetes.io/control-plane".into()],
     }
 }
@@ -225,12 +232,17 @@ fn refused_by_kubeadm(nodes: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "{} {nodes} {} cgroups of version 1, and kubeadm refuses to upgrade there. It changes nothing before it says so.",
-            nodes.of("The node", "The nodes"),
+            "{} {nodes} {} cgroup v1, so the kubeadm preflight checks will fail before any \
+             changes are made.",
+            nodes.of("Node", "Nodes"),
             nodes.of("uses", "use"),
         ),
-        advice: "Start these nodes with version 2. Or let kubeadm go on with version 1 this time, by this flag of each `kubeadm upgrade` command.".into(),
-        commands: vec!["kubeadm upgrade apply VERSION --ignore-preflight-errors=SystemVerification".into()],
+        advice: "Reboot the affected nodes with cgroup v2. To stay on cgroup v1 for this upgrade, \
+         add the following flag to every `kubeadm upgrade` command:"
+            .into(),
+        commands: vec![
+            "kubeadm upgrade apply VERSION --ignore-preflight-errors=SystemVerification".into(),
+        ],
     }
 }
 
@@ -243,11 +255,17 @@ fn forgotten_by_kubeadm(nodes: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Likely,
         problem: format!(
-            "{} {nodes} {} cgroups of version 1, which only the file /var/lib/kubelet/config.yaml there allows, as far as is known. kubeadm replaces that file, and then the kubelet does not start, unless KUBELET_EXTRA_ARGS or a patch allows it, too.",
-            nodes.of("The node", "The nodes"),
+            "{} {nodes} {} cgroup v1, which appears to be allowed only by the local \
+             /var/lib/kubelet/config.yaml. kubeadm overwrites that file, after which the \
+             kubelet will not start unless KUBELET_EXTRA_ARGS or a patch also allows cgroup \
+             v1.",
+            nodes.of("Node", "Nodes"),
             nodes.of("uses", "use"),
         ),
-        advice: "Start these nodes with version 2. Until then, add `failCgroupV1: false` to the configuration in this ConfigMap.".into(),
+        advice:
+            "Reboot the affected nodes with cgroup v2. Until then, add `failCgroupV1: false` to \
+         the kubelet configuration in this ConfigMap:"
+                .into(),
         commands: vec!["kubectl -n kube-system edit configmap kubelet-config".into()],
     }
 }
@@ -271,12 +289,13 @@ fn old_runtimes_finding((name, nodes): (&&'static str, &Few)) -> Finding {
         breaks: Breaks::After,
         certainty: Certainty::Possible,
         problem: format!(
-            "{} {nodes} {} {name} before {major}.{minor}. A kubelet of version 1.{ENDS_OLD_RUNTIMES} still works with it, and may be the last one that does.",
-            nodes.of("The node", "The nodes"),
-            nodes.of("has", "have"),
+            "{} {nodes} {} a version of {name} older than {major}.{minor}. Kubelet \
+             1.{ENDS_OLD_RUNTIMES} still supports it, but may be the last release to do so.",
+            nodes.of("Node", "Nodes"),
+            nodes.of("runs", "run"),
         ),
         advice: format!(
-            "Update {name} to {major}.{minor} or newer. This shows the version of each node."
+            "Upgrade {name} to {major}.{minor} or later. To list each node's runtime version:"
         ),
         commands: vec!["kubectl get nodes -o wide".into()],
     }

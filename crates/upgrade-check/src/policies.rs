@@ -56,9 +56,12 @@ impl Policies {
             breaks: Breaks::During,
             certainty: Certainty::Possible,
             problem: format!(
-                "The ValidatingAdmissionPolicy {name} can refuse ClusterRoles or their bindings. A new API server writes its own ones when it starts, and exits after 30 s if it cannot."
+                "ValidatingAdmissionPolicy {name} may reject ClusterRoles or \
+                 ClusterRoleBindings. An upgraded API server updates the built-in ones at \
+                 startup and exits after 30s if it cannot."
             ),
-            advice: "These commands try it, and create nothing. If both succeed, all is well. If one is refused, let the policy accept what the group system:masters writes.".into(),
+            advice: "Test the policy with the dry-run commands below. If both succeed, no action is \
+             needed. If either is rejected, exempt the system:masters group from the policy.".into(),
             commands: vec![
                 "kubectl create clusterrole lifeboat-test --verb=get --resource=pods --dry-run=server".into(),
                 "kubectl create clusterrolebinding lifeboat-test --clusterrole=view --user=lifeboat-test --dry-run=server".into(),

@@ -156,18 +156,29 @@ fn built_in_finding(
     let delete = for_all("kubectl delete", &resource, is_namespaced).flag("--all");
     let (advice, commands) = match is_lost {
         _ if is_now => (
-            "The API server cannot show or delete them. Save them with the first command, and look into the file. Then delete their keys with etcdctl, and run this check again, until none is left.".into(),
-            [vec![save("kubectl lifeboat get").into()], deletions(&resource, objects, upgrade, node)].concat(),
+            "The API server can neither read nor delete these objects. Save them with the \
+             first command and check the resulting file. Then delete their keys with \
+             etcdctl and rerun this check until none remain."
+                .into(),
+            [
+                vec![save("kubectl lifeboat get").into()],
+                deletions(&resource, objects, upgrade, node),
+            ]
+            .concat(),
         ),
         true => (
             format!(
-                "Kubernetes 1.{} has no newer version of them. Save them, delete them before the upgrade, and create them again after it, in a version that it has.",
+                "Kubernetes 1.{} has no newer API version to migrate these objects to. Save \
+                 and delete them before the upgrade, then recreate them afterward with a \
+                 supported API version.",
                 since - 1
             ),
             vec![save("kubectl get").and(delete).into()],
         ),
         false => (
-            "Let the API server write all of them again. It stores them in a version that stays.".into(),
+            "Rewrite all of these objects so that the API server stores them in a supported \
+             API version."
+                .into(),
             vec![rewrite(&resource, is_namespaced).into()],
         ),
     };
@@ -182,7 +193,8 @@ fn built_in_finding(
         },
         certainty: Certainty::Certain,
         problem: format!(
-            "{} {} of the kind {kind} {} stored in the version {api_version}: {objects}. An API server from 1.{since} on cannot read {}, and then it cannot list any {kind}.",
+            "{} {kind} {} {} stored as {api_version}: {objects}. As of 1.{since}, the API \
+             server cannot read {}, so listing {kind} objects fails.",
             objects.count,
             objects.of("object", "objects"),
             objects.of("is", "are"),
@@ -232,10 +244,10 @@ impl Crd {
         let all: u64 = self.stored.values().map(|few| few.count).sum();
         let objects = self.stored.get(version).cloned().unwrap_or_default();
         format!(
-            "{} of {all} {} in etcd {} the version {version}: {objects}",
+            "{} of {all} {} in etcd {} stored as {version}: {objects}",
             objects.count,
             self.name,
-            objects.of("has", "have"),
+            objects.of("is", "are"),
         )
     }
 
@@ -267,11 +279,16 @@ impl Crd {
             .and(patch(vec![removed; versions.len()]));
         let (advice, commands) = match self.has_converter {
             true => (
-                "Save them with this command. Only the program that converts them knows their old version: install its last release that still has this version in the CRD, and let it write all objects again.",
+                "Save the objects with the command below. Only the conversion webhook \
+                 understands the old version, so install the last release of its operator \
+                 whose CRD still includes that version, then rewrite all objects.",
                 vec![save.into()],
             ),
             false => (
-                "Save them with the first command, and compare their fields with those in the CRD: the API server drops each field that the CRD does not know, also if it only has another name now. The second command adds what is missing to the CRD, lets the API server write all objects again, and removes it.",
+                "Save the objects with the first command and compare their fields with the \
+                 CRD schema: the API server drops any field that is not in the schema, \
+                 including renamed fields. The second command adds the missing versions to \
+                 the CRD, rewrites all objects, and then removes those versions again.",
                 vec![save.into(), mend.into()],
             ),
         };
@@ -282,7 +299,7 @@ impl Crd {
             breaks: Breaks::Before,
             certainty: Certainty::Certain,
             problem: format!(
-                "{}. The CRD no longer has {}, so the API server cannot list any {name}.",
+                "{}. The CRD no longer defines {}, so the API server cannot list any {name}.",
                 numbers.join(". "),
                 if versions.len() == 1 {
                     "this version"
@@ -317,13 +334,19 @@ impl Crd {
             certainty: Certainty::Possible,
             problem: match is_recorded {
                 false => format!(
-                    "{numbers}. `status.storedVersions` of the CRD does not name it, so the next version of the CRD can remove it. Then the API server cannot list any of them."
+                    "{numbers}. This version is not listed in the CRD's \
+                     `status.storedVersions`, so a CRD update could remove it, leaving the \
+                     API server unable to list any of these objects."
                 ),
                 true => format!(
-                    "{numbers}. The CRD no longer serves it. A new version of the CRD that removes it is refused."
+                    "{numbers}. The CRD no longer serves this version, and any CRD update \
+                     that removes it will be rejected."
                 ),
             },
-            advice: "Save them with the first command. With the second one, the API server writes all of them again, without fields that the new version does not know, and then records that only this version is stored.".into(),
+            advice: "Save the objects with the first command. The second command rewrites them in \
+             the current storage version, dropping any fields that it does not define, and \
+             then records it as the only stored version."
+                .into(),
             commands: vec![save.into(), command.into()],
         })
     }
@@ -346,9 +369,11 @@ impl Crd {
             breaks: Breaks::Before,
             certainty: Certainty::Certain,
             problem: format!(
-                "Some {name} are stored in an older version, and the Service {service} that converts them {problem}. So the API server cannot list any of them."
+                "Some {name} are stored in an older version, and their conversion webhook's \
+                 Service {service} {problem}. As a result, the API server cannot list any \
+                 of them."
             ),
-            advice: "Let its program run again.".into(),
+            advice: "Get the conversion webhook running again.".into(),
             commands: vec![
                 ShellCommand::new("kubectl")
                     .option("-n", &service.namespace)

@@ -39,7 +39,8 @@ impl FromStr for Version {
         let wrong = || {
             let text: String = text.chars().take(64).collect();
             format!(
-                "{text:?} is not a version of Kubernetes: write for example 1.38, v1.33.11+rke2r1, or 4.21 for OpenShift"
+                "invalid Kubernetes version {text:?}: expected a version such as 1.38, \
+                 v1.33.11+rke2r1, or 4.21 for OpenShift"
             )
         };
         match numbers(text).as_slice() {

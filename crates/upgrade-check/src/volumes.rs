@@ -14,7 +14,10 @@ const REMOVED: [(&str, &[(u32, &str)]); 3] = [
     (
         "gitRepo",
         &[
-            (33, " without the feature gate GitRepoVolumeDriver"),
+            (
+                33,
+                " unless the GitRepoVolumeDriver feature gate is enabled",
+            ),
             (36, ""),
         ],
     ),
@@ -36,13 +39,17 @@ fn deleted_claims(claims: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "{} {claims} {} deleted, and {} only as long as pods use {}. When these pods are evicted, their volumes go, usually with all data.",
-            claims.of("The PersistentVolumeClaim", "The PersistentVolumeClaims"),
+            "{} {claims} {} deleted and still {} only because pods are using {}. Evicting \
+             those pods will release the volumes, which usually destroys their data.",
+            claims.of("PersistentVolumeClaim", "PersistentVolumeClaims"),
             claims.of("was", "were"),
-            claims.of("stays", "stay"),
+            claims.of("exists", "exist"),
             claims.of("it", "them"),
         ),
-        advice: "If the data is needed, copy it to another volume first. This shows all claims: deleted ones are Terminating.".into(),
+        advice:
+            "If you need the data, copy it to another volume first. To list all claims (deleted \
+         ones show as Terminating):"
+                .into(),
         commands: vec!["kubectl get pvc -A".into()],
     }
 }
@@ -111,12 +118,14 @@ impl Volumes {
                 breaks: Breaks::After,
                 certainty: Certainty::Certain,
                 problem: format!(
-                    "{} {pods} {} a volume of the type {volume}. A kubelet of version 1.{minor} or newer does not mount it{without}, so {} cannot start there.",
-                    pods.of("The pod", "The pods"),
-                    pods.of("has", "have"),
+                    "{} {pods} {} the {volume} volume type. Kubelet 1.{minor} and later \
+                     cannot mount it{without}, so {} will not start on upgraded nodes.",
+                    pods.of("Pod", "Pods"),
+                    pods.of("uses", "use"),
                     pods.of("the pod", "these pods"),
                 ),
-                advice: "Move the data to a volume with a CSI driver, or let an init container fetch it. This lists all such pods.".into(),
+                advice: "Move the data to a CSI volume, or fetch it with an init container. To list \
+                 the affected pods:".into(),
                 commands: vec![
                     ShellCommand::new("kubectl get pods -A")
                         .option("-o", format!("custom-columns=NAMESPACE:.metadata.namespace,NAME:.metadata.name,VOLUME:.spec.volumes[*].{volume}"))

@@ -33,18 +33,21 @@ struct Needed {
     by_kubeadm: bool,
 }
 
-const ROLES: &str =
-    "A new API server writes its roles when it starts, and exits after 30 s if it cannot";
-const NODES: &str = "A kubelet that starts again cannot register its node";
-const PODS: &str = "The pods of the control plane and the network cannot be created";
-const LEASES: &str = "Controllers cannot get their leases, and nodes count as lost";
+const ROLES: &str = "An upgraded API server updates the built-in RBAC roles at startup and exits after 30s \
+     if it cannot";
+const NODES: &str = "A restarted kubelet will be unable to register its node";
+const PODS: &str = "Control-plane and network pods cannot be created";
+const LEASES: &str =
+    "Controllers cannot acquire their leases, and nodes will be marked unreachable";
 
 /// kubernetes/kubernetes: `cmd/kubeadm/app/phases/{upgrade,uploadconfig,kubelet,addons,bootstraptoken}`.
-const KUBEADM: &str = "kubeadm cannot write its configuration and its add-ons, and ends when the first node is half upgraded";
+const KUBEADM: &str = "kubeadm will fail to update its configuration and add-ons, leaving the first node \
+ partially upgraded";
 const HEALTH_CHECK: &str =
-    "kubeadm cannot create the Job with which it checks the cluster, and refuses to begin";
+    "kubeadm cannot create its health check Job and will refuse to start the upgrade";
 
-const APPLICATIONS: &str = "No pod can be created in the namespaces that it selects, so what is evicted from a node does not come back";
+const APPLICATIONS: &str = "Pods cannot be created in the namespaces that the webhook selects, so evicted pods will \
+ not be replaced";
 /// Stands for all namespaces of applications.
 const ANY: &str = "";
 
@@ -231,7 +234,8 @@ impl Webhooks {
             } = hook;
             let but = match has_conditions {
                 true => {
-                    " It has conditions, which this check does not read: perhaps they leave out what matters here."
+                    " The webhook has match conditions, which this check does not evaluate, \
+                     so these requests may be exempt."
                 }
                 false => "",
             };
@@ -245,9 +249,11 @@ impl Webhooks {
                     false => Certainty::Likely,
                 },
                 problem: format!(
-                    "The webhook {name} refuses what it cannot check, and the Service {service} behind it {problem}. {then}.{but}"
+                    "Webhook {name} fails closed (failurePolicy: Fail), and its Service \
+                     {service} {problem}. {then}.{but}"
                 ),
-                advice: "Let its program run again. If that takes longer, let the API server ignore the webhook until then.".into(),
+                advice: "Get the webhook running again. If that will take a while, temporarily set \
+                 its failure policy to Ignore:".into(),
                 commands: vec![
                     ShellCommand::new("kubectl patch")
                         .arg(kind)
@@ -286,11 +292,17 @@ impl Webhooks {
                 breaks: Breaks::Before,
                 certainty: Certainty::Certain,
                 problem: format!(
-                    "The API {name} is not available, because the Service {service} {problem}. Until it is, no namespace can be deleted, and programs that ask for all APIs fail."
+                    "APIService {name} is unavailable because its Service {service} \
+                     {problem}. Until this is fixed, namespaces cannot be deleted and \
+                     clients that rely on full API discovery will fail."
                 ),
                 advice: match state {
-                    State::NoService => "If its program was removed, delete the rest of it.".into(),
-                    _ => "Let its program run again.".into(),
+                    State::NoService => {
+                        "If the component that provided this API was uninstalled, delete the \
+                     leftover APIService."
+                            .into()
+                    }
+                    _ => "Get the component that provides this API running again.".into(),
                 },
                 commands: vec![command.into()],
             });

@@ -96,11 +96,15 @@ impl Writers {
                 breaks: Breaks::After,
                 certainty: Certainty::Likely,
                 problem: format!(
-                    "{by} writes objects of the kind {kind} in the version {version}, last on {}: {}. Kubernetes 1.{ends} does not serve this version, so the program fails then.",
+                    "Client {by} writes {kind} objects using {version}, most recently on \
+                     {}: {}. Kubernetes 1.{ends} no longer serves this API version, so \
+                     these requests will fail.",
                     last.strftime("%Y-%m-%d"),
                     writer.objects,
                 ),
-                advice: "Update the program. Programs that only read leave no trace in the objects: this metric counts them, too.".into(),
+                advice: "Update the client. Read-only clients cannot be detected from stored \
+                 objects, but this metric includes their requests:"
+                    .into(),
                 commands: vec![
                     "kubectl get --raw /metrics | grep ^apiserver_requested_deprecated_apis".into(),
                 ],

@@ -38,7 +38,7 @@ const LISTEN_AGAIN: Duration = Duration::from_secs(60);
 pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Answers>) {
     let listener = bind(address, "--listen").await;
     let listens_on = listener.local_addr().unwrap_or(address);
-    tracing::info!("metrics on http://{listens_on}/metrics");
+    tracing::info!("serving metrics on http://{listens_on}/metrics");
     let connections = Arc::new(Semaphore::new(CONNECTIONS));
     loop {
         let Ok(permit) = connections.clone().acquire_owned().await else {
@@ -74,7 +74,8 @@ pub(crate) async fn bind(address: SocketAddr, flag: &str) -> TcpListener {
         match listen(address).await {
             Ok(listener) => return listener,
             Err(error) => tracing::error!(
-                "cannot listen on {address}: {error}; metrics are not available, all other work continues; set another address with {flag}"
+                "cannot listen on {address}: {error}; metrics are unavailable, but nothing \
+                 else is affected; use {flag} to choose another address"
             ),
         }
         tokio::time::sleep(LISTEN_AGAIN).await;

@@ -89,10 +89,10 @@ pub(crate) fn enter(weight: Weight) -> anyhow::Result<Turn> {
         refuse_if_crowded(&cgroup)?;
         Turn(None)
     };
-    limit_allocations(&cgroup).context("cannot limit the memory of this command")?;
+    limit_allocations(&cgroup).context("cannot set a memory limit for this command")?;
     let watcher = std::thread::Builder::new().stack_size(WATCHER_STACK_BYTES);
     let watching = watcher.spawn(move || watch(&cgroup));
-    watching.context("cannot watch the memory of this command")?;
+    watching.context("cannot monitor this command's memory usage")?;
     Ok(turn)
 }
 
@@ -104,7 +104,9 @@ fn refuse_if_crowded(cgroup: &Cgroup) -> anyhow::Result<()> {
         .count();
     if commands >= MAX_COMMANDS {
         bail!(
-            "{commands} other commands are running in the container of the backup server, and more could exhaust its memory; try again when they have finished"
+            "{commands} other commands are already running in the backup server's \
+             container, and another could exhaust its memory; try again when they have \
+             finished"
         );
     }
     Ok(())
@@ -129,13 +131,15 @@ fn wait_for_turn(cgroup: &Cgroup) -> anyhow::Result<File> {
         let waited = start.elapsed();
         if waited >= MAX_WAIT {
             bail!(
-                "other commands have been running in the container of the backup server for {} s; try again later, or run this command on the node",
+                "timed out after {}s waiting for other commands in the backup server's \
+                 container; try again later, or run this command on the node",
                 waited.as_secs()
             );
         }
         if waited >= next_report {
             output::note(&format!(
-                "{PROGRESS_PREFIX}waiting for another command in the container of the backup server to finish, because they share its memory"
+                "{PROGRESS_PREFIX}waiting for another command in the backup server's \
+                 container to finish (commands share its memory limit)"
             ));
             next_report = waited + REPORT_EVERY;
         }
@@ -177,7 +181,9 @@ fn watch(cgroup: &Cgroup) {
             && must_exit(own, &cgroup.others(), cgroup.limit_bytes)
         {
             output::error(&format!(
-                "out of memory: this command stopped at {} to protect the backup server, with which it shares a limit of {}; select fewer objects, or run it on the node, outside the pod",
+                "out of memory: aborted after using {} to protect the backup server, which \
+                 shares its {} memory limit with this command; select fewer objects, or run \
+                 the command directly on the node",
                 output::bytes(own.anonymous_bytes),
                 output::bytes(cgroup.limit_bytes)
             ));
@@ -191,7 +197,7 @@ fn watch(cgroup: &Cgroup) {
             let before = std::mem::replace(&mut cpu_ticks, main_thread_cpu_ticks());
             if cpu_ticks != before {
                 let seconds = elapsed.as_secs();
-                output::note(&format!("{PROGRESS_PREFIX}working after {seconds} s"));
+                output::note(&format!("{PROGRESS_PREFIX}working ({seconds}s elapsed)"));
             }
         }
         std::thread::sleep(CHECK_EVERY);

@@ -29,7 +29,8 @@ pub(crate) async fn go_on<F: Future<Output = ()>>(what: &'static str, mut work: 
         }
         tracing::error!(
             retry_s = AGAIN_AFTER.as_secs(),
-            "{what}: this has ended by a bug of this program, which the lines above name. Please report it. Backups continue"
+            "{what}: task crashed and will be restarted; backups are not affected; this is \
+             a bug, please report it with the log lines above"
         );
         tokio::time::sleep(AGAIN_AFTER).await;
     }

@@ -34,7 +34,7 @@ const MERGE_TIME: Duration = Duration::from_secs(10);
 /// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
 const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
 const UNRECORDED: &str =
-    "etcd was restored or has compacted its history, and has not been written to since";
+    "etcd was restored or compacted its history, and there have been no writes since";
 
 /// Tests can shorten the interval in a debug build.
 fn flush_interval() -> Duration {
@@ -131,7 +131,7 @@ impl ChangeLogKeeper<'_> {
                 Interruption::RateLimited(delay) => {
                     let reason = state.snapshot_reason.as_deref().unwrap_or_default();
                     let seconds = delay.as_secs();
-                    let problem = format!("{reason}; the change log catches up in {seconds} s");
+                    let problem = format!("{reason}; the change log will catch up in {seconds}s");
                     (delay, problem)
                 }
                 Interruption::WaitingForBackup(problem) => (FLUSH_INTERVAL, problem),
@@ -336,7 +336,9 @@ impl ChangeLogKeeper<'_> {
     fn report_problem(&self, state: &mut State, error: &ChangeLogError) {
         let problem = text_of(error);
         if state.logged.as_ref() != Some(&problem) {
-            tracing::warn!("cannot continue the change log: {problem}; retrying. Backups continue");
+            tracing::warn!(
+                "cannot update the change log: {problem}; retrying (backups are not affected)"
+            );
         }
         state.logged = Some(problem.clone());
         self.observed.change_log_ended(Some(problem));
@@ -351,7 +353,7 @@ async fn close(state: &mut State) {
     match follower.close().await {
         Ok(taken) => report(&taken),
         // The next attempt reads these changes again, and reports the problem if it persists.
-        Err(error) => tracing::debug!("cannot write the last changes of the watch: {error}"),
+        Err(error) => tracing::debug!("cannot flush the remaining changes from the watch: {error}"),
     }
 }
 
@@ -366,12 +368,14 @@ async fn answer(wishes: Wishes, problem: Option<String>, disk: &Disk) {
 fn report(taken: &Taken) {
     if taken.is_new_life {
         tracing::warn!(
-            "etcd was restored or emptied, or this is another cluster: the change log begins again, and the history from before stays readable"
+            "etcd was restored or reset, or this is a different cluster: starting a new \
+             history in the change log; the previous cluster's history remains readable"
         );
     }
     if let Some((after, to)) = taken.gap {
         tracing::warn!(
-            "changes from revision {} to {to} are missing from the change log, and etcd has compacted them",
+            "gap in the change log: revisions {} to {to} were compacted by etcd before they \
+             could be recorded",
             after + 1
         );
     }

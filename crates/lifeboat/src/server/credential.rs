@@ -70,10 +70,14 @@ impl State {
     pub(crate) fn credential(&self) -> Result<Credential, String> {
         let path = self.credential_path();
         let bytes = read_small(&path, MAX_BYTES)
-            .map_err(|error| format!("cannot read the credential {}: {error}", path.display()))?;
+            .map_err(|error| format!("cannot read credential file {}: {error}", path.display()))?;
         // The library's error can have a part of the text, which is secret.
-        serde_json::from_slice(&bytes)
-            .map_err(|_| format!("{} is not a credential of etcd-lifeboat", path.display()))
+        serde_json::from_slice(&bytes).map_err(|_| {
+            format!(
+                "{} is not a valid etcd-lifeboat credential file",
+                path.display()
+            )
+        })
     }
 
     pub(crate) fn store_credential(&self, credential: &Credential) -> io::Result<()> {
@@ -88,14 +92,14 @@ impl State {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => {
                 return Err(format!(
-                    "cannot read the last known Backup in {}: {error}; waiting for the API server",
+                    "cannot read the cached Backup from {}: {error}; waiting for the API server",
                     path.display()
                 ));
             }
         };
         serde_json::from_slice(&bytes).map_err(|error| {
             format!(
-                "{} is not a Backup: {error}; waiting for the API server",
+                "{} does not contain a valid Backup: {error}; waiting for the API server",
                 path.display()
             )
         })
@@ -146,11 +150,14 @@ fn why_refused(namespace: &str, error: &kube::Error) -> String {
     let why = api_error_message(error);
     if why.contains(NODE_BINDING) {
         return format!(
-            "a server beside etcd needs a token that is bound to its node, and this API server does not give such tokens: upgrade to Kubernetes 1.31, or start each API server with --feature-gates={NODE_BINDING}=true. Backup servers of the DaemonSet work without it"
+            "the sidecar requires a node-bound token, which this API server does not issue: \
+             upgrade to Kubernetes 1.31, or start every API server with \
+             --feature-gates={NODE_BINDING}=true; backup servers deployed by the DaemonSet \
+             do not need this"
         );
     }
     format!(
-        "the API server gives no token for ServiceAccount {SIDECAR_ACCOUNT} in namespace {namespace}: {why}"
+        "cannot create a token for ServiceAccount {SIDECAR_ACCOUNT} in namespace {namespace}: {why}"
     )
 }
 
@@ -167,7 +174,9 @@ impl Credential {
         let found = found
             .map_err(|error| format!("cannot read Node {node}: {}", api_error_message(&error)))?;
         let found = found.ok_or_else(|| {
-            format!("there is no Node {node}: give the name of this node as `kubectl get nodes` shows it")
+            format!(
+                "Node {node} not found: specify this node's name as shown by `kubectl get nodes`"
+            )
         })?;
         let authorities = config.root_cert.iter().flatten();
         let new = Credential {
@@ -217,7 +226,7 @@ impl Credential {
         let made = made.map_err(|error| why_refused(&self.namespace, &error))?;
         let status = made
             .status
-            .ok_or("the answer of the API server has no token")?;
+            .ok_or("the API server's response contains no token")?;
         Ok(Credential {
             token: status.token,
             issued_at: Timestamp::now(),
@@ -229,7 +238,7 @@ impl Credential {
     pub(crate) fn client(&self) -> Result<Client, String> {
         let url = self.server.parse().map_err(|_| {
             format!(
-                "the credential has {:?}, which is not the URL of an API server",
+                "invalid API server URL {:?} in the credential file",
                 self.server
             )
         })?;

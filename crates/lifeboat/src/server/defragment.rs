@@ -102,7 +102,7 @@ async fn take_turn(node: NodeArgs, backup_path: PathBuf, observed: &Observed, pa
         return;
     };
     let failed = |problem: String| {
-        let problem = format!("etcd of this node was not defragmented: {problem}");
+        let problem = format!("cannot defragment this node's etcd member: {problem}");
         if observed.defragment.last().problem.as_ref() != Some(&problem) {
             tracing::warn!("{problem}");
         }
@@ -113,7 +113,8 @@ async fn take_turn(node: NodeArgs, backup_path: PathBuf, observed: &Observed, pa
         Ok(done) => done,
         Err(_) => {
             failed(format!(
-                "its defragmentation has not ended after {} s, and no backup is made meanwhile. Look at the disk of etcd",
+                "the operation has not finished after {}s and is blocking backups; check \
+                 the etcd disk",
                 ENDS_WITHIN.as_secs()
             ));
             work.await
@@ -124,12 +125,12 @@ async fn take_turn(node: NodeArgs, backup_path: PathBuf, observed: &Observed, pa
         Ok(OwnTurn::NothingToDo) => observed.defragment.has_room(),
         Ok(OwnTurn::Forbidden(obstacles)) => {
             let obstacles: Vec<_> = obstacles.iter().map(ToString::to_string).collect();
-            failed(obstacles.join("; and "));
+            failed(obstacles.join("; "));
         }
         Ok(OwnTurn::Shrunk(shrunk)) => {
             tracing::info!(
                 took_ms = shrunk.took.as_millis(),
-                "defragmented the member of this node: it has {}, and had {}",
+                "defragmented this node's etcd member: database size is now {} (was {})",
                 size(shrunk.after_bytes),
                 size(shrunk.before_bytes)
             );

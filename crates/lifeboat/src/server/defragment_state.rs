@@ -74,12 +74,13 @@ impl LastDefragmentation {
     pub(super) fn encode(&self, out: &mut Metrics<'_>) -> fmt::Result {
         out.gauge(
             "last_defragmentation_timestamp_seconds",
-            "When the backup server has defragmented the member of this node, 0 if it has not since its start",
+            "Time when the backup server last defragmented this node's etcd member, or 0 if \
+             it has not done so since startup",
             Some(self.ended_at.map_or(0.0, seconds)),
         )?;
         out.gauge(
             "defragmentation_failing",
-            "Whether the member of this node needs a defragmentation, and something forbids it or it has failed",
+            "Whether this node's etcd member needs defragmentation that is blocked or has failed",
             flag(self.problem.is_some()),
         )
     }

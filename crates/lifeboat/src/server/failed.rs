@@ -34,13 +34,15 @@ pub(super) fn explained(error: RunError, guessed: bool) -> Failed {
         }) if guessed => (
             Reason::NoEtcd,
             format!(
-                "found no etcd on this node: no file names an etcd, and nothing listens on {endpoint}"
+                "no etcd found on this node: no configuration file refers to etcd, and \
+                 nothing is listening on {endpoint}"
             ),
         ),
         RunError::Member(problem) if guessed => (
             Reason::Node,
             format!(
-                "cannot find etcd: no file of this node says where etcd is, and the default endpoint failed: {problem}"
+                "cannot locate etcd: no configuration file on this node specifies an \
+                 endpoint, and the default endpoint failed: {problem}"
             ),
         ),
         other => return other.into(),

@@ -39,14 +39,17 @@ const OOM_SCORE_ADJ: &str = "900";
 
 /// Why a server makes no backups while a `Backup` is missing.
 fn no_backup(name: &str) -> String {
-    format!("Backup/{name} is not known to this node: no backups are made until it exists")
+    format!(
+        "this node has not received Backup/{name} from the API server; backups will start once \
+     it does"
+    )
 }
 
 /// In etcd's own pod, all processes are protected like etcd. This one must go first.
 pub(crate) fn give_way_if_memory_runs_out() {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ) {
         tracing::warn!(
-            "cannot set the priority of this process for when memory runs out: {error}; continuing"
+            "cannot set the OOM score adjustment for this process: {error}; continuing without it"
         );
     }
 }
@@ -78,7 +81,7 @@ pub(crate) fn start(
         Some(_) => {
             let state = State::beside(observed.repository());
             let also = also.map(Arc::from);
-            beside::spawn("Backup of the cluster", move || {
+            beside::spawn("Backup watch", move || {
                 let (follower, also) = (follower.clone(), also.clone());
                 follower.follow_with_credential(state.clone(), node.clone(), also)
             });
@@ -86,7 +89,7 @@ pub(crate) fn start(
         None => {
             if let Some(client) = node_backup::client_of_pod() {
                 report_status(client.clone(), &node, observed);
-                beside::spawn("requests for backups", move || {
+                beside::spawn("backup request watch", move || {
                     follower.clone().follow_requests(client.clone())
                 });
             } else {
@@ -116,7 +119,7 @@ impl Drop for WithOneClient {
 /// Writes the `NodeBackup` until the task is ended.
 fn report_status(client: Client, node: &str, observed: &Arc<Observed>) -> JoinHandle<()> {
     let (node, observed) = (node.to_string(), observed.clone());
-    beside::spawn("the NodeBackup", move || {
+    beside::spawn("NodeBackup status updates", move || {
         node_backup::report_status(client.clone(), node.clone(), observed.clone())
     })
 }
@@ -160,7 +163,8 @@ impl Follower {
                 }
                 BackupChange::Gone => self.requested_at = None,
                 BackupChange::Failed(problem) => self.report(&format!(
-                    "cannot watch Backup/{}: {problem}; scheduled backups continue, but requests by its annotation have no effect",
+                    "cannot watch Backup/{}: {problem}; scheduled backups continue, but \
+                     backups requested by annotation will not run",
                     self.name
                 )),
             }
@@ -183,7 +187,7 @@ impl Follower {
             }
         };
         if last_known.is_some() {
-            tracing::info!("using the last known Backup/{}", self.name);
+            tracing::info!("using the cached copy of Backup/{}", self.name);
         }
         let annotations = self.on_disk(&state, State::last_known_history).await;
         let known = history(&annotations.unwrap_or_default()).unwrap_or(History::DEFAULT);
@@ -235,7 +239,7 @@ impl Follower {
                         // Only what is valid survives a restart.
                         let wanted = history(&backup.annotations);
                         let history = wanted.clone().unwrap_or_else(|problem| {
-                            self.report(&format!("{problem}; going on with the history as it is"));
+                            self.report(&format!("{problem}; keeping the current hourly and daily retention"));
                             self.current_history()
                         });
                         if self.apply(Some(&backup.spec), history) {
@@ -254,7 +258,7 @@ impl Follower {
                     }
                     Some(BackupChange::Failed(problem)) => {
                         let problem = format!(
-                            "cannot watch Backup/{}: {problem}; going on with its last known state",
+                            "cannot watch Backup/{}: {problem}; using its last known state",
                             self.name
                         );
                         self.report(&problem);
@@ -267,13 +271,13 @@ impl Follower {
                     match credential.renew(&client).await {
                         Ok(new) => match self.on_disk(state, move |state| state.store_credential(&new)).await {
                             Ok(Ok(())) => {
-                                tracing::info!("the credential of this node was renewed");
+                                tracing::info!("renewed this node's credential");
                                 return Ended::Renewed;
                             }
-                            Ok(Err(error)) => tracing::warn!("cannot store the renewed credential: {error}"),
-                            Err(problem) => tracing::warn!("cannot store the renewed credential: {problem}"),
+                            Ok(Err(error)) => tracing::warn!("cannot save the renewed credential: {error}"),
+                            Err(problem) => tracing::warn!("cannot save the renewed credential: {problem}"),
                         },
-                        Err(problem) => tracing::warn!("cannot renew the credential of this node: {problem}"),
+                        Err(problem) => tracing::warn!("cannot renew this node's credential: {problem}"),
                     }
                 }
                 // A person may have written a new one.
@@ -299,10 +303,7 @@ impl Follower {
         let storing = move |state: &State| state.store_last_known(spec.as_ref());
         let stored = self.on_disk(state, storing).await;
         if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
-            tracing::warn!(
-                "cannot store the last known Backup/{}: {problem}",
-                self.name
-            );
+            tracing::warn!("cannot cache Backup/{} on disk: {problem}", self.name);
         }
     }
 
@@ -319,7 +320,7 @@ impl Follower {
         let storing = move |state: &State| state.store_history(&own);
         let stored = self.on_disk(state, storing).await;
         if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
-            tracing::warn!("cannot store how much history is kept: {problem}");
+            tracing::warn!("cannot save the hourly and daily retention settings: {problem}");
         }
     }
 
@@ -332,7 +333,7 @@ impl Follower {
         let state = state.clone();
         let done = self
             .disk
-            .run("using the state of the sidecar", move || work(&state));
+            .run("accessing the sidecar's state", move || work(&state));
         done.await.map_err(|hangs| hangs.to_string())
     }
 
@@ -346,9 +347,9 @@ impl Follower {
                 Ok(settings) => Plan::On(settings),
                 Err(problem) => {
                     is_valid = false;
-                    let problem = format!("Backup/{} is not valid: {problem}", self.name);
+                    let problem = format!("Backup/{} is invalid: {problem}", self.name);
                     if self.plan.borrow().settings().is_some() {
-                        self.report(&format!("{problem}; going on with its last valid state"));
+                        self.report(&format!("{problem}; using the last valid configuration"));
                         return false;
                     }
                     Plan::Off(problem)
@@ -370,11 +371,13 @@ impl Follower {
     async fn follow_annotations(&mut self, backup: &FollowedBackup) {
         match changes_without(&backup.annotations) {
             Ok(prefixes) => self.observed.leave_out_of_changes(prefixes),
-            Err(problem) => self.report(&format!("{problem}; going on as before")),
+            Err(problem) => self.report(&format!("{problem}; keeping the current exclusions")),
         }
         match defragment_between(&backup.annotations) {
             Ok(window) => self.observed.defragment.set_window(window),
-            Err(problem) => self.report(&format!("{problem}; going on as before")),
+            Err(problem) => self.report(&format!(
+                "{problem}; keeping the current maintenance window"
+            )),
         }
         match source(&backup.annotations) {
             Ok(source) => self.observed.source.send_modify(|old| *old = source),
@@ -391,7 +394,8 @@ impl Follower {
         let Ok(requested) = text.parse::<Timestamp>() else {
             let short: String = text.chars().take(64).collect();
             self.report(&format!(
-                "the annotation {REQUESTED_AT} of Backup/{} is {short:?}, which is not a time: write for example {}",
+                "annotation {REQUESTED_AT} on Backup/{} has invalid value {short:?}: \
+                 expected a timestamp such as {}",
                 self.name,
                 Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ")
             ));
@@ -399,7 +403,7 @@ impl Follower {
         };
         if !has_come(requested, Timestamp::now()) {
             self.report(&format!(
-                "the annotation {REQUESTED_AT} of Backup/{} is in the future: {requested}; it is ignored",
+                "ignoring annotation {REQUESTED_AT} on Backup/{}: {requested} is in the future",
                 self.name
             ));
             return;
@@ -418,7 +422,7 @@ fn connect(read: Result<Credential, String>, node: &str) -> Result<(Credential, 
     let credential = read.map_err(|problem| {
         let command =
             ShellCommand::new("etcd-lifeboat sidecar-credential").option("--node-name", node);
-        format!("{problem}; to create it, run on this node: {command}")
+        format!("{problem}; to create the credential, run this on the node: {command}")
     })?;
     let client = credential.client()?;
     Ok((credential, client))

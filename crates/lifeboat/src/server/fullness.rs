@@ -39,18 +39,20 @@ impl View {
         let quota = space.and_then(|space| space.quota_bytes);
         out.gauge(
             "etcd_quota_bytes",
-            "The smallest quota that members of etcd have named: at this size, etcd refuses every write",
+            "Smallest storage quota reported by any etcd member; etcd rejects writes once \
+             the database reaches this size",
             quota.filter(|quota| *quota < u64::MAX).and_then(number),
         )?;
         out.gauge(
             "etcd_full",
-            "Whether etcd refuses every write, because a member has reached its quota",
+            "Whether etcd is rejecting writes because a member has reached its quota \
+             (NOSPACE alarm)",
             space.and_then(|space| flag(space.full)),
         )?;
         let forecast = space.and_then(|space| space.forecast.as_ref());
         out.family(
             "etcd_full_at_timestamp_seconds",
-            "When etcd will be full, if it goes on growing",
+            "Time when etcd is projected to reach its quota at the current growth rate",
             forecast.map(|forecast| {
                 let labels = [
                     ("resource", forecast.resource.as_str()),

@@ -26,14 +26,15 @@ impl Collector for View {
         let version = [("version", env!("CARGO_PKG_VERSION"))];
         out.family(
             "build_info",
-            "Version of the running program",
+            "Version of the running etcd-lifeboat binary",
             [(version, ConstGauge::new(1u64))],
         )?;
         let enabled = self.plan.settings().is_some();
         out.gauge("enabled", "Whether backups are enabled", flag(enabled))?;
         out.gauge(
             "standby",
-            "Whether this server waits because another one makes the backups of this node",
+            "Whether this server is on standby because another backup server is backing up \
+             this node",
             flag(self.standby),
         )?;
         self.encode_attempts(&mut out)?;
@@ -66,7 +67,7 @@ impl View {
         let failures = attempts.failures.values().sum::<u64>();
         out.family(
             "runs",
-            "Runs by outcome, since the start",
+            "Total number of backup runs, by outcome",
             [
                 (
                     [("outcome", "success")],
@@ -77,7 +78,7 @@ impl View {
         )?;
         out.family(
             "failures",
-            "Failed runs by reason, since the start",
+            "Total number of failed backup runs, by reason",
             // All reasons from the start: Prometheus does not see an increase if the first value of a counter is 1.
             reasons().map(|reason| {
                 let count = attempts.failures.get(&reason).copied().unwrap_or_default();
@@ -86,13 +87,13 @@ impl View {
         )?;
         out.gauge(
             "consecutive_failures",
-            "Failed runs since the last successful run",
+            "Number of failed backup runs since the last successful one",
             // Runs on a node without a voting member are no reason for an alert.
             number(attempts.consecutive_failures).filter(|_| !self.has_nothing_to_back_up()),
         )?;
         out.family(
             "backups_removed_for_space",
-            "Proven backups that were removed to free disk space for newer backups, since the start",
+            "Total number of verified backups deleted to free disk space for newer ones",
             [(
                 [("reason", "insufficient-space")],
                 ConstCounter::new(attempts.given_up),
@@ -100,7 +101,7 @@ impl View {
         )?;
         out.time(
             "last_attempt_timestamp_seconds",
-            "When the last run started",
+            "Start time of the last backup run",
             attempts.last,
         )
     }
@@ -114,13 +115,14 @@ impl View {
     fn encode_schedule(&self, out: &mut Metrics<'_>) -> fmt::Result {
         out.time(
             "next_due_timestamp_seconds",
-            "When the next run is due",
+            "Time of the next scheduled backup run",
             self.next_due,
         )?;
         // No value if no backup is due: backups are not enabled, or the node has nothing to back up.
         out.gauge(
             "stale_at_timestamp_seconds",
-            "When the newest proven backup becomes stale by the schedule, or 0 if there is none",
+            "Time when the newest verified backup becomes stale according to the schedule, \
+             or 0 if there is none",
             self.freshness
                 .filter(|_| !self.has_nothing_to_back_up())
                 .and_then(stale_at),
@@ -130,13 +132,13 @@ impl View {
     fn encode_newest(&self, out: &mut Metrics<'_>) -> fmt::Result {
         out.time(
             "last_success_timestamp_seconds",
-            "When this server's newest backup was complete",
+            "Completion time of the newest backup taken by this server",
             self.kept.last_success,
         )?;
         let newest = self.kept.newest.as_ref();
         out.gauge(
             "last_verified_timestamp_seconds",
-            "When the newest proven backup was complete, 0 if there is none",
+            "Completion time of the newest verified backup, or 0 if there is none",
             Some(newest.map_or(0.0, |record| seconds(record.finished_at))),
         )?;
         let Some(newest) = newest else {
@@ -144,7 +146,7 @@ impl View {
         };
         out.family(
             "last_run_step_seconds",
-            "How long each step of the newest proven backup took",
+            "Duration of each step of the newest verified backup",
             newest.took_ms.iter().map(|(step, ms)| {
                 (
                     [("step", step.as_str())],
@@ -154,27 +156,27 @@ impl View {
         )?;
         out.gauge(
             "snapshot_size_bytes",
-            "Size of the newest proven snapshot",
+            "Size of the newest verified snapshot",
             number(newest.snapshot.size_bytes),
         )?;
         out.gauge(
             "snapshot_written_bytes",
-            "Bytes that were written for the newest proven backup",
+            "Bytes written to disk for the newest verified backup",
             number(newest.written_on_disk_bytes()),
         )?;
         out.gauge(
             "snapshot_revision",
-            "Revision of the newest proven snapshot",
+            "Revision of the newest verified snapshot",
             Some(newest.snapshot.revision as f64),
         )?;
         out.gauge(
             "snapshot_keys",
-            "Number of keys in the newest proven snapshot",
+            "Number of keys in the newest verified snapshot",
             number(newest.snapshot.total_keys),
         )?;
         out.gauge(
             "snapshot_linearized",
-            "Whether the cluster had a quorum when the newest proven snapshot was taken",
+            "Whether the cluster had quorum when the newest verified snapshot was taken",
             flag(newest.linearized),
         )?;
         let source = [
@@ -183,7 +185,7 @@ impl View {
         ];
         out.family(
             "source_info",
-            "Where the newest proven snapshot came from, and why",
+            "Source of the newest verified snapshot and the reason it was chosen",
             [(source, ConstGauge::new(1u64))],
         )?;
         let member = &newest.member;
@@ -194,7 +196,7 @@ impl View {
         ];
         out.family(
             "member_info",
-            "The etcd member of the newest proven snapshot",
+            "The etcd member from which the newest verified snapshot was taken",
             [(member, ConstGauge::new(1u64))],
         )
     }
@@ -207,7 +209,8 @@ impl View {
         };
         out.family(
             "other_etcd_stale_at_timestamp_seconds",
-            "When the newest proven backup of another etcd of this node becomes stale by the schedule, or 0 if there is none",
+            "Time when the newest verified backup of an additional etcd instance on this \
+             node becomes stale according to the schedule, or 0 if there is none",
             etcds().filter_map(|(label, etcd)| {
                 let at = etcd.freshness.and_then(stale_at)?;
                 Some((label, ConstGauge::new(at)))
@@ -215,7 +218,7 @@ impl View {
         )?;
         out.family(
             "other_etcd_backups",
-            "Number of proven backups of another etcd of this node",
+            "Number of verified backups of an additional etcd instance on this node",
             etcds().map(|(label, etcd)| (label, ConstGauge::new(etcd.kept))),
         )
     }
@@ -224,27 +227,27 @@ impl View {
         let changes = self.kept.changes.as_ref();
         out.time(
             "change_log_since_timestamp_seconds",
-            "When the history in the change log begins",
+            "Start of the period covered by the change log",
             changes.map(|changes| changes.since),
         )?;
         out.time(
             "change_log_until_timestamp_seconds",
-            "When the newest changes in the change log were read",
+            "Time when the newest changes in the change log were read from etcd",
             changes.map(|changes| changes.until),
         )?;
         out.gauge(
             "change_log_gaps",
-            "How often changes are missing between the beginning and the end of the change log",
+            "Number of gaps in the change log",
             changes.and_then(|changes| number(changes.gaps)),
         )?;
         out.gauge(
             "change_log_bytes",
-            "Disk space that the change log uses",
+            "Disk space used by the change log",
             changes.and_then(|changes| number(changes.bytes)),
         )?;
         out.gauge(
             "change_log_failing",
-            "Whether the change log could not be continued the last time",
+            "Whether the last attempt to update the change log failed",
             flag(self.change_log_problem.is_some()),
         )
     }
@@ -252,7 +255,7 @@ impl View {
     fn encode_repository(&self, out: &mut Metrics<'_>) -> fmt::Result {
         out.family(
             "backups",
-            "Number of proven backups, by origin and cluster",
+            "Number of verified backups, by origin and cluster",
             self.kept
                 .lineages
                 .iter()
@@ -266,60 +269,62 @@ impl View {
         )?;
         out.gauge(
             "unreadable_backups",
-            "Backups whose record or files are damaged or missing",
+            "Number of backups with corrupt or missing metadata or files",
             number(self.kept.unreadable.len() as u64),
         )?;
         out.gauge(
             "not_restorable_backups",
-            "Backups since the newest verified one that a restore would refuse",
+            "Number of backups newer than the last verified one that are not restorable",
             number(self.kept.not_restorable.len() as u64),
         )?;
         out.gauge(
             "backups_in_memory",
-            "Whether the backups are in memory, and so are lost when the machine restarts",
+            "Whether backups are stored on an in-memory filesystem and would be lost on reboot",
             flag(self.kept.in_memory.is_some()),
         )?;
         out.gauge(
             "held_backups",
-            "Held backups, which are not removed automatically",
+            "Number of held backups, which are exempt from automatic deletion",
             number(self.kept.held),
         )?;
         out.gauge(
             "archive_complete",
-            "Whether the newest proven backup has all control-plane files, and with k3s and RKE2 the token that fits it",
+            "Whether the newest verified backup includes all control-plane files and, on \
+             k3s and RKE2, the matching token",
             self.kept.newest.as_ref().and_then(|newest| {
                 flag(newest.archive_missing.is_empty() && !self.has_wrong_token())
             }),
         )?;
         out.gauge(
             "cluster_changed",
-            "Whether etcd was restored or emptied in the last week, and backups of before are kept",
+            "Whether etcd was restored or reset in the last week and backups of the \
+             previous cluster are retained",
             flag(self.kept.cluster_changed(Timestamp::now()).is_some()),
         )?;
         out.gauge(
             "history_backups",
-            "Proven backups that are kept as history",
+            "Number of verified backups kept by hourly and daily retention",
             number(self.kept.history),
         )?;
         out.gauge(
             "backups_disk_bytes",
-            "Disk space that all backups use together: what they share counts once",
+            "Total disk space used by all backups, counting shared data once",
             self.used_bytes.and_then(number),
         )?;
         let space = self.kept.space;
         out.gauge(
             "disk_free_bytes",
-            "Free space on the filesystem of the backups, as df shows it",
+            "Free space on the backup filesystem, as reported by df",
             space.and_then(|space| number(space.free_bytes)),
         )?;
         out.gauge(
             "disk_size_bytes",
-            "Size of the filesystem of the backups",
+            "Size of the backup filesystem",
             space.and_then(|space| number(space.total_bytes)),
         )?;
         out.gauge(
             "disk_reserve_bytes",
-            "Free space that runs leave on the filesystem",
+            "Space that backup runs keep free on the backup filesystem",
             self.reserve_bytes.and_then(number),
         )
     }

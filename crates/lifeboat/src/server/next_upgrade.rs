@@ -93,7 +93,7 @@ async fn look(path: PathBuf) -> Option<NextUpgrade> {
         Ok(Ok(answer)) => Some(NextUpgrade::of(&answer)),
         Ok(Err(error)) => {
             // Not every etcd has nodes of Kubernetes.
-            tracing::debug!("what breaks the next upgrade is unknown: {error:#}");
+            tracing::debug!("cannot run the upgrade check: {error:#}");
             None
         }
         Err(_) => None,
@@ -107,7 +107,8 @@ fn log(found: &NextUpgrade) {
     if !found.blocked_by.is_empty() {
         tracing::warn!(
             findings = found.blocked_by.join(", "),
-            "something blocks the upgrade to Kubernetes {}. `etcd-lifeboat upgrade-check` says why, and what to do",
+            "the upgrade to Kubernetes {} is blocked; run `etcd-lifeboat upgrade-check` for \
+             details and fixes",
             found.to
         );
     }

@@ -38,7 +38,8 @@ pub(crate) fn client_of_pod() -> Option<Client> {
     operator::connect(config)
         .inspect_err(|error| {
             tracing::error!(
-                "cannot connect to the API server: {error}; no NodeBackup is written, backups continue"
+                "cannot connect to the API server: {error}; backups continue, but the \
+                 NodeBackup will not be updated"
             );
         })
         .ok()
@@ -81,11 +82,11 @@ pub(crate) async fn report_status(client: Client, node: String, observed: Arc<Ob
             failed => {
                 let problem = match failed {
                     Ok(Err(error)) => api_error_message(&error),
-                    _ => "the API server does not answer".into(),
+                    _ => "the API server is not responding".into(),
                 };
                 tracing::warn!(
                     retry_s = retry.as_secs(),
-                    "cannot write NodeBackup/{}: {problem}; backups continue",
+                    "cannot update NodeBackup/{}: {problem}; backups are not affected",
                     writer.node
                 );
                 tokio::time::sleep(retry).await;
@@ -217,7 +218,7 @@ fn news(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<New
         (_, Some((reason, message))) => Some(News::Failed(format!("{reason}: {message}"))),
         (Some(_), None) => {
             let newest = now.last_verified.as_ref()?;
-            let note = format!("backup {} was made and proven", newest.name);
+            let note = format!("backup {} completed and was verified", newest.name);
             Some(News::Recovered(note))
         }
         (None, None) => None,
@@ -234,7 +235,7 @@ fn news_of_copies(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> 
         (None, Some(problem)) => Some(News::Failed(problem.clone())),
         (Some(_), None) => {
             let newest = copies.last_copied.as_ref()?;
-            let note = format!("backup {} was copied to {}", newest.name, copies.url);
+            let note = format!("backup {} was uploaded to {}", newest.name, copies.url);
             Some(News::Recovered(note))
         }
     }
@@ -368,7 +369,8 @@ const FORMER_CLUSTERS: usize = 8;
 fn cluster_changed(view: &View) -> Option<String> {
     let former = view.kept.cluster_changed(Timestamp::now())?;
     Some(format!(
-        "etcd was restored or emptied. If that was not on purpose, run `etcd-lifeboat cluster-restore` on this node. {} is the newest backup of before: {}",
+        "etcd was restored or reset; if this was unintended, run `etcd-lifeboat \
+         cluster-restore` on this node; the last backup of the previous cluster is {} ({})",
         former.backup, former.life
     ))
 }
@@ -432,7 +434,7 @@ fn lasting_problem(view: &View) -> Option<String> {
 fn copies_problem(view: &View) -> Option<String> {
     let (offsite, _) = view.offsite.as_ref()?;
     let problem = offsite.problem.as_ref()?;
-    Some(format!("cannot copy backups off the node: {problem}"))
+    Some(format!("off-site upload failed: {problem}"))
 }
 
 fn next_upgrade(view: &View) -> Option<UpgradeStatus> {
@@ -448,19 +450,21 @@ fn archive_problem(view: &View) -> Option<String> {
     let missing = &view.kept.newest.as_ref()?.archive_missing;
     let first = missing.first()?;
     Some(format!(
-        "the archive of the newest backup is incomplete, and a restore on a new machine needs the missing files: {first}"
+        "the newest backup's control-plane archive is missing files that are needed to \
+         restore on a new machine: {first}"
     ))
 }
 
 fn not_restorable_problem(view: &View) -> Option<String> {
     let (name, reason) = view.kept.not_restorable.first()?;
-    Some(format!("backup {name} is not restorable, because {reason}"))
+    Some(format!("backup {name} is not restorable: {reason}"))
 }
 
 fn unreadable_problem(view: &View) -> Option<String> {
     let (name, problem) = view.kept.unreadable.first()?;
     Some(format!(
-        "damaged backups: {}; the first is {name}: {problem}; copy the files that you need, then remove the backup by hand",
+        "corrupt backups found: {}; the first is {name}: {problem}; salvage any files you \
+         need, then delete the backup manually",
         view.kept.unreadable.len()
     ))
 }

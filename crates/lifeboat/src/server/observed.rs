@@ -332,12 +332,15 @@ impl Observed {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => {
                     self.state().1.problem = Some(
-                        "the backups cannot be read because of a bug of this program, which the log names: the reported backups may be out of date".into(),
+                        "cannot read the backups because of an internal error (see the \
+                         log); the reported status may be out of date"
+                            .into(),
                     );
                 }
                 Err(_) => {
                     self.state().1.problem = Some(format!(
-                        "the disk of the backups has not answered for {} s: the reported backups may be out of date",
+                        "the backup disk has not responded for {}s; the reported status may \
+                         be out of date",
                         LOOK_WITHIN.as_secs()
                     ));
                     looking = Some(look);
@@ -357,9 +360,15 @@ impl Observed {
         // One that cannot be read is shown by `cluster-restore`.
         let journal = journal.ok()??;
         Some(match journal.next {
-            Step::Continue => "the controller manager and the scheduler of this node are stopped after a restore: look at the cluster, and run `etcd-lifeboat cluster-restore --continue` on the node".into(),
+            Step::Continue => {
+                "the controller manager and scheduler on this node are still stopped after a \
+             restore; inspect the cluster, then run `etcd-lifeboat cluster-restore \
+             --continue` on the node"
+                    .into()
+            }
             _ => format!(
-                "a {} was begun on this node at {} and has not ended: run `etcd-lifeboat cluster-restore` on the node",
+                "the {} operation started on this node at {} has not finished; run \
+                 `etcd-lifeboat cluster-restore` on the node",
                 journal.operation.name(),
                 journal.started_at
             ),
@@ -443,11 +452,12 @@ impl Observed {
             .filter(|_| before.imported_summary != imported)
         {
             tracing::warn!(
-                "backups that this node did not make do not count as its own, and are not uploaded or copied to a volume: {names}"
+                "backups taken elsewhere do not count as this node's own and are not \
+                 uploaded or copied to a volume: {names}"
             );
         }
         if let Some(why) = self.view(now).history_off().filter(|_| !was_off) {
-            tracing::info!("no hourly and daily backups are kept: {why}");
+            tracing::info!("hourly and daily backups are not being retained: {why}");
         }
     }
 
@@ -551,11 +561,17 @@ impl View {
             .is_none_or(|space| space.has_room_for_history(newest_bytes));
         if is_wanted && !has_room {
             return Some(
-                "less than a fifth of the disk of the backups is free. Free some space, or use a larger disk",
+                "the backup disk has less than 20% free space; free up space or use a larger disk",
             );
         }
         let has_no_place = self.kept.history_cost == Some(Cost::WholeBackups { fitting: 0 });
-        (is_wanted && has_no_place).then_some("a backup needs more than a tenth of the disk, and its filesystem cannot share blocks between files. Use a larger disk, XFS with reflinks or btrfs, or set how many to keep: the annotations lifeboat.etcd.io/keep-hourly and lifeboat.etcd.io/keep-daily of Backup/default, or the flags --keep-hourly and --keep-daily. 0 for both ends this message")
+        (is_wanted && has_no_place).then_some(
+            "a single backup takes more than 10% of the disk, and the filesystem does not \
+         support reflinks; use a larger disk, XFS with reflinks, or btrfs, or set the \
+         retention explicitly with the lifeboat.etcd.io/keep-hourly and \
+         lifeboat.etcd.io/keep-daily annotations on Backup/default or with --keep-hourly \
+         and --keep-daily (set both to 0 to silence this message)",
+        )
     }
 
     /// Why the node has no backup that is up to date, or `None` if it has one.
@@ -568,9 +584,10 @@ impl View {
             (None, None) => what.to_string(),
         };
         match (&self.kept.newest, self.freshness) {
-            (None, _) => Some(with_problem("there is no proven backup")),
+            (None, _) => Some(with_problem("no verified backup exists")),
             (Some(newest), Some(Freshness::Stale { .. })) => Some(with_problem(&format!(
-                "the newest proven backup is stale: it is from {}, and two more runs were due since then",
+                "the newest verified backup is stale: it completed at {}, and two scheduled \
+                 runs have been due since",
                 newest.finished_at
             ))),
             _ => None,

@@ -213,7 +213,8 @@ impl Copies {
         };
         let failed = |problem: String| {
             tracing::warn!(
-                "the last backup of a former cluster has no copy that stays off the node; this goes on after the next copy: {problem}"
+                "cannot upload a previous cluster's last backup for off-site retention: \
+                 {problem}; will retry after the next off-site backup"
             );
         };
         match copied.map_err(|error| error.to_string()).flatten() {
@@ -227,14 +228,15 @@ impl Copies {
                             if copied.copy.backup != backup {
                                 tracing::warn!(
                                     backup,
-                                    "the disk has damaged the last backup of a former cluster, so one before it was copied. Check the disk"
+                                    "a previous cluster's last backup is corrupt on disk, \
+                                     so an earlier one was uploaded instead; check the disk"
                                 );
                             }
                             tracing::info!(
                                 backup = copied.copy.backup,
                                 sent_bytes = copied.sent_bytes,
                                 expires = %copied.expires,
-                                "copied the last backup of a former cluster off the node"
+                                "uploaded a previous cluster's last backup"
                             );
                             self.change(|state| state.sent_bytes += copied.sent_bytes);
                         }
@@ -300,7 +302,7 @@ impl Copies {
                 sent_bytes = copied.sent_bytes,
                 sent_objects = copied.sent_objects,
                 expires = %last.expires_at,
-                "copied off the node"
+                "off-site backup uploaded"
             );
         }
         self.change(|state| {
@@ -339,7 +341,7 @@ impl Copies {
         tracing::error!(
             failures,
             retry_s = retry.as_secs(),
-            "cannot copy the newest backup off the node: {problem}; backups on the node continue"
+            "off-site upload failed: {problem}; local backups are not affected"
         );
         self.change(|state| {
             state.problem = Some(problem);

@@ -105,23 +105,23 @@ impl OffsiteState {
         let zero_if_never = |time: Option<Timestamp>| Some(time.map_or(0.0, seconds));
         out.gauge(
             "offsite_last_copied_timestamp_seconds",
-            "When the newest copy off the node was complete, 0 if there is none",
+            "Completion time of the newest off-site backup, or 0 if there is none",
             zero_if_never(self.last.as_ref().map(|last| last.copied_at)),
         )?;
         out.time(
             "offsite_stale_at_timestamp_seconds",
-            "When the newest copy off the node becomes stale by its schedule",
+            "Time when the newest off-site backup becomes stale according to the off-site schedule",
             stale_at,
         )?;
         out.family(
             "offsite_copies",
-            "Tries to copy a backup off the node, by outcome, since the start",
+            "Total number of off-site backup attempts, by outcome",
             [("success", self.successes), ("failure", self.failures)]
                 .map(|(outcome, count)| ([("outcome", outcome)], ConstCounter::new(count))),
         )?;
         out.family(
             "offsite_sent_bytes",
-            "Bytes that were sent for copies off the node, since the start",
+            "Total bytes uploaded for off-site backups",
             [(
                 [("place", self.place.as_str())],
                 ConstCounter::new(self.sent_bytes),
@@ -129,22 +129,25 @@ impl OffsiteState {
         )?;
         out.gauge(
             "offsite_decrypted_timestamp_seconds",
-            "When a person last proved that copies can be decrypted, 0 if never",
+            "Time when an administrator last verified that off-site backups can be \
+             decrypted, or 0 if never",
             zero_if_never(self.decrypted_at),
         )?;
         out.gauge(
             "offsite_listed_timestamp_seconds",
-            "When the node last looked whether the store still has its copies, 0 if never",
+            "Time when this node last checked that its off-site backups still exist at the \
+             destination, or 0 if never",
             zero_if_never(self.checked.listed_at),
         )?;
         out.gauge(
             "offsite_read_timestamp_seconds",
-            "When the node last read some data of its copies back, 0 if never",
+            "Time when this node last read back a sample of its off-site backup data, or 0 if never",
             zero_if_never(self.checked.read_at),
         )?;
         out.gauge(
             "offsite_lost_copies",
-            "Copies off the node that cannot come back, because the store has lost or archived a part",
+            "Number of off-site backups that are not restorable because some of their data \
+             is missing or archived at the destination",
             Some(self.checked.lost as f64),
         )
     }

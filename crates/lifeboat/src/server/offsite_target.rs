@@ -32,7 +32,7 @@ impl FollowedTarget {
                 Change::Is(spec) => self.take(Some(spec), &mut last),
                 Change::Gone => self.take(None, &mut last),
                 Change::Failed(problem) => tracing::warn!(
-                    "cannot watch OffsiteTarget/default: {problem}; going on with its last known state"
+                    "cannot watch OffsiteTarget/default: {problem}; using its last known state"
                 ),
             }
         }
@@ -56,8 +56,8 @@ impl FollowedTarget {
         match plan(spec, self.credentials.clone()) {
             Ok(plan) => Wanted::Copies(Arc::new(plan)),
             Err(problem) => {
-                let problem = format!("OffsiteTarget/default is not valid: {problem}");
-                tracing::error!("{problem}; backups on the node continue");
+                let problem = format!("OffsiteTarget/default is invalid: {problem}");
+                tracing::error!("{problem}; local backups are not affected");
                 Wanted::Invalid {
                     place: spec.url.clone(),
                     problem,
@@ -74,13 +74,13 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<CopyPl
         .map_err(|error| format!("spec.url: {error}"))?;
     if matches!(place, StoreUrl::Directory(_)) {
         return Err(format!(
-            "spec.url {place}: a pod has no such directory: use an object store"
+            "spec.url {place}: local directories are not available in a pod; use an object store"
         ));
     }
     let or = |text: &str, default: &str| if text.is_empty() { default } else { text }.to_string();
     let zone = or(&spec.time_zone, "UTC");
     let zone = TimeZone::get(&zone).map_err(|_| {
-        format!("spec.timeZone {zone:?} is not an IANA time zone: use a name such as Europe/Berlin")
+        format!("spec.timeZone {zone:?} is not an IANA time zone; use a name such as Europe/Berlin")
     })?;
     let times = times(&or(&spec.schedule, DEFAULT_COPY_SCHEDULE), zone)
         .map_err(|error| format!("spec.schedule: {error}"))?;
@@ -107,7 +107,9 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<CopyPl
         CopyLock::Compliance => Lock::Compliance,
         CopyLock::Other => {
             return Err(
-                "spec.lock is not known to this version: use None, Governance or Compliance".into(),
+                "spec.lock has a value that this version does not support; use None, \
+                 Governance or Compliance"
+                    .into(),
             );
         }
     };

@@ -24,7 +24,7 @@ impl Answers for OperatorMetrics {
         let state = self.0.snapshot();
         let not_evaluated = state.leader && state.evaluates && state.evaluated_at.is_none();
         not_evaluated.then(|| {
-            "the operator has not evaluated the backups of the nodes yet: see the log of the operator".into()
+            "the operator has not yet evaluated the nodes' backups; see the operator log".into()
         })
     }
 }
@@ -51,12 +51,14 @@ impl Collector for View {
         }
         out.gauge(
             "operator_opted_out",
-            "Whether a user deleted Backup/default, so that the operator does not create it again",
+            "Whether a user opted out by deleting Backup/default, which stops the operator \
+             from recreating it",
             flag(state.opted_out),
         )?;
         out.family(
             "operator_errors",
-            "Requests of a controller that the API server refused or did not answer, since the start",
+            "Total number of API server requests that were rejected or received no \
+             response, by controller",
             Controllers::NAMES.map(|name| {
                 let count = state.errors.get(name).copied().unwrap_or_default();
                 ([("controller", name)], ConstCounter::new(count))
@@ -64,17 +66,19 @@ impl Collector for View {
         )?;
         out.time(
             "operator_last_evaluation_timestamp_seconds",
-            "When the operator last evaluated whether backups are up to date",
+            "Time when the operator last evaluated backup freshness",
             state.evaluated_at,
         )?;
         out.gauge(
             "operator_unsupported_crds",
-            "CRDs of another owner that lack fields which the operator writes; its log names them",
+            "Number of externally managed CRDs that lack fields the operator writes; see \
+             the operator log for their names",
             number(state.api_problems as u64),
         )?;
         out.gauge(
             "operator_unreadable_objects",
-            "Objects of the cluster that the operator cannot read and ignores; its log names them",
+            "Number of objects that the operator ignores because it cannot read them; see \
+             the operator log for their names",
             number(state.unreadable.len() as u64),
         )?;
         let backups = || {
@@ -85,12 +89,12 @@ impl Collector for View {
         };
         out.family(
             "operator_backup_reconciled",
-            "Whether the operator could apply the specification of a Backup",
+            "Whether the operator successfully reconciled the Backup resource",
             backups().map(|(labels, backup)| (labels, gauge(backup.reconciled))),
         )?;
         out.family(
             "operator_backup_fresh",
-            "Whether the backups of a Backup are up to date",
+            "Whether the backups configured by the Backup resource are up to date",
             backups().filter_map(|(labels, backup)| Some((labels, gauge(backup.fresh?)))),
         )?;
         let nodes = || {
@@ -101,26 +105,27 @@ impl Collector for View {
         };
         out.family(
             "operator_node_applicable",
-            "Whether a control-plane node has an etcd member to back up",
+            "Whether the control-plane node has an etcd member to back up",
             nodes().map(|(labels, node)| (labels, gauge(node.applicable))),
         )?;
         out.family(
             "operator_node_fresh",
-            "Whether the newest proven backup of a control-plane node is up to date",
+            "Whether the control-plane node's newest verified backup is up to date",
             nodes()
                 .filter(|(_, node)| node.applicable)
                 .map(|(labels, node)| (labels, gauge(node.fresh))),
         )?;
         out.family(
             "operator_node_last_new_backup_timestamp_seconds",
-            "When the operator first saw the newest proven backup of a node, by the operator's clock",
+            "Time when the operator first observed the node's newest verified backup, by \
+             the operator's clock",
             nodes().filter_map(|(labels, node)| {
                 Some((labels, ConstGauge::new(seconds(node.advanced_at?))))
             }),
         )?;
         out.family(
             "operator_volume_copied",
-            "Whether the backups of a node are copied to its volume",
+            "Whether the node's backups are being copied to its volume",
             state
                 .volumes
                 .iter()
@@ -128,7 +133,7 @@ impl Collector for View {
         )?;
         out.family(
             "operator_requests",
-            "EtcdBackups by their condition",
+            "Number of EtcdBackup resources, by condition",
             state
                 .requests
                 .iter()

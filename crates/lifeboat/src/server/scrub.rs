@@ -41,7 +41,7 @@ impl Scrub<'_> {
             match self.read_what_is_due().await {
                 Ok(()) | Err(ScrubError::Stopped | ScrubError::Removed) => {}
                 Err(error) => {
-                    tracing::warn!("cannot read kept backups again: {error}; trying again later");
+                    tracing::warn!("cannot scrub backups: {error}; will retry later");
                     tokio::time::sleep(AFTER_ERROR).await;
                 }
             }
@@ -101,7 +101,7 @@ impl Scrub<'_> {
             Err(ScrubError::DiskHangs(problem)) => {
                 tracing::error!(
                     backup = shown,
-                    "cannot read this kept backup again: {problem}. Run `etcd-lifeboat verify` on it"
+                    "cannot scrub backup: {problem}; run `etcd-lifeboat verify` on this backup"
                 );
                 scrubber.postpone(name, Timestamp::now()).await?;
                 return Err(problem.into());
@@ -121,16 +121,18 @@ impl Scrub<'_> {
         };
         match &found {
             ScrubResult::Whole => {
-                tracing::info!(backup = shown, "read a kept backup again: it is whole");
+                tracing::info!(backup = shown, "scrubbed backup: no corruption found");
             }
             ScrubResult::Repaired { blocks, from } => tracing::warn!(
                 backup = shown,
-                "the disk had damaged this backup. It is whole again: what was damaged was written again from {} (damaged blocks: {blocks}). Check the disk",
+                "backup was corrupt on disk and has been repaired from {} (corrupt blocks: \
+                 {blocks}); check the disk",
                 from.join(", ")
             ),
             ScrubResult::Damaged { problem } => tracing::error!(
                 backup = shown,
-                "the disk has damaged this backup: {problem}. It no longer counts as a backup. Check the disk"
+                "backup is corrupt on disk and no longer counts as a valid backup: \
+                 {problem}; check the disk"
             ),
         }
         (self.on_read)();

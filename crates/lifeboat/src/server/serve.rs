@@ -89,7 +89,7 @@ impl Server {
                         writes: &self.writes,
                         finish: Notify::new(),
                     };
-                    let mut logging = pin!(beside::go_on("the change log", || change_log.run()));
+                    let mut logging = pin!(beside::go_on("change log", || change_log.run()));
                     let defragmenter = Defragmenter {
                         node: &self.node,
                         backup_path: &self.backup_path,
@@ -100,7 +100,7 @@ impl Server {
                     };
                     tokio::select! {
                         () = self.follow(&settings, &mut plan, &mut requests, &mut seat) => {}
-                        () = beside::go_on("reading kept backups again", || scrub.run()) => {}
+                        () = beside::go_on("backup scrub", || scrub.run()) => {}
                         () = &mut logging => {}
                         () = beside::go_on("defragmentation", || defragmenter.run()) => {}
                     }
@@ -113,7 +113,7 @@ impl Server {
                 },
                 Plan::Off(why) => {
                     seat = None;
-                    tracing::info!("no backups are made: {why}");
+                    tracing::info!("not taking backups: {why}");
                     tokio::select! {
                         () = self.stop.wait() => {}
                         () = changed(&mut plan) => {}
@@ -160,7 +160,8 @@ impl Server {
                     if !reported {
                         tracing::warn!(
                             repository = %self.backup_path.display(),
-                            "another backup server makes the backups of this node: waiting until it ends"
+                            "another backup server is backing up this node; standing by \
+                             until it exits"
                         );
                         reported = true;
                     }
@@ -174,7 +175,8 @@ impl Server {
                 }
                 Ok(Err(error)) => {
                     tracing::warn!(
-                        "cannot take the lock of the server: {error}; continuing without it, and trying again before the next backup"
+                        "cannot acquire the server lock: {error}; continuing without it and \
+                         retrying before the next backup"
                     );
                     break;
                 }
@@ -246,7 +248,7 @@ impl Server {
             tracing::warn!("schedule {warning}");
         }
         if self.missed(&agenda).await {
-            tracing::info!("the last due backup was not made: making it now");
+            tracing::info!("the last scheduled backup was missed; taking it now");
             self.run_all(&mut agenda, Trigger::CatchUp, keep, plan)
                 .await;
         }
@@ -275,14 +277,12 @@ impl Server {
                         if !self.take_missing_seat(seat, plan).await {
                             return;
                         }
-                        tracing::info!("a backup was requested: making it now");
+                        tracing::info!("taking an on-demand backup");
                         self.run_all(&mut agenda, Trigger::Request, keep, plan).await;
                     }
                 },
                 Next::Never => {
-                    tracing::error!(
-                        "the schedule has no more due times: waiting for a signal to stop"
-                    );
+                    tracing::error!("the schedule has no future runs; idling until stopped");
                     tokio::select! {
                         () = self.stop.wait() => {}
                         () = changed(plan) => return,
@@ -344,7 +344,7 @@ impl Server {
             tracing::error!(
                 etcd = name,
                 reason = error.reason().name(),
-                "backup failed: {error}; trying again at the next due time"
+                "backup failed: {error}; will retry at the next scheduled time"
             );
             error.to_string()
         });
@@ -372,7 +372,7 @@ impl Server {
         if !delay.is_zero() {
             tracing::info!(
                 delay_s = delay.as_secs(),
-                "waiting: other members make their backups first"
+                "delaying the backup to stagger it with other members"
             );
             tokio::select! {
                 () = self.stop.sleep(delay) => {}
@@ -411,7 +411,7 @@ impl Server {
                 }) => {
                     tracing::error!(
                         reason = reason.name(),
-                        "backup failed: {problem}; trying again at the next due time"
+                        "backup failed: {problem}; will retry at the next scheduled time"
                     );
                     self.observed.failure(reason, problem);
                     return others;
@@ -430,7 +430,7 @@ impl Server {
                         );
                     } else if self.observed.last_failure() != Some(reason) {
                         // Once: some machines never have an etcd, such as those with the plugin of kubectl.
-                        tracing::warn!("{problem}; waiting until there is one");
+                        tracing::warn!("{problem}; waiting for etcd to appear");
                     }
                     self.observed.failure(reason, problem);
                     tokio::select! {
@@ -575,7 +575,7 @@ impl Server {
             tracing::warn!("{warning}");
         }
         for what in &record.archive_missing {
-            tracing::error!("the archive of control-plane files is incomplete: {what}");
+            tracing::error!("the control-plane archive is incomplete: {what}");
         }
         for what in &record.not_backed_up {
             tracing::error!("{what}");

@@ -50,9 +50,12 @@ pub(crate) async fn report_status(
             // The backup server of the node creates it.
             Ok(Err(kube::Error::Api(refused))) if refused.code == 404 => continue,
             Ok(Err(error)) => api_error_message(&error),
-            Err(_) => "the API server does not answer".into(),
+            Err(_) => "the API server is not responding".into(),
         };
-        tracing::warn!("cannot write NodeBackup/{node}: {problem}; copies continue");
+        tracing::warn!(
+            "cannot update NodeBackup/{node}: {problem}; backups are still being copied to the \
+         volume"
+        );
         tokio::time::sleep(TRY_AGAIN).await;
     }
 }

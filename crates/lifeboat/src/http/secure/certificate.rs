@@ -49,7 +49,7 @@ impl Certificate {
         let (mut taken, mut reported) = (None, String::new());
         loop {
             let of = files.clone();
-            let read = disk.run("reading the certificate of the metrics", move || read(&of));
+            let read = disk.run("reading the metrics certificate", move || read(&of));
             let read = read.await.map_err(|hangs| hangs.to_string()).flatten();
             let problem = match self.take(read, &mut taken) {
                 Ok(()) => String::new(),
@@ -57,7 +57,8 @@ impl Certificate {
             };
             if !problem.is_empty() && problem != reported {
                 tracing::warn!(
-                    "cannot use the certificate of the metrics in {}: {problem}; using the one before, and looking again every minute",
+                    "cannot load the metrics certificate from {}: {problem}; keeping the \
+                     current certificate and retrying every minute",
                     files.certificate.display()
                 );
             }
@@ -79,7 +80,7 @@ impl Certificate {
             let config = new.config()?;
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = config;
             *taken = Some(new);
-            tracing::info!("the metrics have a new certificate");
+            tracing::info!("loaded a new metrics certificate");
         }
         Ok(())
     }
@@ -109,9 +110,9 @@ fn read(files: &CertificateFiles) -> Result<Option<Pem>, String> {
 impl Pem {
     fn config(&self) -> Result<Arc<ServerConfig>, String> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.certificate).collect();
-        let chain = chain.map_err(|error| format!("it is not a certificate in PEM: {error}"))?;
+        let chain = chain.map_err(|error| format!("invalid PEM certificate: {error}"))?;
         let key = PrivateKeyDer::from_pem_slice(&self.key)
-            .map_err(|error| format!("its key is not a private key in PEM: {error}"))?;
+            .map_err(|error| format!("invalid PEM private key: {error}"))?;
         config(chain, key)
     }
 }

@@ -53,7 +53,8 @@ pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<i
         Ok(certificate) => Arc::new(certificate),
         Err(problem) => {
             tracing::error!(
-                "cannot make a certificate: {problem}; metrics are not available with TLS, all other work continues"
+                "cannot generate a self-signed certificate: {problem}; metrics are \
+                 unavailable over TLS, but nothing else is affected"
             );
             return;
         }
@@ -64,7 +65,7 @@ pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<i
     }
     let listener = listener::bind(secure.address, "--secure-listen-address").await;
     let listens_on = listener.local_addr().unwrap_or(secure.address);
-    tracing::info!("metrics on https://{listens_on}{METRICS_PATH}");
+    tracing::info!("serving metrics on https://{listens_on}{METRICS_PATH}");
     let door = Arc::new(Door {
         client,
         known: Mutex::default(),
@@ -129,7 +130,9 @@ async fn answer(
         Ok(Access::Allowed) => metrics(answers),
         Ok(Access::Forbidden) => text(
             StatusCode::FORBIDDEN,
-            "forbidden: a ClusterRole of this user must allow the verb get for the nonResourceURL /metrics\n".into(),
+            "forbidden: this user needs a ClusterRole that grants get on the nonResourceURL \
+             /metrics\n"
+                .into(),
         ),
         Ok(Access::Unauthorized) => text(
             StatusCode::UNAUTHORIZED,
@@ -137,7 +140,7 @@ async fn answer(
         ),
         Err(_) => text(
             StatusCode::INTERNAL_SERVER_ERROR,
-            "the API server did not say who can read the metrics; the log has the reason\n".into(),
+            "cannot authorize the request with the API server; see the log for details\n".into(),
         ),
     }
 }
@@ -171,11 +174,12 @@ impl Door {
                 return Ok(access);
             }
             Ok(Err(error)) => api_error_message(&error),
-            Err(_) => "it does not answer".into(),
+            Err(_) => "request timed out".into(),
         };
         if !self.is_failing.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "cannot ask the API server who can read the metrics: {problem}; metrics are not available until it answers, all other work continues"
+                "cannot authorize metrics requests with the API server: {problem}; metrics \
+                 are unavailable until it responds, but nothing else is affected"
             );
         }
         Err(())
