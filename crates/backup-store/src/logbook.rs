@@ -98,7 +98,10 @@ impl Logbook {
             Err(problem) => {
                 let is_new = !IS_REPORTED.swap(true, Ordering::Relaxed);
                 is_new.then(|| {
-                    format!("cannot write the logbook: {problem}. Everything else goes on, and later forecasts and reports will not know of this")
+                    format!(
+                        "cannot write the logbook: {problem}. Other operations are not \
+                     affected, but this event will be missing from forecasts and reports"
+                    )
                 })
             }
         }

@@ -27,7 +27,7 @@ const MAX_LEASES: usize = 1 << 19;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangesError {
-    #[error("the change log is damaged: {0}")]
+    #[error("cannot use the change log: {0}")]
     Segment(#[from] InSegment),
     #[error(transparent)]
     Database(#[from] EdgeError),
@@ -36,14 +36,16 @@ pub enum ChangesError {
     #[error("changes after revision {after} are missing from the change log")]
     Missing { after: i64 },
     #[error(
-        "the change log does not continue this backup: it is of another cluster, or etcd was restored between them"
+        "the change log does not follow from this backup: either they belong to different \
+         clusters or etcd was restored in between"
     )]
     OtherLife,
     #[error(
-        "the value of key {key} at revision {revision} is not in the change log, because it is longer than 8 MiB: choose a moment before it"
+        "the value of key {key} at revision {revision} is larger than 8 MiB and was not \
+         recorded in the change log; choose an earlier recovery point"
     )]
     NoValue { key: String, revision: i64 },
-    #[error("more than {MAX_LEASES} leases were granted since the backup")]
+    #[error("more than {MAX_LEASES} leases have been granted since the backup")]
     TooManyLeases,
     #[error("stopped")]
     Stopped,

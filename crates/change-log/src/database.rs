@@ -34,15 +34,15 @@ pub enum EdgeError {
     Cursor(#[from] CursorError),
     #[error("cannot read the database: {0}")]
     Last(#[from] RewriteError),
-    #[error("the database is damaged: {0}")]
+    #[error("the database is corrupt: {0}")]
     Revision(#[from] RevisionError),
-    #[error("the database is damaged: {0}")]
+    #[error("the database is corrupt: {0}")]
     Record(#[from] DecodeError),
     #[error(transparent)]
     Places(#[from] PlacesError),
-    #[error("cannot read a segment of the change log: {0}")]
+    #[error("cannot read a change log segment: {0}")]
     Segment(#[from] SegmentError),
-    #[error("cannot write: {0}")]
+    #[error("write failed: {0}")]
     Write(#[from] io::Error),
 }
 

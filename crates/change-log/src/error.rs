@@ -6,12 +6,13 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SegmentError {
-    #[error("cannot read it: {0}")]
+    #[error("read failed: {0}")]
     Read(#[from] io::Error),
-    #[error("it is damaged: {0}")]
+    #[error("corrupt segment: {0}")]
     Damaged(&'static str),
     #[error(
-        "it has version {found} of the format, and this program knows up to {known}: use a newer one"
+        "unsupported segment format version {found} (this binary supports up to version \
+         {known}); upgrade etcd-lifeboat"
     )]
     Newer { found: u32, known: u32 },
 }

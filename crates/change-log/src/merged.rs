@@ -141,7 +141,7 @@ pub enum MergeError {
     #[error(transparent)]
     Write(#[from] io::Error),
     /// Something is missing between them, or there is none.
-    #[error("the segments do not follow one another")]
+    #[error("the segments are not contiguous")]
     Apart,
 }
 

@@ -68,7 +68,7 @@ impl fmt::Display for SegmentName {
 
 /// The text is not the name of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not the name of a segment")]
+#[error("invalid segment name")]
 pub struct NotASegment;
 
 impl FromStr for SegmentName {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// Limits the memory that a damaged or hostile segment can ask for.
 const MAX_INDEX_BYTES: usize = 32 << 20;
 const MAX_BLOCK_BYTES: u64 = MAX_RECORD_BYTES as u64 + (4 << 20);
-pub(crate) const UNREADABLE_RECORD: SegmentError = SegmentError::Damaged("a record cannot be read");
+pub(crate) const UNREADABLE_RECORD: SegmentError = SegmentError::Damaged("unreadable record");
 
 /// A frame of a segment.
 #[derive(Debug, Clone)]
@@ -40,7 +40,7 @@ fn read_packed(
     let mut packed = vec![0; packed_bytes as usize];
     file.read_exact_at(&mut packed, offset)?;
     if crc32c::crc32c(&packed) != crc32c {
-        return Err(SegmentError::Damaged("a checksum is wrong"));
+        return Err(SegmentError::Damaged("checksum mismatch"));
     }
     Ok(packed)
 }
@@ -59,7 +59,7 @@ fn unpack(
         .flatten();
     let capacity = declared.map_or(max_bytes, |bytes| bytes.min(max_bytes as u64) as usize);
     let unpacked = zstd::bulk::decompress(&packed, capacity);
-    unpacked.map_err(|_| SegmentError::Damaged("a block cannot be unpacked"))
+    unpacked.map_err(|_| SegmentError::Damaged("cannot decompress a block"))
 }
 
 impl<'f> Segment<'f> {
@@ -70,7 +70,9 @@ impl<'f> Segment<'f> {
     pub fn open(name: &SegmentName, file: Box<dyn ReadAt + 'f>) -> Result<Self, SegmentError> {
         let (head, blocks) = Self::read_index(&*file)?;
         if head.name().as_ref() != Some(name) {
-            return Err(SegmentError::Damaged("it has the name of another segment"));
+            return Err(SegmentError::Damaged(
+                "the file name does not match the contents",
+            ));
         }
         Ok(Segment { file, head, blocks })
     }
@@ -79,32 +81,34 @@ impl<'f> Segment<'f> {
         let damaged = |problem| move || SegmentError::Damaged(problem);
         let size_bytes = file.size_bytes()?;
         let footer_at = size_bytes.checked_sub(FOOTER_BYTES as u64);
-        let footer_at = footer_at.ok_or_else(damaged("it is cut"))?;
+        let footer_at = footer_at.ok_or_else(damaged("the file is truncated"))?;
         let mut footer = [0; FOOTER_BYTES];
         file.read_exact_at(&mut footer, footer_at)?;
         let ([head, lengths, magic], _) = footer.as_chunks::<8>() else {
-            return Err(SegmentError::Damaged("it is cut"));
+            return Err(SegmentError::Damaged("the file is truncated"));
         };
         if let Some(found) = later_version(magic) {
             let known = VERSION;
             return Err(SegmentError::Newer { found, known });
         }
         if *head != FOOTER_HEAD || *magic != MAGIC {
-            return Err(SegmentError::Damaged("it is cut, or not a segment"));
+            return Err(SegmentError::Damaged(
+                "the file is truncated or is not a segment",
+            ));
         }
         let [l0, l1, l2, l3, c0, c1, c2, c3] = *lengths;
         let packed_bytes = u64::from(u32::from_le_bytes([l0, l1, l2, l3]));
         let index_at = footer_at
             .checked_sub(packed_bytes)
             .filter(|_| packed_bytes <= MAX_INDEX_BYTES as u64);
-        let index_at = index_at.ok_or_else(damaged("its index is too long"))?;
+        let index_at = index_at.ok_or_else(damaged("the index is too large"))?;
         let crc32c = u32::from_le_bytes([c0, c1, c2, c3]);
         let index = unpack(file, index_at, packed_bytes, MAX_INDEX_BYTES, crc32c)?;
         let end = index.iter().position(|byte| *byte == b'\n');
-        let (head, blocks) = index.split_at(end.ok_or_else(damaged("it has no head"))?);
+        let (head, blocks) = index.split_at(end.ok_or_else(damaged("the header is missing"))?);
         let head = read_head(head)?;
         let blocks = read_blocks(blocks.get(1..).unwrap_or_default(), index_at)
-            .ok_or_else(damaged("its table of blocks is wrong"))?;
+            .ok_or_else(damaged("invalid block table"))?;
         Ok((head, blocks))
     }
 
@@ -192,7 +196,7 @@ fn read_head(json: &[u8]) -> Result<Head, SegmentError> {
     struct Versioned {
         version: u32,
     }
-    let wrong = |_| SegmentError::Damaged("its head is not the expected JSON");
+    let wrong = |_| SegmentError::Damaged("invalid JSON in the header");
     let Versioned { version } = serde_json::from_slice(json).map_err(wrong)?;
     if version > VERSION {
         return Err(SegmentError::Newer {

@@ -134,7 +134,7 @@ pub struct Continuity {
 
 /// The watch does not continue the log: etcd was restored, or changes are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("etcd's history does not continue the change log after revision {0}")]
+#[error("etcd's history no longer matches the change log after revision {0}")]
 pub struct Discontinuity(Position);
 
 impl Continuity {

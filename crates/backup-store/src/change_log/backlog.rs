@@ -242,7 +242,7 @@ impl Backlog {
             let mut bytes = vec![0; (range.end - range.start) as usize];
             file.read_exact_at(&mut bytes, range.start)?;
             if crc32c::crc32c(&bytes) != crc32c {
-                return Err(io::Error::other("its checksum is wrong"));
+                return Err(io::Error::other("checksum mismatch"));
             }
             Ok(bytes)
         };

@@ -19,13 +19,13 @@ pub enum ChangeLogError {
         path: PathBuf,
         source: io::Error,
     },
-    #[error("another process writes the change log")]
+    #[error("the change log is locked by another process")]
     Locked,
-    #[error("cannot use segment {name} of the change log: {source}")]
+    #[error("cannot use change log segment {name}: {source}")]
     Segment { name: String, source: SegmentError },
     #[error(transparent)]
     Database(#[from] EdgeError),
-    #[error("the log ends too far from etcd's current state for a watch to continue it")]
+    #[error("the change log is too far behind etcd to resume the watch")]
     NeedsSnapshot,
     #[error("the watch has fallen behind etcd")]
     FellBehind,
@@ -33,12 +33,13 @@ pub enum ChangeLogError {
     Paused,
     #[error(transparent)]
     Discontinuity(#[from] Discontinuity),
-    #[error("the member has not reached the end of the change log yet")]
+    #[error("the member has not caught up with the change log yet")]
     MemberBehind,
     #[error("the member cannot reach a quorum, so the cluster may have newer changes")]
     NoQuorum,
     #[error(
-        "the new changes do not fit on the disk: they can use {} now. Free some space",
+        "not enough disk space for new changes: only {} available to the change log; free \
+         up some space",
         mib(*.max_bytes)
     )]
     NoRoom { max_bytes: u64 },
@@ -46,7 +47,7 @@ pub enum ChangeLogError {
     Stopped,
     #[error(transparent)]
     DiskHangs(#[from] DiskHangs),
-    #[error("member {0:x} is a learner, which does not serve watches")]
+    #[error("member {0:x} is a learner and cannot serve watches")]
     Learner(u64),
     #[error(transparent)]
     Watch(#[from] WatchError),

@@ -1,6 +1,7 @@
 //! What happens to the change log that a person should know.
 
 use crate::disk::size::mib;
+use backup_plan::printable::counted;
 use jiff::Timestamp;
 use std::fmt;
 use std::sync::Arc;
@@ -29,24 +30,31 @@ impl fmt::Display for ChangeLogEvent {
         match self {
             ChangeLogEvent::SetAside { segment, problem } => write!(
                 f,
-                "the change log goes on without segment {segment}: {problem}. The server reads it again in an hour. Check the disk"
+                "skipping change log segment {segment}: {problem}. The backup server will \
+                 retry it in an hour. Check the disk"
             ),
             ChangeLogEvent::Readable { segment } => write!(
                 f,
-                "segment {segment} can be read again, and is a part of the change log again"
+                "segment {segment} is readable again and has been returned to the change log"
             ),
             ChangeLogEvent::Lost { segment, problem } => write!(
                 f,
-                "segment {segment} is removed from the change log, because it still cannot be used: {problem}. Check the disk"
+                "removed segment {segment} from the change log because it is still \
+                 unusable: {problem}. Check the disk"
             ),
             ChangeLogEvent::Shortened { since, max_bytes } => write!(
                 f,
-                "the change log begins at {since} now: it can use {} of this disk, and older changes did not fit. To keep seven days, free some space or use a larger disk",
+                "the change log now starts at {since}: older changes were removed because \
+                 it is limited to {} on this disk. To retain seven days of changes, free up \
+                 space or use a larger disk",
                 mib(*max_bytes)
             ),
             ChangeLogEvent::LeasesUnknown { count, problem } => write!(
                 f,
-                "the change log lacks the TTL of {count} of the newest leases: {problem}. If no backup has such a lease, a point-in-time restore lets its keys expire after a minute. If this recurs, check the health of etcd's leader"
+                "could not record the TTL of {} in the change log: {problem}. Keys whose lease \
+                 is not in any backup will expire one minute after a point-in-time restore. If \
+                 this happens again, check the health of the etcd leader",
+                counted(count, "new lease")
             ),
         }
     }

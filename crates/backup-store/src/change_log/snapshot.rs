@@ -69,7 +69,7 @@ impl Download {
         };
         Ok(Download {
             defragmentation,
-            space: disk.run("reading the free space", check).await??,
+            space: disk.run("checking free space", check).await??,
             db_bytes,
             disk: disk.clone(),
         })

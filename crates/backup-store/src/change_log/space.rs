@@ -39,7 +39,7 @@ struct Free {
 impl Free {
     fn of(log: &ChangeLog, reserve_bytes: Option<u64>) -> Result<Self, ChangeLogError> {
         let space = Space::at(log.dir()).map_err(io::Error::other);
-        let space = space.map_err(ChangeLogError::io("read the free space of", log.dir()))?;
+        let space = space.map_err(ChangeLogError::io("check the free space in", log.dir()))?;
         let reserve_bytes = space.reserve_bytes(reserve_bytes);
         Ok(Free {
             bytes: space.free_bytes,

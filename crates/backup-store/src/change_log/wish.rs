@@ -88,10 +88,13 @@ impl ChangeLog {
             match std::fs::read_to_string(&wish) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Newest::Known,
                 Err(error) => break error.to_string(),
-                Ok(problem) if problem == "\0" => break "its disk cannot be written".into(),
+                Ok(problem) if problem == "\0" => break "the backup disk is not writable".into(),
                 Ok(problem) if !problem.is_empty() => break problem,
                 Ok(_) if asked.elapsed() >= within => {
-                    break format!("the server did not answer within {} s", within.as_secs());
+                    break format!(
+                        "the backup server did not respond within {} s",
+                        within.as_secs()
+                    );
                 }
                 Ok(_) => std::thread::sleep(LOOK_EVERY),
             }

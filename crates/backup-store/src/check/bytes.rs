@@ -30,7 +30,7 @@ pub(super) fn check_blocks(
     if !is_proven || hashes.total_bytes() != file.size_bytes() || !are_whole(&hashes) {
         return None;
     }
-    let detail = format!("all blocks are as they were written, with SHA-256 {sha256}");
+    let detail = format!("all block hashes match; SHA-256 {sha256}");
     Some(Check::new(TRAILER, Some(true), detail, start))
 }
 
@@ -49,16 +49,19 @@ pub(super) fn check_trailer(
     let data_bytes = match trailer {
         Trailer::Present { data_bytes } => data_bytes,
         Trailer::Absent if is_optional => {
-            let detail = "no SHA-256 at the end, so it is not proven to be complete: the file must be from a stopped member";
+            let detail = "no SHA-256 trailer, so completeness cannot be verified; only use this file if \
+             it came from a stopped member";
             return Check::new(TRAILER, None, detail, start);
         }
         Trailer::Absent => {
-            let detail = "no SHA-256 at the end: the file is not a snapshot, or it is truncated; for the database of a stopped member use --level content";
+            let detail = "no SHA-256 trailer: the file is truncated or is not a snapshot; to verify the \
+             database of a stopped member, use --level content";
             return Check::new(TRAILER, Some(false), detail, start);
         }
         Trailer::Misplaced { odd_bytes } => {
             let detail = format!(
-                "{odd_bytes} bytes after the last full sector, expected the 32 bytes of a SHA-256: the file is truncated, or data was added"
+                "expected a 32-byte SHA-256 trailer after the last full sector, found a \
+                 {odd_bytes}-byte remainder: the file was truncated or appended to"
             );
             return Check::new(TRAILER, Some(false), detail, start);
         }
@@ -70,7 +73,7 @@ pub(super) fn check_trailer(
         }
         Ok(digests) => {
             let detail = format!(
-                "SHA-256 is {}, expected {}",
+                "SHA-256 mismatch: found {}, expected {}",
                 hex(&digests.computed),
                 hex(&digests.stored)
             );
@@ -94,7 +97,7 @@ pub(super) fn damaged_blocks(file: &LocalFile, dir: &Path) -> Vec<String> {
             .into_iter()
             .map(|place| {
                 format!(
-                    "the snapshot differs from what was written at offsets {} to {}",
+                    "snapshot checksum mismatch at offsets {} to {}",
                     place.start, place.end
                 )
             })

@@ -22,19 +22,22 @@ pub(crate) async fn ask(member: &MemberClient, summary: &Summary) -> Result<Hash
         Ok(HashKvAnswer::Hash(theirs)) => theirs,
         Ok(HashKvAnswer::Compacted) => {
             return Err(format!(
-                "the member has compacted its history beyond revision {revision}: only a newer snapshot can be compared"
+                "the member has compacted its history past revision {revision}; use a newer \
+                 snapshot"
             ));
         }
         Ok(HashKvAnswer::Future) => {
             return Err(format!(
-                "the member has not reached revision {revision} yet: it lags behind, or belongs to another cluster"
+                "the member has not reached revision {revision}: it is lagging or belongs \
+                 to a different cluster"
             ));
         }
         Err(error) => return Err(error.to_string()),
     };
     if theirs.compact_revision < summary.compact_revision {
         return Err(format!(
-            "the member's hash is for compact revision {}, but the snapshot is compacted to revision {}: only a newer snapshot can be compared",
+            "the member's hash is for compact revision {}, but the snapshot is compacted to \
+             revision {}; use a newer snapshot",
             theirs.compact_revision, summary.compact_revision
         ));
     }

@@ -38,8 +38,10 @@ enum Format {
     Unknown,
 }
 
-const AS_TEXT: &str = "was changed by a program that took it for text, such as the terminal of `kubectl exec -t`, or a redirection in PowerShell: copy it again as binary data";
-const TEXT: &str = "is a text, and not a snapshot: it may be the error message of a server, a pointer of Git LFS, or encoded in base64";
+const AS_TEXT: &str = "was corrupted by a text conversion, for example by `kubectl exec -t` or PowerShell \
+ redirection; copy it again in binary mode";
+const TEXT: &str = "is a text file, not a snapshot: it may be a server error message, a Git LFS pointer, or \
+ base64-encoded data";
 
 impl Format {
     fn of(head: &[u8]) -> Format {
@@ -66,43 +68,43 @@ impl Format {
         let others: [(&[u8], &str); 12] = [
             (
                 b"\xfd7zXZ\0",
-                "is compressed with xz: unpack it first, with `xz -dk`",
+                "is compressed with xz; decompress it first with `xz -dk`",
             ),
             (
                 b"BZh",
-                "is compressed with bzip2: unpack it first, with `bzip2 -dk`",
+                "is compressed with bzip2; decompress it first with `bzip2 -dk`",
             ),
             (
                 b"\x04\x22\x4d\x18",
-                "is compressed with lz4: unpack it first, with `lz4 -dk`",
+                "is compressed with lz4; decompress it first with `lz4 -dk`",
             ),
             (
                 b"7z\xbc\xaf\x27\x1c",
-                "is a 7z archive: unpack it first, with `7z x`",
+                "is a 7z archive; extract it first with `7z x`",
             ),
             (
                 b"LZIP",
-                "is compressed with lzip: unpack it first, with `lzip -dk`",
+                "is compressed with lzip; decompress it first with `lzip -dk`",
             ),
             (
                 b"\x1f\x9d",
-                "is compressed with compress: unpack it first, with `uncompress`",
+                "is in Unix compress (.Z) format; decompress it first with `uncompress`",
             ),
             (
                 b"age-encryption.org/",
-                "is encrypted with age: decrypt it first, with `age -d`",
+                "is encrypted with age; decrypt it first with `age -d`",
             ),
             (
                 b"-----BEGIN AGE",
-                "is encrypted with age: decrypt it first, with `age -d`",
+                "is encrypted with age; decrypt it first with `age -d`",
             ),
             (
                 b"-----BEGIN PGP",
-                "is encrypted with PGP: decrypt it first, with `gpg -d`",
+                "is encrypted with PGP; decrypt it first with `gpg -d`",
             ),
             (
                 b"Salted__",
-                "is encrypted with openssl: decrypt it first, with `openssl enc -d`",
+                "is encrypted with OpenSSL; decrypt it first with `openssl enc -d`",
             ),
             (b"\xff\xfe", AS_TEXT),
             (b"\xef\xbb\xbf", AS_TEXT),
@@ -143,7 +145,7 @@ pub(crate) fn open_snapshot(path: &Path) -> Result<LocalFile, OpenError> {
         Format::Other(what) => Err(unusable(what.into())),
         Format::Gzip | Format::Zstd | Format::Tar | Format::Zip => {
             let unpacked = unpack(file);
-            unpacked.map_err(|error| unusable(format!("cannot be unpacked: {error}")))
+            unpacked.map_err(|error| unusable(format!("cannot be extracted: {error}")))
         }
     }
 }
@@ -176,7 +178,7 @@ fn unpack(mut packed: LocalFile) -> io::Result<LocalFile> {
     search.read(&mut packed, MAX_LAYERS)?;
     match search.found {
         Some(file) => LocalFile::of(file),
-        None => Err(io::Error::other("there is no snapshot of etcd in it")),
+        None => Err(io::Error::other("it does not contain an etcd snapshot")),
     }
 }
 
@@ -196,7 +198,7 @@ impl Search<'_> {
         let mut whole = head.as_slice().chain(source);
         match format {
             Format::Database if self.found.is_some() => Err(io::Error::other(
-                "there are several snapshots in it: unpack it, and give one of them",
+                "it contains more than one snapshot; extract it manually and specify one of them",
             )),
             Format::Database => {
                 self.found = Some(self.write(&mut whole)?);
@@ -265,7 +267,7 @@ impl Search<'_> {
 
 fn too_large() -> io::Error {
     io::Error::other(format!(
-        "its content is larger than the free space of {}: free some space, or set TMPDIR to a directory on another disk",
+        "not enough free space in {}; free up space or set TMPDIR to a directory on another disk",
         scratch_file::dir().display()
     ))
 }

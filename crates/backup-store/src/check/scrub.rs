@@ -79,7 +79,9 @@ impl Scrubber {
     pub async fn due(&self, now: Timestamp) -> Result<Due, ScrubError> {
         let repository = self.repository.clone();
         let listing = move || Ok(due(&kept(&repository)?, &times(&repository), now));
-        self.disk.run("reading the repository", listing).await?
+        self.disk
+            .run("reading the backup directory", listing)
+            .await?
     }
 
     /// Reads a backup, slowly. Returns what is damaged.
@@ -96,7 +98,7 @@ impl Scrubber {
             Err(_) => Err(ScrubError::Removed),
         };
         self.disk
-            .run_watched("reading a kept backup", &limited, reading)
+            .run_watched("scrubbing a backup", &limited, reading)
             .await?
     }
 
@@ -117,7 +119,7 @@ impl Scrubber {
             Ok(found)
         };
         self.disk
-            .run_watched("repairing a kept backup", &self.monitor, settling)
+            .run_watched("repairing a backup", &self.monitor, settling)
             .await?
     }
 
@@ -126,7 +128,7 @@ impl Scrubber {
         let (repository, name) = (self.repository.clone(), name.to_string());
         // Its own disk still waits for the sector.
         Disk::default()
-            .run("postponing a kept backup", move || {
+            .run("postponing a scrub", move || {
                 remember(&repository, name, now)
             })
             .await?
@@ -285,7 +287,7 @@ fn repair(
     let mut problems: Vec<_> = other.into_iter().collect();
     if let Some(first) = places.first() {
         problems.push(format!(
-            "the snapshot differs from what was written, first at offsets {} to {}; damaged blocks: {}",
+            "snapshot checksum mismatch, first at offsets {} to {}; corrupt blocks: {}",
             first.start,
             first.end,
             places.len()

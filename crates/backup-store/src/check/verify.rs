@@ -18,6 +18,7 @@ use crate::progress::{Monitor, side_by_side};
 use crate::repository::Backup;
 use crate::repository::blocks;
 use crate::repository::names::RECORD_FILE;
+use backup_plan::printable::counted;
 use backup_plan::record::SnapshotRecord;
 use etcd_file::bolt::Bolt;
 use etcd_file::check::{Checked, Origin};
@@ -59,9 +60,9 @@ pub enum VerifyError {
     Open(#[from] OpenError),
     #[error("cannot list {path}: {source}")]
     List { path: PathBuf, source: io::Error },
-    #[error("{path} contains no snapshot_*.db: give a backup directory or a snapshot file")]
+    #[error("no snapshot_*.db file found in {path}; specify a backup or a snapshot file")]
     NoSnapshot { path: PathBuf },
-    #[error("{path} contains several snapshots: give one of them: {}", .names.join(", "))]
+    #[error("{path} contains more than one snapshot; specify one of: {}", .names.join(", "))]
     SeveralSnapshots {
         path: PathBuf,
         /// Names of at most six of them.
@@ -220,7 +221,12 @@ impl Verification {
     async fn compare_with(&mut self, connection: &Connection, monitor: &dyn Monitor) {
         let start = Instant::now();
         let check = match self.summary() {
-            None => Check::new(MEMBER, None, "not compared: the pages are damaged", start),
+            None => Check::new(
+                MEMBER,
+                None,
+                "skipped because the database pages are corrupt",
+                start,
+            ),
             Some(summary) => {
                 let data = Part::first(&self.file, self.data_bytes);
                 check_member(&data, summary, connection, monitor, start).await
@@ -241,7 +247,8 @@ impl Verification {
             }
             if let Some(first) = self.checks.first_mut() {
                 first.errors.push(
-                    "the file changed while it was read: it may belong to a running member; verify a snapshot, or a clone of the file"
+                    "the file changed while it was being read and may belong to a running \
+                     member; verify a snapshot or a clone of the file instead"
                         .into(),
                 );
             }
@@ -323,7 +330,7 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
         // Only this program writes block hashes.
         let has_hashes = dir.join(blocks::FILE).exists();
         let detail =
-            format!("{RECORD_FILE} is missing: the other files of the backup cannot be checked");
+            format!("{RECORD_FILE} is missing, so the backup's other files cannot be verified");
         return (
             has_hashes.then(|| Check::new(FILES, None, detail, start)),
             None,
@@ -338,7 +345,7 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
         Ok(unchanged) => unchanged,
         Err(problem) => return failed(problem),
     };
-    let detail = format!("{unchanged} files beside the snapshot are unchanged");
+    let detail = format!("{} intact", counted(unchanged, "additional file"));
     let mut check = Check::new(FILES, Some(true), detail, start);
     check.warnings.clone_from(&backup.record.not_backed_up);
     (Some(check), Some(backup))
@@ -365,7 +372,11 @@ pub(crate) fn unchanged_files(backup: &Backup) -> Result<usize, String> {
         });
         match found {
             Ok(found) if found == *expected => unchanged += 1,
-            Ok(found) => return Err(format!("{name}: SHA-256 is {found}, expected {expected}")),
+            Ok(found) => {
+                return Err(format!(
+                    "{name}: SHA-256 mismatch: found {found}, expected {expected}"
+                ));
+            }
             Err(error) => return Err(format!("{name}: {error}")),
         }
     }
@@ -411,14 +422,14 @@ fn compare_with_record(recorded: &SnapshotRecord, found: &SnapshotRecord, check:
         if recorded != found {
             check.ok = Some(false);
             check.errors.push(format!(
-                "{RECORD_FILE} says {name} {recorded}, the snapshot has {found}"
+                "{name} mismatch: {recorded} in {RECORD_FILE}, {found} in the snapshot"
             ));
         }
     }
 }
 
-const NO_KEYS: &str =
-    "there are no keys. A snapshot has nothing of the old API v2 of etcd, so its data is not here";
+const NO_KEYS: &str = "the snapshot contains no keys; note that snapshots do not include data stored through \
+     the legacy etcd v2 API";
 
 fn check_database(
     data: &Part<'_>,
@@ -444,11 +455,11 @@ fn check_database(
         }
     };
     let sound = format!(
-        "{} pages of the trees are intact{}",
+        "{} B+tree pages intact{}",
         checked.tree_pages,
         match checked.meta {
             Some(meta) => format!(
-                ", {} bytes each, of {} in the file, at transaction {}",
+                " (page size {} bytes, {} pages in the file, transaction {})",
                 meta.page_size, meta.high_water_mark, meta.txid
             ),
             None => String::new(),
@@ -458,11 +469,18 @@ fn check_database(
     if wants_content {
         let start = Instant::now();
         checks.push(match &checked.summary {
-            None => Check::new(CONTENT, None, "not checked: the pages are damaged", start),
+            None => Check::new(
+                CONTENT,
+                None,
+                "skipped because the database pages are corrupt",
+                start,
+            ),
             Some(summary) => {
                 let sound = format!(
-                    "{} records up to revision {}, {} keys",
-                    summary.records, summary.revision, summary.live_keys
+                    "{} up to revision {}, {}",
+                    counted(summary.records, "record"),
+                    summary.revision,
+                    counted(summary.live_keys, "key")
                 );
                 let mut check =
                     judged(CONTENT, &[&checked.content, &checked.missing], sound, start);
@@ -517,15 +535,21 @@ async fn check_member(
     let compared =
         hash_comparison::compare(data, summary, &theirs, &mut |bytes| monitor.advance(bytes));
     let at = format!(
-        "at revision {}, compacted to {}, of member {:x}",
+        "at revision {} (compact revision {}, member {:x})",
         summary.current_revision, theirs.compact_revision, theirs.member_id
     );
     match compared {
-        Comparison::Equal(ours) => {
-            Check::new(MEMBER, Some(true), format!("HashKV {ours:08x} {at}"), start)
-        }
+        Comparison::Equal(ours) => Check::new(
+            MEMBER,
+            Some(true),
+            format!("HashKV {ours:08x} matches {at}"),
+            start,
+        ),
         Comparison::Differs(ours) => {
-            let detail = format!("HashKV is {ours:08x}, expected {:08x} {at}", theirs.hash);
+            let detail = format!(
+                "HashKV mismatch: found {ours:08x}, expected {:08x} {at}",
+                theirs.hash
+            );
             Check::new(MEMBER, Some(false), detail, start)
         }
         Comparison::Impossible(problem) => Check::new(MEMBER, None, problem, start),

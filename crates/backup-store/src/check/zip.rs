@@ -39,7 +39,7 @@ pub(crate) fn read_files(
                 let mut file = (&mut *source).take(packed_bytes);
                 take(&mut file)?;
             }
-            _ => return Err(not_read("is not compressed in the usual way")),
+            _ => return Err(not_read("uses an unsupported compression format")),
         }
         next = bytes(source)?;
         if flags & SIZES_FOLLOW != 0 {
@@ -60,7 +60,7 @@ pub(crate) fn read_files(
 
 fn not_read(problem: &str) -> io::Error {
     io::Error::other(format!(
-        "a file in the zip archive {problem}: unpack it, with `unzip`"
+        "a file in the zip archive {problem}; extract it first with `unzip`"
     ))
 }
 

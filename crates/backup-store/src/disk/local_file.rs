@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 pub enum OpenError {
     #[error("cannot open {path}: {source}")]
     Open { path: PathBuf, source: io::Error },
-    #[error("{path} is {found}, expected a file")]
+    #[error("{path} is {found}, not a regular file")]
     NotAFile {
         path: PathBuf,
         /// The type of file that was found.
@@ -39,7 +39,7 @@ pub fn read_small(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let size_bytes = file.size_bytes();
     if size_bytes > max_bytes {
         return Err(io::Error::other(format!(
-            "the file has {size_bytes} bytes, expected at most {max_bytes}"
+            "the file is too large: {size_bytes} bytes (limit {max_bytes})"
         )));
     }
     let mut bytes = vec![0; size_bytes as usize];
@@ -128,7 +128,7 @@ impl LocalFile {
             } else if kind.is_char_device() || kind.is_block_device() {
                 "a device"
             } else {
-                "neither a file nor a directory"
+                "a special file"
             };
             return Err(OpenError::NotAFile {
                 path: path.into(),

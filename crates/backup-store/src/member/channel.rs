@@ -108,11 +108,11 @@ fn hint(url: &str, error: &(dyn std::error::Error + 'static)) -> &'static str {
     let text = causes(error);
     let is_other = text.contains("InvalidContentType");
     if text.contains("UnknownIssuer") {
-        "; no certificate in the file of --cacert has signed it"
+        "; the server certificate is not signed by any CA in the --cacert file"
     } else if url.starts_with("https://")
         && (is_other || is_io(error, &[UnexpectedEof, ConnectionReset, BrokenPipe]))
     {
-        "; the member may not use TLS: then use http://"
+        "; if the member does not use TLS, use http://"
     } else {
         ""
     }
@@ -134,12 +134,12 @@ fn url_of(connection: &Connection) -> Result<String, MemberError> {
     let given = connection.endpoint.trim();
     if given.is_empty() {
         return Err(wrong(
-            "the endpoint is empty: use one such as https://127.0.0.1:2379",
+            "the endpoint is empty; specify a URL such as https://127.0.0.1:2379",
         ));
     }
     if given.contains(',') {
         return Err(wrong(
-            "several endpoints were given, expected one: the answer must come from one member",
+            "expected a single endpoint, found several; all requests must go to the same member",
         ));
     }
     match given.split_once("://") {
@@ -159,7 +159,10 @@ async fn tls(connection: &Connection) -> Result<(ClientTlsConfig, Trust), Member
         problem: problem.into(),
     };
     let ca = connection.ca_file.as_ref().ok_or_else(|| {
-        wrong("https requires the certificate authority of the member: use --cacert, for example with /etc/ssl/certs/ca-certificates.crt if this machine trusts it")
+        wrong(
+            "https requires the member's CA certificate; specify it with --cacert (for example \
+             /etc/ssl/certs/ca-certificates.crt, if this machine already trusts the CA)",
+        )
     })?;
     let unusable = |problem| MemberError::File {
         path: ca.clone(),

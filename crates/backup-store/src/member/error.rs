@@ -22,7 +22,7 @@ pub enum MemberError {
         refused: bool,
     },
     #[error(
-        "{endpoint} did not answer {what} within {} s: the member may be frozen, or its disk may hang", .within.as_secs()
+        "{endpoint} did not respond to {what} within {} s; the member or its disk may be hung", .within.as_secs()
     )]
     NoAnswer {
         endpoint: String,
@@ -30,24 +30,25 @@ pub enum MemberError {
         what: &'static str,
         within: Duration,
     },
-    #[error("{endpoint} closed the connection without an answer: {problem}{hint}")]
+    #[error("{endpoint} closed the connection without responding: {problem}{hint}")]
     Closed {
         endpoint: String,
         problem: String,
         /// What may be the cause, after a semicolon, or nothing.
         hint: &'static str,
     },
-    #[error("{endpoint} sent nothing for {} s: the member may be frozen, or its disk may hang", STALL_TIMEOUT.as_secs())]
+    #[error("no data received from {endpoint} for {} s; the member or its disk may be hung", STALL_TIMEOUT.as_secs())]
     Stalled { endpoint: String },
     /// A server whose disk fails in the middle of a snapshot sends empty pieces forever.
     #[error(
-        "{endpoint} sends no data although {remaining_bytes} bytes are missing: the member cannot read its own database"
+        "{endpoint} stopped sending data with {remaining_bytes} bytes remaining: the member \
+         cannot read its own database"
     )]
     EmptyPieces {
         endpoint: String,
         remaining_bytes: u64,
     },
-    #[error("{endpoint} answered: {} ({:?}){}", .status.message(), .status.code(), hint_to_user(.status.message()))]
+    #[error("{endpoint} returned an error: {} ({:?}){}", .status.message(), .status.code(), hint_to_user(.status.message()))]
     Refused {
         endpoint: String,
         status: Box<tonic::Status>,
@@ -119,10 +120,11 @@ impl MemberError {
 /// a broken connection.
 pub(crate) fn hint(endpoint: &str, had_certificate: bool) -> &'static str {
     match (endpoint.starts_with("https://"), had_certificate) {
-        (false, _) => "; the member may use TLS: then use https:// and --cacert",
-        (true, false) => "; the member may require a client certificate: use --cert and --key",
+        (false, _) => "; if the member uses TLS, use https:// and --cacert",
+        (true, false) => "; if the member requires a client certificate, use --cert and --key",
         (true, true) => {
-            "; the member may not accept the client certificate: check its certificate authority and its expiry date"
+            "; the member may have rejected the client certificate, so check its issuer and \
+             expiration date"
         }
     }
 }
@@ -136,9 +138,9 @@ fn hint_to_user(message: &str) -> &'static str {
         "user not found",
     ];
     if UNKNOWN.iter().any(|text| message.contains(text)) {
-        "; etcd has authentication enabled: use --user"
+        "; etcd has authentication enabled, so specify --user"
     } else if message.contains("permission denied") {
-        "; a backup needs a user of etcd with the role root: use --user"
+        "; backups require an etcd user with the root role, so specify one with --user"
     } else {
         ""
     }

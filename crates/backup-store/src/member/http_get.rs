@@ -22,7 +22,7 @@ pub(super) async fn get(connection: &Connection, path: &str) -> Result<Bytes, Me
     let answer = tokio::time::timeout(within, bytes(connection, path)).await;
     answer.map_err(|_| MemberError::NoAnswer {
         endpoint: connection.endpoint.clone(),
-        what: "a request by HTTP",
+        what: "an HTTP request",
         within,
     })?
 }
@@ -31,7 +31,7 @@ async fn bytes(connection: &Connection, path: &str) -> Result<Bytes, MemberError
     let (url, mut channel) = open(connection).await?;
     let failed = |error: &dyn Error| MemberError::Endpoint {
         endpoint: connection.endpoint.clone(),
-        problem: format!("{path} cannot be read: {}", causes(error)),
+        problem: format!("cannot read {path}: {}", causes(error)),
     };
     let text = if let Some(address) = url.strip_prefix("http://") {
         // Without TLS, etcd takes HTTP/2 only for gRPC (`server/embed/serve.go`).
@@ -67,7 +67,7 @@ where
 {
     let status = answer.status();
     if !status.is_success() {
-        return Err(format!("the answer is {status}").into());
+        return Err(format!("unexpected HTTP status {status}").into());
     }
     let body = Limited::new(answer.into_body(), MAX_BYTES);
     Ok(body.collect().await?.to_bytes())

@@ -28,7 +28,9 @@ impl MemberClient {
         let client = KvClient::new(self.channel.clone());
         let mut client = client.max_decoding_message_size(MAX_RESPONSE_BYTES);
         let answer = client.range(self.request(range, REQUEST_TIMEOUT));
-        let answer = self.answered("a read", REQUEST_TIMEOUT, answer).await?;
+        let answer = self
+            .answered("a read request", REQUEST_TIMEOUT, answer)
+            .await?;
         let found = answer.map_err(|status| self.refused(status))?.into_inner();
         let decoded = found
             .kvs
@@ -69,7 +71,9 @@ impl MemberClient {
         };
         let mut client = KvClient::new(self.channel.clone());
         let answer = client.txn(self.request(txn, REQUEST_TIMEOUT));
-        let answer = self.answered("a write", REQUEST_TIMEOUT, answer).await?;
+        let answer = self
+            .answered("a write request", REQUEST_TIMEOUT, answer)
+            .await?;
         Ok(answer
             .map_err(|status| self.refused(status))?
             .into_inner()

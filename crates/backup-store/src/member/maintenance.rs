@@ -30,11 +30,7 @@ impl MemberClient {
         };
         let request = self.request(request, CHANGE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
-        let answer = self.answered(
-            "the request about alarms",
-            CHANGE_TIMEOUT,
-            client.alarm(request),
-        );
+        let answer = self.answered("the alarm request", CHANGE_TIMEOUT, client.alarm(request));
         let answer = answer.await?.map_err(|status| self.refused(status))?;
         Ok(answer.into_inner().alarms)
     }
@@ -70,7 +66,11 @@ impl MemberClient {
         };
         let request = self.request(request, WORK_TIMEOUT);
         let mut client = KvClient::new(self.channel.clone());
-        let answer = self.answered("the compaction", WORK_TIMEOUT, client.compact(request));
+        let answer = self.answered(
+            "the compaction request",
+            WORK_TIMEOUT,
+            client.compact(request),
+        );
         match answer.await? {
             Err(status) if !status.message().contains("has been compacted") => {
                 Err(self.refused(status))
@@ -84,7 +84,7 @@ impl MemberClient {
         let request = self.request(api::DefragmentRequest {}, WORK_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
         let answer = self.answered(
-            "the defragmentation",
+            "the defragmentation request",
             WORK_TIMEOUT,
             client.defragment(request),
         );
@@ -97,7 +97,7 @@ impl MemberClient {
         let request = self.request(api::MoveLeaderRequest { target_id }, CHANGE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
         let answer = self.answered(
-            "the request to move the leadership",
+            "the leadership transfer request",
             CHANGE_TIMEOUT,
             client.move_leader(request),
         );
@@ -114,7 +114,7 @@ impl MemberClient {
         let ttl = api::LeaseGrantRequest { ttl: ATTEMPT_TTL_S };
         let request = self.request(ttl, CHANGE_TIMEOUT);
         let answer = client.lease_grant(request);
-        let answer = self.answered("the attempt to write", CHANGE_TIMEOUT, answer);
+        let answer = self.answered("the test write", CHANGE_TIMEOUT, answer);
         let id = match answer.await? {
             Ok(granted) => granted.into_inner().id,
             Err(status) if status.message().contains("database space exceeded") => {

@@ -352,7 +352,7 @@ impl MemberClient {
         let request = self.request(request, DIAL_TIMEOUT);
         let mut client = AuthClient::new(self.channel.clone());
         let answer = client.authenticate(request);
-        let answer = self.answered("the login request", DIAL_TIMEOUT, answer);
+        let answer = self.answered("the authentication request", DIAL_TIMEOUT, answer);
         let token = match answer.await? {
             Ok(response) => response.into_inner().token,
             Err(status) if status.message().contains(AUTH_NOT_ENABLED) => return Ok(None),
@@ -360,7 +360,7 @@ impl MemberClient {
         };
         token.parse().map(Some).map_err(|_| MemberError::Endpoint {
             endpoint: self.endpoint.clone(),
-            problem: "its authentication token is not valid text".into(),
+            problem: "the member returned a malformed authentication token".into(),
         })
     }
 

@@ -30,9 +30,9 @@ pub(crate) fn read_client_key(path: &Path, certificate: &str) -> io::Result<Stri
     match pair {
         Ok(_) => Ok(text),
         Err(rustls::Error::InconsistentKeys(_)) => Err(wrong(
-            "this private key does not belong to the client certificate".into(),
+            "the private key does not match the client certificate".into(),
         )),
-        Err(error) => Err(wrong(format!("this private key cannot be used: {error}"))),
+        Err(error) => Err(wrong(format!("unusable private key: {error}"))),
     }
 }
 
@@ -41,7 +41,7 @@ fn certificates(text: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(wrong(instead(text, "a certificate"))),
-        Err(error) => Err(wrong(format!("its PEM format is damaged: {error}"))),
+        Err(error) => Err(wrong(format!("invalid PEM data: {error}"))),
     }
 }
 
@@ -58,22 +58,23 @@ fn wrong(problem: String) -> io::Error {
 fn instead(text: &str, expected: &str) -> String {
     let has = |label: &str| text.contains(&format!("{label}-----"));
     let found = if has("ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        "the private key is encrypted with a password, and etcd's clients cannot use it: write it without one, with `openssl pkey -in FILE -out NEWFILE`"
+        "the private key is password-protected, which etcd clients do not support (remove \
+         the password with `openssl pkey -in FILE -out NEWFILE`)"
     } else if text.trim().is_empty() {
         "the file is empty"
     } else if has("CERTIFICATE REQUEST") {
-        "it has a request for a certificate"
+        "the file contains a certificate signing request"
     } else if has("PRIVATE KEY") {
-        "it has a private key"
+        "the file contains a private key"
     } else if has("PUBLIC KEY") {
-        "it has a public key"
+        "the file contains a public key"
     } else if has("CERTIFICATE") {
-        "it has a certificate"
+        "the file contains a certificate"
     } else if text.starts_with('0') {
         // The first byte of DER is that of the digit.
-        "it is not text, and perhaps in DER format: convert it with `openssl`"
+        "the file appears to be in binary DER format (convert it with `openssl`)"
     } else {
-        "it has nothing in PEM format, which begins with -----BEGIN"
+        "the file has no -----BEGIN line"
     };
     format!("{found}; expected {expected} in PEM format")
 }

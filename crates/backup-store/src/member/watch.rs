@@ -29,12 +29,12 @@ pub enum WatchError {
     #[error(transparent)]
     Member(#[from] MemberError),
     #[error(
-        "a response from etcd is too large, for example because many keys were deleted at once"
+        "a watch response from etcd was too large, possibly because many keys were deleted at once"
     )]
     TooLarge,
-    #[error("etcd has compacted the next changes")]
+    #[error("etcd has already compacted the required revisions")]
     Compacted,
-    #[error("etcd has canceled the watch: {0}")]
+    #[error("etcd canceled the watch: {0}")]
     Canceled(String),
     #[error(transparent)]
     Invalid(#[from] InvalidEvent),
@@ -56,7 +56,7 @@ impl Responses {
                 Err(WatchError::Canceled(response.cancel_reason))
             }
             Ok(Some(response)) => Ok(response),
-            Ok(None) => Err(WatchError::Canceled("the stream has ended".into())),
+            Ok(None) => Err(WatchError::Canceled("the stream ended".into())),
             // tonic reports a message above the size limit with this code.
             Err(status) if status.code() == Code::OutOfRange => Err(WatchError::TooLarge),
             Err(status) => Err(refused(&self.endpoint, "", status).into()),

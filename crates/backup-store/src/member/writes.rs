@@ -48,7 +48,7 @@ impl MemberClient {
         let read = tokio::time::timeout(READ_WITHIN, reading).await;
         read.map_err(|_| MemberError::NoAnswer {
             endpoint: self.endpoint.clone(),
-            what: "the request for changes",
+            what: "the request for recent changes",
             within: READ_WITHIN,
         })?
     }

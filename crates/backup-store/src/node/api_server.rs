@@ -29,7 +29,7 @@ pub async fn readiness(connection: &Connection) -> Result<Option<u16>, MemberErr
     let answer = tokio::time::timeout(within, asked).await;
     answer.map_err(|_| MemberError::NoAnswer {
         endpoint: connection.endpoint.clone(),
-        what: "the request for /readyz",
+        what: "the /readyz request",
         within,
     })?
 }

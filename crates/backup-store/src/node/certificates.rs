@@ -37,32 +37,33 @@ pub fn problem_of(
         Err(error) => return unknown(format!("{ca_file}: {error}")),
     };
     let Some((own, others)) = chain.split_first() else {
-        return refused(format!("{file} has no certificate"));
+        return refused(format!("{file} does not contain a certificate"));
     };
     let Ok(name) = ServerName::try_from(host) else {
-        return unknown(format!("{host} is not a name that a certificate can have"));
+        return unknown(format!("{host} is not a valid host name for a certificate"));
     };
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now_seconds));
     match verifier.verify_server_cert(own, others, &name, &[], now) {
         Ok(_) => None,
         Err(rustls::Error::InvalidCertificate(problem)) => match problem {
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => refused(
-                format!("the certificate {file}, or the authority {ca_file}, has expired"),
+                format!("certificate {file} or its CA {ca_file} has expired"),
             ),
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
                 refused(format!(
-                    "the certificate {file}, or the authority {ca_file}, is not valid yet: is the clock of this node right?"
+                    "certificate {file} or its CA {ca_file} is not yet valid; check this \
+                     node's clock"
                 ))
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                refused(format!("the certificate {file} is not valid for {host}"))
+                refused(format!("certificate {file} is not valid for {host}"))
             }
             other => unknown(format!(
-                "whether clients accept the certificate {file} is unknown: {other:?}"
+                "cannot determine whether clients will accept certificate {file}: {other:?}"
             )),
         },
         Err(error) => unknown(format!(
-            "whether clients accept the certificate {file} is unknown: {error}"
+            "cannot determine whether clients will accept certificate {file}: {error}"
         )),
     }
 }
@@ -89,7 +90,7 @@ pub fn has_expired(file: &str, now_seconds: u64) -> bool {
 
 fn read(file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     read_certificates(Path::new(file))
-        .map_err(|error| format!("cannot read the certificate {file}: {error}"))
+        .map_err(|error| format!("cannot read certificate {file}: {error}"))
 }
 
 #[cfg(test)]

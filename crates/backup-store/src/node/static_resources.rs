@@ -39,7 +39,9 @@ impl Archived {
         self.missing_files += 1;
         match self.missing_files {
             count if count <= NAMED => self.lacks.push(format!("{}: {why}", path.display())),
-            count if count == NAMED + 1 => self.lacks.push("and more files".into()),
+            count if count == NAMED + 1 => self
+                .lacks
+                .push("additional files are missing (not listed)".into()),
             _ => {}
         }
     }
@@ -66,13 +68,13 @@ pub fn archive(
             if archived.entries < MAX_ENTRIES {
                 Ok(())
             } else {
-                Err(format!("there are more than {MAX_ENTRIES} files"))
+                Err(format!("exceeded the limit of {MAX_ENTRIES} files"))
             }
         });
         if let Err(why) = allowed {
             archived.add_missing(
                 &path,
-                format!("{why}; this file and all files after it are missing"),
+                format!("{why}; this file and all remaining files were skipped"),
             );
             break;
         }
@@ -106,7 +108,7 @@ pub fn archive(
                 let target = target.display();
                 archived.add_missing(
                     &path,
-                    format!("a link to {target}, which is not in the archive"),
+                    format!("symlink target {target} is not in the archive"),
                 );
             }
             let mut header = header_of(&metadata);
@@ -206,14 +208,15 @@ fn noted<T>(path: &Path, result: io::Result<T>, archived: &mut Archived) -> Opti
             archived.removed_files += 1;
             match archived.removed_files {
                 count if count <= NAMED => archived.warnings.push(format!(
-                    "{} was removed while the archive was written",
+                    "{} was removed while the archive was being written",
                     path.display()
                 )),
                 // A few files may be replaced at any time. More than that means that a directory was removed.
                 count if count == NAMED + 1 => {
                     archived.add_missing(
                         path,
-                        "this and more files were removed while the archive was written",
+                        "this file and several others were removed while the archive was \
+                         being written",
                     );
                 }
                 _ => {}

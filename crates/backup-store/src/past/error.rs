@@ -16,9 +16,9 @@ pub enum PastError {
     Repository(#[from] RepositoryError),
     #[error(transparent)]
     ChangeLog(#[from] ChangeLogError),
-    #[error("the change log is damaged: {0}")]
+    #[error("cannot use the change log: {0}")]
     Damaged(#[from] InSegment),
-    #[error("the change log is damaged: {0}")]
+    #[error("cannot use the change log: {0}")]
     Places(#[from] PlacesError),
     #[error(transparent)]
     Backup(#[from] RestoreError),
@@ -32,15 +32,17 @@ pub enum PastError {
     #[error(transparent)]
     Timeline(#[from] TimelineError),
     #[error(
-        "etcd was restored or emptied after {at}, and no backup from before that is left on this disk: ask another node, or use a copy off the node with --from"
+        "etcd was reset or restored after {at}, and no earlier backup remains on this disk; \
+         try another node, or use --from to read an off-site backup"
     )]
     NoBackup { at: Timestamp },
-    #[error("{} has no proven backup, so nothing is known about the past: run `list`", .0.display())]
+    #[error("no verified backup in {}, so no history is available; run `etcd-lifeboat list` for details", .0.display())]
     Nothing(PathBuf),
     #[error(
-        "nothing is known about {wanted}: the first backup on this disk is of {first}. Another node, or a copy off the node, can have an earlier one"
+        "no history is available for {wanted}: the oldest backup on this disk was taken at \
+         {first}; another node or an off-site destination may have an older one"
     )]
     TooEarly { wanted: String, first: Timestamp },
-    #[error("revision {wanted} is unknown: the newest one on this disk is {newest}")]
+    #[error("revision {wanted} not found: the newest revision on this disk is {newest}")]
     TooNew { wanted: i64, newest: i64 },
 }

@@ -29,7 +29,7 @@ impl Backup {
         let record = Record::from_json(&json).map_err(|error| format!("{RECORD_FILE}: {error}"))?;
         if !is_origin(&record.origin) {
             return Err(format!(
-                "{RECORD_FILE}: the origin {:?} is not a valid name of a Backup",
+                "{RECORD_FILE}: origin {:?} is not a valid name for a Backup resource",
                 record.origin
             ));
         }
@@ -53,17 +53,17 @@ impl Backup {
             .len();
         let expected_bytes = backup.record.snapshot.file_bytes().ok_or_else(|| {
             let bytes = backup.record.snapshot.size_bytes;
-            format!("{RECORD_FILE} says that the snapshot has {bytes} bytes, which is not possible")
+            format!("{RECORD_FILE} records an invalid snapshot size of {bytes} bytes")
         })?;
         if expected_bytes != found_bytes {
             return Err(format!(
-                "the snapshot has {found_bytes} bytes, expected {expected_bytes}"
+                "snapshot size mismatch: found {found_bytes} bytes, expected {expected_bytes}"
             ));
         }
         for file in backup.record.sha256.keys() {
             let metadata = dir.join(file).symlink_metadata();
             if !metadata.is_ok_and(|metadata| metadata.is_file()) {
-                return Err(format!("the file {file:?} is missing"));
+                return Err(format!("file {file:?} is missing"));
             }
         }
         Ok(backup)
@@ -89,7 +89,7 @@ impl Backup {
         let hashes = read_small(&self.path(blocks::FILE), blocks::max_bytes(snapshot_bytes))
             .map_err(|error| format!("{}: {error}", blocks::FILE))?;
         if self.record.sha256.get(blocks::FILE) != Some(&hex(digest(&SHA256, &hashes).as_ref())) {
-            return Err(format!("{} is damaged", blocks::FILE));
+            return Err(format!("{} is corrupt", blocks::FILE));
         }
         Hashes::parse(&hashes)?;
         Ok(hashes)

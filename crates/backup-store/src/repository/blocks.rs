@@ -92,7 +92,7 @@ pub struct Hashes<'h> {
 impl<'h> Hashes<'h> {
     /// Reads the content of `blocks.b3`.
     pub fn parse(file: &'h [u8]) -> Result<Self, String> {
-        let damaged = || format!("{FILE} is damaged");
+        let damaged = || format!("{FILE} is corrupt");
         let end_of_line = file.iter().position(|byte| *byte == b'\n');
         let (line, hashes) = end_of_line
             .and_then(|end| file.split_at_checked(end))

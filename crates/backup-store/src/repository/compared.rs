@@ -39,7 +39,7 @@ impl ComparedSnapshot {
         let read = self.read.borrow();
         let place = hashes.place(read.range(..hashes.len()).copied().find(is_damaged)?);
         Some(format!(
-            "the snapshot differs from what was written, at offsets {} to {}",
+            "snapshot checksum mismatch at offsets {} to {}",
             place.start, place.end
         ))
     }

@@ -119,7 +119,8 @@ impl Repository {
         let mode = std::fs::metadata(&self.root).ok()?.permissions().mode() & 0o777;
         (mode & 0o077 != 0).then(|| {
             format!(
-                "{} has mode {mode:04o}: other users can read the backups, which contain the keys of the cluster; run `chmod 0700` on it",
+                "{} has mode {mode:04o}, so other users can read the backups, which contain \
+                 the cluster's private keys; run `chmod 0700` on it",
                 self.root.display()
             )
         })
@@ -137,7 +138,9 @@ impl Repository {
     pub fn memory_warning(&self) -> Option<String> {
         is_in_memory(&self.root, &self.root.join(LOCK_FILE)).then(|| {
             format!(
-                "{} is in memory: all backups are lost when this machine restarts; mount a disk there, or make the directory persistent in the configuration of the operating system",
+                "{} is on an in-memory filesystem, so all backups will be lost when this \
+                 machine reboots; mount a disk there, or configure the operating system to \
+                 persist the directory",
                 self.root.display()
             )
         })
@@ -409,7 +412,7 @@ impl Locked {
         let path = self.root.join(name);
         let backup = Backup::read(&path, name).map_err(io::Error::other);
         let mut record = backup
-            .map_err(RepositoryError::io("read the record of", &path))?
+            .map_err(RepositoryError::io("read the metadata of", &path))?
             .record;
         if record.damage == damage {
             return Ok(());

@@ -13,13 +13,16 @@ pub enum RepositoryError {
         path: PathBuf,
         source: io::Error,
     },
-    #[error("{root} is not a directory: no backup was made there yet, or the path is wrong")]
+    #[error("{root} is not a directory: either the path is wrong or no backup has been taken yet")]
     NotADirectory { root: PathBuf },
     #[error(
-        "{path} is in use by another process: only one run at a time can use a repository; try again later"
+        "{path} is in use by another process; only one operation can use a backup directory \
+         at a time, so try again later"
     )]
     Locked { path: PathBuf },
-    #[error("{root} has no backup {name:?}: `etcd-lifeboat list` shows the existing backups")]
+    #[error(
+        "backup {name:?} not found in {root}; run `etcd-lifeboat list` to see the available backups"
+    )]
     NoBackup { root: PathBuf, name: String },
 }
 

@@ -108,7 +108,7 @@ impl Identity {
     fn generate() -> io::Result<Self> {
         let mut bytes = [0; 16];
         let filled = SystemRandom::new().fill(&mut bytes);
-        filled.map_err(|_| io::Error::other("cannot get random bytes"))?;
+        filled.map_err(|_| io::Error::other("cannot generate random bytes"))?;
         Ok(Identity {
             id: hex(&bytes),
             previous_ids: Vec::new(),

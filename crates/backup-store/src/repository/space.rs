@@ -23,7 +23,7 @@ impl Space {
     /// The directory cannot be read.
     pub fn at(dir: &Path) -> Result<Self, RepositoryError> {
         let stat = rustix::fs::statvfs(dir)
-            .map_err(|error| RepositoryError::io("read the free space of", dir)(error.into()))?;
+            .map_err(|error| RepositoryError::io("check the free space in", dir)(error.into()))?;
         Ok(Space {
             free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
             total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),

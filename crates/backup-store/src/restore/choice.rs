@@ -2,6 +2,7 @@
 
 use super::objects::cluster_uid;
 use crate::repository::{Entry, Kind, Repository, RepositoryError};
+use backup_plan::printable::counted;
 use backup_plan::record::Record;
 use backup_plan::restore::best::{self, explained};
 use backup_plan::retention::Candidate;
@@ -44,17 +45,17 @@ impl Latest {
 }
 
 /// Which data people are asked for.
-pub const QUESTION: &str = "etcd began again with other data. Which data do you mean?";
+pub const QUESTION: &str = "etcd was reset or restored. Which cluster history do you want to use?";
 
 /// A backup as people tell it from those of another life of the cluster.
 #[must_use]
 pub fn described(record: &Record) -> String {
     let cluster = record.cluster.as_ref().and_then(|one| one.created_at);
-    let cluster = cluster.map(|at| format!("cluster of {}, ", at.strftime("%-d %B %Y")));
+    let cluster = cluster.map(|at| format!("cluster created {}, ", at.strftime("%-d %B %Y")));
     format!(
-        "{}{} keys, revision {}, backup of {}",
+        "{}{}, revision {}, backed up {}",
         cluster.unwrap_or_default(),
-        record.snapshot.total_keys,
+        counted(record.snapshot.total_keys, "key"),
         record.snapshot.revision,
         record.started_at.strftime("%Y-%m-%d %H:%M UTC")
     )
@@ -66,9 +67,10 @@ pub fn described(record: &Record) -> String {
 pub enum ChoiceError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
-    #[error("{name:?} is neither a file nor a backup in {}: run `list` to see the backups", .root.display())]
+    #[error("{name:?} is not a file or the name of a backup in {}; run `etcd-lifeboat list` to see \
+     the available backups", .root.display())]
     Unknown { name: OsString, root: PathBuf },
-    #[error("{} has no proven backup: run `list` to see what is there", .root.display())]
+    #[error("no verified backup in {}; run `etcd-lifeboat list` for details", .root.display())]
     None { root: PathBuf },
 }
 
@@ -118,7 +120,8 @@ fn of_foreign(foreign: Option<&Candidate>, best: &Candidate) -> String {
     let foreign = foreign.filter(|foreign| foreign.keys > best.keys);
     foreign.map_or_else(String::new, |foreign| {
         format!(
-            ". {} has more data, {} keys and not {}, but it is of another cluster, or of an earlier one with other certificates: to bring that back, give its name",
+            ". {} has more keys ({} versus {}), but belongs to another cluster, or to a \
+             previous cluster with different certificates; to restore it, specify it by name",
             foreign.name, foreign.keys, best.keys
         )
     })
@@ -132,7 +135,10 @@ fn of_unreadable(entries: &[Entry], best: &Candidate) -> String {
     let newest = unreadable.map(|entry| &entry.name).max();
     let newer = newest.filter(|name| **name > best.name);
     newer.map_or_else(String::new, |name| {
-        format!(". {name} is newer, and cannot be read: `list` says why. If `verify` finds its snapshot file whole, give that file to `restore`")
+        format!(
+            ". {name} is newer but unreadable; run `etcd-lifeboat list` to see why. If `verify` \
+         reports that its snapshot file is intact, you can pass that file to `restore`"
+        )
     })
 }
 

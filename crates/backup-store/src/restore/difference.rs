@@ -128,15 +128,15 @@ impl Difference {
         if wal_dir.is_some() && ![from, to].iter().any(|path| path.join(DB_FILE).exists()) {
             return Err(RestoreError::Unreadable {
                 path: from.into(),
-                problem:
-                    "--wal-dir is for a data directory, and neither of the two is one: leave it out"
-                        .into(),
+                problem: "--wal-dir applies only to a data directory, and neither path is one; \
+                     omit the flag"
+                    .into(),
             });
         }
-        let one = read_side(from, wal_dir, "keys before", &mut fingerprints, monitor)?;
+        let one = read_side(from, wal_dir, "old keys", &mut fingerprints, monitor)?;
         // The log belongs to the first data directory.
         let wal_dir = wal_dir.filter(|_| one.0.log.is_none());
-        let other = read_side(to, wal_dir, "keys after", &mut fingerprints, monitor)?;
+        let other = read_side(to, wal_dir, "new keys", &mut fingerprints, monitor)?;
         Ok(Difference {
             from: one.0,
             to: other.0,
@@ -175,7 +175,10 @@ fn read_side(
         if let (true, Some(above)) = (path.join("snap/db").exists(), path.parent()) {
             return Err(RestoreError::Unreadable {
                 path: path.into(),
-                problem: format!("it is inside a data directory: give {}", above.display()),
+                problem: format!(
+                    "it is a subdirectory of a data directory; specify {} instead",
+                    above.display()
+                ),
             });
         }
         let source = Source::open(path)?;
@@ -237,7 +240,8 @@ fn database_of(data_dir: &Path, db: PathBuf, log: &LogSummary) -> Result<PathBuf
                     data_dir,
                     &db,
                     format!(
-                        "the log goes on after entry {index}, with a database from the leader that is missing: {} does not exist",
+                        "the WAL after entry {index} depends on a snapshot received from \
+                         the leader, but {} does not exist",
                         received.display()
                     ),
                 )),
@@ -270,7 +274,7 @@ fn belongs_to(
             data_dir,
             db,
             format!(
-                "the log is of member {id:x}, which is not a member in {}",
+                "the WAL belongs to member {id:x}, which is not listed as a member in {}",
                 db.display()
             ),
         ))
@@ -281,7 +285,7 @@ fn without_log(path: &Path, db: &Path, problem: String) -> RestoreError {
     RestoreError::Unreadable {
         path: path.into(),
         problem: format!(
-            "{problem}; to compare without the log, give {}",
+            "{problem}; to compare without the WAL, specify {}",
             db.display()
         ),
     }

@@ -32,47 +32,54 @@ pub enum RestoreError {
     #[error(transparent)]
     Revision(#[from] RevisionProblem),
     #[error(
-        "{path} has no SHA-256 at its end: it is not a snapshot, or it is truncated; for the database of a stopped member use --skip-hash-check"
+        "{path} has no SHA-256 trailer: it is truncated or is not a snapshot; to restore \
+         the database of a stopped member, use --skip-hash-check"
     )]
     NoTrailer { path: PathBuf },
-    #[error("{path} is damaged: {problem}; use another backup")]
+    #[error("{path} is corrupt: {problem}; use another backup")]
     Damaged { path: PathBuf, problem: String },
     #[error(
-        "{path} has no log of etcd, no file *.wal: if the log is in another directory, give that with --wal-dir, or for --replaces with --replaced-wal-dir"
+        "no WAL files (*.wal) found in {path}; if the WAL is in another directory, specify \
+         it with --wal-dir (or with --replaced-wal-dir when using --replaces)"
     )]
     NoLog { path: PathBuf },
-    #[error("the keys of {path} cannot be compared: {problem}")]
+    #[error("cannot compare the keys in {path}: {problem}")]
     Unreadable { path: PathBuf, problem: String },
     #[error(
-        "the backup {path} is damaged: {problem}; use another backup, or restore its snapshot file alone, which has a check of its own"
+        "backup {path} is corrupt: {problem}; use another backup, or restore directly from \
+         its snapshot file, which has its own checksum"
     )]
     DamagedBackup { path: PathBuf, problem: String },
-    #[error("{path} is not restorable, because {refusal}; {}", .refusal.advice())]
+    #[error("{path} is not restorable because {refusal}; {}", .refusal.advice())]
     Refused { path: PathBuf, refusal: Refusal },
     #[error(
-        "the member in {path} had been removed from its cluster, so its data is outdated; restore a backup, or the disk of another member"
+        "the member in {path} was removed from its cluster, so its data is stale; restore \
+         from a backup or from another member's disk"
     )]
     Removed { path: PathBuf },
-    #[error("{path} {what}: give a directory that does not exist, or is empty")]
+    #[error("{path} {what}; specify a new or empty directory")]
     NotEmpty { path: PathBuf, what: &'static str },
-    #[error("etcd runs in {path}: stop this etcd first")]
+    #[error("etcd is running on data directory {path}; stop it first")]
     EtcdRuns { path: PathBuf },
-    #[error("another restore is at work in {path}: wait until it ends")]
+    #[error("another restore is in progress in {path}; wait for it to finish")]
     Busy { path: PathBuf },
-    #[error("{path} exists: give a file that does not exist")]
+    #[error("{path} already exists; specify a different file name")]
     FileExists { path: PathBuf },
     #[error(
-        "--wal-dir {path} is in the data directory: leave it out, or give a directory elsewhere"
+        "--wal-dir {path} is inside the data directory; omit the flag or specify a \
+         directory outside it"
     )]
     WalDirInside { path: PathBuf },
     #[error(
-        "{path} is complete, but may not survive a power failure: run `sync`. The last step failed: {source}"
+        "{path} was written but could not be flushed to disk: {source}; run `sync` so that \
+         it survives a power failure"
     )]
     NotSynced { path: PathBuf, source: io::Error },
-    #[error("cannot check {path}: {problem}")]
+    #[error("cannot verify {path}: {problem}")]
     NotChecked { path: PathBuf, problem: Failure },
     #[error(
-        "{path}: {free_bytes} bytes are free, but the database needs {needed_bytes}: free some space, or use another disk"
+        "not enough space in {path}: the database needs {needed_bytes} bytes, but only \
+         {free_bytes} are free; free up space or use another disk"
     )]
     InsufficientSpace {
         path: PathBuf,
@@ -80,24 +87,32 @@ pub enum RestoreError {
         needed_bytes: u64,
     },
     #[error(
-        "{path} has backups: write the snapshot to another directory, so that it is never taken for a backup"
+        "{path} contains backups; write the snapshot to another directory so that it is not \
+         mistaken for one"
     )]
     InRepository { path: PathBuf },
     #[error(
-        "--bump-revision auto may decide otherwise on each node: use --bump-to-revision with the revision that `restore` printed on the first node"
+        "--bump-revision auto may choose a different revision on each node; use \
+         --bump-to-revision with the revision that `restore` printed on the first node"
     )]
     AutoWithId,
     #[error(
-        "{path} with these revisions is not what the first node has restored with this --restore-id, so this member would never find the others. Use the flags that it printed, and the same snapshot: a copy off the node and its original differ. With --to-revision, the change logs can differ: write that moment to a file with `restore --to-snapshot`, and restore that file on all nodes"
+        "{path} or the requested revisions differ from what the first node restored with \
+         this --restore-id, so this member would be unable to join the others. Use the \
+         flags printed on the first node and the same snapshot (an off-site backup is not \
+         identical to its local original). With --at-revision, change logs can differ \
+         between nodes: write the recovery point to a file with `restore --to-snapshot`, \
+         then restore that file on every node"
     )]
     NotAsOnFirstNode { path: PathBuf },
     #[error(
-        "{path} changed while it was read: restore a snapshot, or a clone of a member's database"
+        "{path} changed while it was being read; restore from a snapshot or a clone of the \
+         member's database instead"
     )]
     Changed { path: PathBuf },
     #[error(transparent)]
     Timeline(#[from] TimelineError),
-    #[error("{wanted} cannot be restored: {why}; {nearest}")]
+    #[error("cannot restore {wanted}: {why}; {nearest}")]
     NoSuchMoment {
         /// `revision 5`, or `the state at …`.
         wanted: String,
@@ -106,7 +121,8 @@ pub enum RestoreError {
         nearest: String,
     },
     #[error(
-        "revision {revision} exists twice, of {older} and of {newer}, because etcd was restored between them: give the time with --to"
+        "revision {revision} is ambiguous: it occurred at both {older} and {newer} because \
+         etcd was restored in between; use --at to specify a time"
     )]
     AmbiguousRevision {
         revision: i64,
@@ -114,13 +130,13 @@ pub enum RestoreError {
         older: String,
         newer: String,
     },
-    #[error("revision {revision} cannot be restored: {problem}")]
+    #[error("cannot restore revision {revision}: {problem}")]
     NotReached { revision: i64, problem: String },
     #[error(transparent)]
     ChangeLog(#[from] ChangeLogError),
-    #[error("the change log is damaged: {0}")]
+    #[error("cannot use the change log: {0}")]
     Segment(#[from] InSegment),
-    #[error("the WAL cannot be replayed: {problem}")]
+    #[error("cannot replay the WAL: {problem}")]
     NotReplayed { problem: String },
     #[error("stopped; nothing was restored")]
     Stopped,
@@ -138,7 +154,7 @@ impl RestoreError {
     pub fn cause(&self) -> String {
         match self {
             RestoreError::Damaged { path, problem } => {
-                format!("{} is damaged: {problem}", path.display())
+                format!("{} is corrupt: {problem}", path.display())
             }
             other => other.reason(),
         }
@@ -154,7 +170,7 @@ impl RestoreError {
             RestoreError::NoTrailer { .. } => "it is truncated".into(),
             RestoreError::NoLog { path } => format!("{} has no WAL files", path.display()),
             RestoreError::Refused { refusal, .. } => refusal.to_string(),
-            RestoreError::Removed { .. } => "the member had been removed from its cluster".into(),
+            RestoreError::Removed { .. } => "the member was removed from its cluster".into(),
             RestoreError::NotReached { problem, .. } => problem.clone(),
             other => other.to_string(),
         }

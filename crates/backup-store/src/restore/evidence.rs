@@ -50,7 +50,7 @@ fn of_change_log(root: &Path) -> Option<Evidence> {
     let log = ChangeLog::of(&Repository::open(root).ok()?);
     let newest = log.stored().ok()?.last()?.name;
     Some(Evidence {
-        from: format!("the change log up to {}", newest.until),
+        from: format!("the change log as of {}", newest.until),
         revision: newest.to.main(),
         at: Some(newest.until),
     })
@@ -63,12 +63,15 @@ fn of_repository(root: &Path) -> Result<Vec<Evidence>, RestoreError> {
     let proven = records.filter(|record| record.verified.contains(&Level::Content));
     let evidence = proven.flat_map(|record| {
         let own = Evidence {
-            from: format!("a backup of {} from {}", record.node, record.finished_at),
+            from: format!(
+                "the backup of {} taken at {}",
+                record.node, record.finished_at
+            ),
             revision: record.snapshot.reached_revision(),
             at: Some(record.finished_at),
         };
         let seen = record.seen_revision.map(|revision| Evidence {
-            from: "another copy off the node".into(),
+            from: "another off-site backup".into(),
             revision,
             at: None,
         });

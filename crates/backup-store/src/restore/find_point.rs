@@ -72,7 +72,9 @@ fn compacted_text(backup: &Path, wanted: Wanted) -> Option<String> {
     let is_before = matches!(wanted, Wanted::Revision(revision) if revision < earlier.start);
     (is_before && earlier.start > 1 && !earlier.is_empty()).then(|| {
         let oldest = earlier.start;
-        format!("etcd had compacted it, and the oldest revision in this snapshot is {oldest}")
+        format!(
+            "etcd had already compacted it, and the oldest revision in this snapshot is {oldest}"
+        )
     })
 }
 
@@ -83,7 +85,9 @@ fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
     let name = base.path.file_name()?.display();
     (record.is_brought && !has_log).then(|| {
         format!(
-            "a copy off the node has no change log. To restore this one as it is, at revision {}, give URL#{name} and no moment. `etcd-lifeboat offsite list URL` shows the other copies",
+            "off-site backups do not include the change log. To restore this backup as is \
+             (revision {}), specify URL#{name} without a time or revision. Run \
+             `etcd-lifeboat offsite list URL` to see the other off-site backups",
             base.revision
         )
     })
@@ -282,7 +286,7 @@ pub fn find_point(
         return Err(RestoreError::NoSuchMoment {
             wanted: text_of(wanted),
             why: format!(
-                "{} is of another cluster, with other certificates",
+                "{} belongs to another cluster with different certificates",
                 named.path.display()
             ),
             nearest: String::new(),
@@ -301,7 +305,7 @@ pub fn find_point(
         named,
         damage: None,
     };
-    let mut why = String::from("no backup leads to it");
+    let mut why = String::from("it is outside the recovery window");
     let found = match wanted {
         Wanted::Revision(revision) => finding.find_revision(revision)?,
         Wanted::Time(time) => match finding.timeline.at(time, ALL)? {

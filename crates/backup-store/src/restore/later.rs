@@ -12,6 +12,7 @@ use crate::disk::local_file::LocalFile;
 use crate::disk::scratch_file;
 use crate::progress::Monitor;
 use crate::repository::Repository;
+use backup_plan::printable::counted;
 use change_log::{Changes, ChangesError, Database, History, Position};
 use etcd_file::bolt::{Bolt, Rewrite};
 use etcd_file::check::Origin;
@@ -61,7 +62,7 @@ pub(super) fn later(
         None => Ok(Some(later)),
         Some(problem) => Err(RestoreError::NotReached {
             revision: point.revision,
-            problem: format!("the change log does not fit the backup: {problem}"),
+            problem: format!("the change log is inconsistent with the backup: {problem}"),
         }),
     }
 }
@@ -96,7 +97,7 @@ fn changes_to(
         .filter(|name| name.life.number == point.life)
         .collect();
     if names.is_empty() {
-        return Err(failed(&"the change log does not exist any more"));
+        return Err(failed(&"the change log no longer exists"));
     }
     // This segment only confirms that the log continues the database, which the next one can do too.
     names.retain(|name| name.to != start || log.verify(name).is_ok());
@@ -124,7 +125,9 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     };
     if earlier_revisions(source)?.contains(&point.revision) {
         return Ok(vec![format!(
-            "only keys are taken back: etcd users, roles and leases are as in the snapshot, and keys whose lease has ended since expire {ENDED_LEASE_TTL_S} s after the restore"
+            "only keys are rolled back: etcd users, roles and leases are restored as they \
+             are in the snapshot, and keys whose lease has since ended will expire \
+             {ENDED_LEASE_TTL_S} s after the restore"
         )]);
     }
     let failed = |problem: &dyn ToString| not_reached(point, problem);
@@ -137,11 +140,14 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
         .is_some()
     {}
     let mut caveats = vec![
-        "etcd users, roles and leases without keys are as in the backup, because the change log has only keys".to_string(),
+        "the change log records only keys, so etcd users, roles and unused leases are \
+         restored as they are in the backup"
+            .to_string(),
     ];
     if !changes.left_out().is_empty() {
         caveats.push(format!(
-            "keys under these prefixes are as in the backup, because the change log omits them: {}",
+            "the change log excludes these prefixes, so their keys are restored as they are \
+             in the backup: {}",
             changes.left_out().join(", ")
         ));
     }
@@ -157,7 +163,9 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     let unknown = unlogged().count() - in_backup.map_err(|error| failed(&error))?.len();
     if unknown > 0 {
         caveats.push(format!(
-            "leases whose TTL is unknown, and whose keys expire {ENDED_LEASE_TTL_S} s after the restore unless a client renews them: {unknown}"
+            "the TTL of {} is unknown, so the attached keys will expire {ENDED_LEASE_TTL_S} s \
+             after the restore unless a client renews the lease",
+            counted(unknown, "lease")
         ));
     }
     Ok(caveats)

@@ -37,21 +37,19 @@ pub(super) fn text_of(wanted: Wanted) -> String {
 
 fn text_of_nearest(before: Option<Mark>, after: Option<Mark>) -> String {
     let text = |mark: Mark| {
-        let known = (mark.at != Timestamp::MIN).then(|| format!(", of {:.0}", mark.at));
+        let known = (mark.at != Timestamp::MIN).then(|| format!(" ({:.0})", mark.at));
         format!(
             "{}{}",
-            ShellCommand::fragment().option("--to-revision", mark.revision),
+            ShellCommand::fragment().option("--at-revision", mark.revision),
             known.unwrap_or_default()
         )
     };
     match (before.map(text), after.map(text)) {
         (Some(before), Some(after)) => {
-            format!(
-                "the nearest moment before it is {before}, and the nearest one after it is {after}"
-            )
+            format!("the nearest recovery points are {before} and {after}")
         }
-        (Some(before), None) => format!("the newest moment that can be restored is {before}"),
-        (None, Some(after)) => format!("the oldest moment that can be restored is {after}"),
-        (None, None) => "there is no proven backup".into(),
+        (Some(before), None) => format!("the latest recovery point is {before}"),
+        (None, Some(after)) => format!("the earliest recovery point is {after}"),
+        (None, None) => "there is no verified backup".into(),
     }
 }

@@ -118,7 +118,7 @@ fn newest_database(data_dir: &Path, log: &LogSummary) -> Result<(PathBuf, Facts)
 pub(super) fn evidence(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Evidence, RestoreError> {
     let old = OldMember::read(data_dir, wal_dir)?;
     Ok(Evidence {
-        from: format!("the data directory {}", data_dir.display()),
+        from: format!("data directory {}", data_dir.display()),
         revision: old.revision,
         at: old.written_at,
     })

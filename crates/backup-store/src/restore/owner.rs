@@ -21,13 +21,14 @@ pub(super) fn to_change(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Strin
         Some((other, owner)) => {
             let (user, group) = (owner.uid(), owner.gid());
             format!(
-                "root, but {} belongs to user {user}: if etcd runs as that user, run `{}` before you start it",
+                "root, but {} is owned by user {user}; if etcd runs as that user, run `{}` \
+                 before starting it",
                 other.display(),
                 chown(&format!("{user}:{group}"))
             )
         }
         None => format!(
-            "root: if etcd runs as another user, run `{}` before you start it",
+            "root; if etcd runs as another user, run `{}` before starting it",
             chown("USER:")
         ),
     })

@@ -173,7 +173,10 @@ pub fn plan(
         && settings.cluster.members().len() > 1
     {
         target.warnings.push(format!(
-            "`auto` can choose another revision on another node, and members with different ones serve different data. Use it for one member only, and give `{}` for all others", ShellCommand::fragment().option("--bump-to-revision", target.revision)
+            "`auto` may choose a different revision on each node, and members with \
+             different revisions serve inconsistent data. Use it for one member only, and \
+             pass `{}` for all the others",
+            ShellCommand::fragment().option("--bump-to-revision", target.revision)
         ));
     }
     let (token, restore_id) = token(
@@ -260,7 +263,7 @@ pub(super) fn free_bytes(dir: &Path) -> Result<u64, RestoreError> {
         .find(|path| path.is_dir())
         .unwrap_or(Path::new("."));
     let space = Space::at(existing).map_err(|error| {
-        RestoreError::io("read the free space of", existing)(std::io::Error::other(error))
+        RestoreError::io("check the free space in", existing)(std::io::Error::other(error))
     })?;
     Ok(space.free_bytes)
 }

@@ -16,9 +16,9 @@ impl Wanted {
     /// The flag of `restore` that means it.
     pub fn flag(self) -> ShellCommand {
         match self {
-            Wanted::Time(time) => ShellCommand::fragment().option("--to", format!("{time:.0}")),
+            Wanted::Time(time) => ShellCommand::fragment().option("--at", format!("{time:.0}")),
             Wanted::Revision(revision) => {
-                ShellCommand::fragment().option("--to-revision", revision)
+                ShellCommand::fragment().option("--at-revision", revision)
             }
         }
     }

@@ -14,7 +14,7 @@ pub fn in_both_zones(at: Timestamp, zone: &TimeZone) -> String {
     match local.offset() == utc.offset() {
         true => format!("{utc_text} UTC"),
         false => format!(
-            "{utc_text} UTC, which is {}",
+            "{utc_text} UTC ({})",
             local.strftime("%Y-%m-%d %H:%M:%S %Z")
         ),
     }
@@ -24,27 +24,28 @@ impl FoundPoint {
     /// Rows for the moment, and for what is lost.
     #[must_use]
     pub fn rows(&self, zone: &TimeZone) -> Vec<[String; 2]> {
-        let at = self
-            .at
-            .map(|at| format!(", of {}", in_both_zones(at, zone)));
+        let at = self.at.map(|at| format!(" at {}", in_both_zones(at, zone)));
         let from = match &self.point {
-            None => "the backup is of this moment",
+            None => "directly from the backup",
             Some(_) if self.is_in_history => "from the uncompacted history in the snapshot",
-            Some(_) => "from the backup, and the changes since from the change log",
+            Some(_) => "from the backup, rolled forward with the change log",
         };
         let moment = format!(
-            "revision {}{}: {from}",
+            "revision {}{}, {from}",
             self.revision,
             at.unwrap_or_default()
         );
-        let mut rows = vec![["moment".into(), moment]];
+        let mut rows = vec![["recovery point".into(), moment]];
         if let Some(life) = &self.life {
-            let text = format!("an earlier life: {life}. The running cluster has other data");
-            rows.push(["of".into(), text]);
+            let text = format!(
+                "a previous cluster history ({life}); the running cluster has different data"
+            );
+            rows.push(["belongs to".into(), text]);
         }
         if let Some(other) = &self.other {
             let text = format!(
-                "an earlier life had this revision, too: {other}. If you mean that one, give a time with --to"
+                "this revision also exists in a previous cluster history ({other}); to \
+                 select that one, specify a time with --at"
             );
             rows.push(["warning".into(), text]);
         }
@@ -55,7 +56,7 @@ impl FoundPoint {
         }) = self.lost
         {
             let since = match is_earlier_life {
-                true => ", and everything since then, when etcd was restored or emptied",
+                true => ", plus everything written since etcd was reset or restored",
                 false => "",
             };
             let until = in_both_zones(until, zone);
@@ -63,8 +64,8 @@ impl FoundPoint {
                 1 => "1 change".into(),
                 _ => format!("{changes} changes"),
             };
-            let lost = format!("{changes}, up to {until}{since}");
-            rows.push(["lost after it".into(), lost]);
+            let lost = format!("{changes} up to {until}{since}");
+            rows.push(["data loss".into(), lost]);
         }
         rows
     }

@@ -32,14 +32,16 @@ impl Proof {
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {
-            Proof::Blocks => "proven by the hashes of all its blocks",
-            Proof::Sha256 => "proven by its SHA-256, and all its pages and records",
+            Proof::Blocks => "verified (all block hashes match)",
+            Proof::Sha256 => "verified (SHA-256, all pages and all records)",
             // A copy of the database of a running member can have lost keys, and still look intact.
             Proof::Content => {
-                "not proven to be complete: it has no SHA-256, so it must be from a stopped member; its pages and records are intact"
+                "completeness not verified: its pages and records are intact, but it has no \
+                 SHA-256 trailer, so only use it if it came from a stopped member"
             }
             Proof::NotCompared => {
-                "not proven to be complete: its SHA-256 was not compared, and can be wrong; its pages and records are intact"
+                "completeness not verified: its pages and records are intact, but the \
+                 SHA-256 check was skipped"
             }
         }
     }
@@ -76,7 +78,7 @@ pub(super) fn prove(
             Some(place) => Err(RestoreError::damaged(
                 &source.path,
                 format!(
-                    "it differs from what was written at offsets {} to {}",
+                    "checksum mismatch at offsets {} to {}",
                     place.start, place.end
                 ),
             )),
@@ -92,7 +94,7 @@ pub(super) fn prove(
             return Err(RestoreError::damaged(
                 &source.path,
                 format!(
-                    "its SHA-256 is {}, expected {}",
+                    "SHA-256 mismatch: found {}, expected {}",
                     hex(&digests.computed),
                     hex(&digests.stored)
                 ),

@@ -12,9 +12,9 @@ pub fn random_id() -> io::Result<RestoreId> {
     let mut bytes = [0; 16];
     match getrandom(&mut bytes, GetRandomFlags::empty()) {
         Ok(filled) if filled == bytes.len() => Ok(RestoreId::of_random(bytes)),
-        Ok(_) => Err(io::Error::other("cannot get random bytes")),
+        Ok(_) => Err(io::Error::other("cannot generate random bytes")),
         Err(error) => Err(io::Error::other(format!(
-            "cannot get random bytes: {error}"
+            "cannot generate random bytes: {error}"
         ))),
     }
 }

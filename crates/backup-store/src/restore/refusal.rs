@@ -7,9 +7,10 @@ use etcd_file::new_cluster::Facts;
 #[non_exhaustive]
 pub enum Refusal {
     /// The IDs of the members, in hex.
-    #[error("it has a CORRUPT alarm of member {}, whose data differed from that of the other members", .0.join(", "))]
+    #[error("it contains a CORRUPT alarm for member {}, whose data differed from the rest of the \
+     cluster", .0.join(", "))]
     CorruptAlarm(Vec<String>),
-    #[error("its cluster was being downgraded to etcd {0}, and etcd would continue the downgrade")]
+    #[error("its cluster was being downgraded to etcd {0}, and etcd would resume the downgrade")]
     Downgrade(String),
 }
 
@@ -32,9 +33,10 @@ impl Refusal {
     pub(super) fn advice(&self) -> &'static str {
         match self {
             Refusal::CorruptAlarm(_) => {
-                "use a backup from before the alarm, or restore this data anyway with --allow-corrupt-alarm"
+                "use a backup taken before the alarm, or pass --allow-corrupt-alarm to \
+                 restore it anyway"
             }
-            Refusal::Downgrade(_) => "use a backup from before or after the downgrade",
+            Refusal::Downgrade(_) => "use a backup taken before or after the downgrade",
         }
     }
 }

@@ -63,7 +63,9 @@ impl Source {
             Trailer::Absent => (file_bytes, None),
             Trailer::Misplaced { odd_bytes } => {
                 let problem = format!(
-                    "{odd_bytes} bytes after the last full sector, expected the {TRAILER_BYTES} bytes of a SHA-256: the file is truncated, or data was added"
+                    "expected a {TRAILER_BYTES}-byte SHA-256 trailer after the last full \
+                     sector, found a {odd_bytes}-byte remainder: the file was truncated or \
+                     appended to"
                 );
                 return Err(RestoreError::damaged(&file_path, problem));
             }
@@ -190,7 +192,7 @@ fn block_hashes(backup: &Backup, file: &LocalFile) -> Result<Option<Vec<u8>>, Re
     if total_bytes != file.size_bytes() {
         let found = file.size_bytes();
         return Err(damaged(format!(
-            "the snapshot has {found} bytes, expected {total_bytes}"
+            "snapshot size mismatch: found {found} bytes, expected {total_bytes}"
         )));
     }
     Ok(Some(hashes))

@@ -105,7 +105,7 @@ impl Survivor {
             if free < needed {
                 let (needed, free) = (size(needed), size(free));
                 return Err(not_replayed(format!(
-                    "that needs {needed} of free space in the data directory, which has {free}"
+                    "not enough free space in the data directory: {needed} needed, {free} available"
                 )));
             }
             let etcd = etcd().map_err(not_replayed)?;

@@ -34,7 +34,7 @@ pub(crate) fn archive(
     let mut go_on = || {
         stopped |= monitor.advance(0).is_break();
         if stopped {
-            return Err("the run was stopped".to_string());
+            return Err("the backup was stopped".to_string());
         }
         space.check().map_err(|error| error.to_string())
     };
@@ -53,7 +53,9 @@ pub(crate) fn archive(
                 _ => {}
             }
             Ok(ArchiveFile {
-                lacks: vec![format!("all files: the archive cannot be written: {error}")],
+                lacks: vec![format!(
+                    "all files are missing because the archive could not be written: {error}"
+                )],
                 ..ArchiveFile::default()
             })
         }

@@ -20,17 +20,19 @@ pub enum RunError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     /// The member is a learner: it has no vote yet and may lag far behind.
-    #[error("member {id:x} is a learner: backups are only taken from voting members")]
+    #[error("member {id:x} is a learner; backups are only taken from voting members")]
     Learner { id: u64 },
-    #[error("the member ended the snapshot stream after {received_bytes} bytes: {problem}")]
+    #[error("the member closed the snapshot stream after {received_bytes} bytes: {problem}")]
     Cut {
         received_bytes: u64,
         problem: String,
     },
-    #[error("the file of the database {db} cannot be used: {problem}")]
+    #[error("cannot use database file {db}: {problem}")]
     UnusableFile { db: PathBuf, problem: String },
     #[error(
-        "the snapshot is too slow: {received_bytes} bytes in {} s, including {} s of waiting for the backup disk; check the backup disk, and then the member's disk", .took.as_secs(), .waited_for_disk.as_secs()
+        "the snapshot is too slow: received {received_bytes} bytes in {} s, of which {} s \
+         were spent waiting for the backup disk; check the backup disk first, then the \
+         member's disk", .took.as_secs(), .waited_for_disk.as_secs()
     )]
     TooSlow {
         received_bytes: u64,
@@ -38,30 +40,38 @@ pub enum RunError {
         waited_for_disk: Duration,
     },
     /// The member began to defragment its database during the snapshot stream. The run tries again after that.
-    #[error("the member began to defragment its database during the snapshot stream")]
+    #[error("the member started defragmenting its database while the snapshot was being streamed")]
     Defragmentation,
     #[error(
-        "the snapshot was changed in transit: the member sent SHA-256 {expected}, the received data has {found}"
+        "the snapshot was corrupted in transit: the member sent SHA-256 {expected}, but the \
+         received data hashes to {found}"
     )]
     Trailer { expected: String, found: String },
     #[error(
-        "the member's own database is damaged ({errors} errors; replace this member, but keep its older backups): {first}"
+        "the member's database is corrupt; replace this member, but keep its older backups. \
+         First error (of {errors}): {first}"
     )]
     Damaged { errors: u64, first: String },
     #[error(
-        "the snapshot is not complete, so backup {name} is kept but does not count as proven: {missing}. If each run reports this, the member's own database has lost data: compare it with the other members, and keep the older backups"
+        "the snapshot is incomplete, so backup {name} is retained but does not count as \
+         verified: {missing}. If this happens on every backup, the member's database has \
+         lost data: compare it with the other members and keep the older backups"
     )]
     Incomplete { name: String, missing: String },
     #[error(
-        "backup {name} is not restorable, because {reason}. It is retained, but does not count as a verified backup or displace one. Run `etcd-lifeboat cluster-restore` on this node for a diagnosis"
+        "backup {name} is not restorable because {reason}. It is retained, but does not \
+         count as a verified backup or replace one. Run `etcd-lifeboat cluster-restore` on \
+         this node for a diagnosis"
     )]
     NotRestorable { name: String, reason: String },
     #[error(
-        "the snapshot ends at revision {found}, but the cluster was at revision {agreed} before the snapshot was taken: the member lags behind; check its disk and its network"
+        "the member is lagging: its snapshot ends at revision {found}, but the cluster had \
+         already reached revision {agreed}; check the member's disk and network"
     )]
     Behind { found: i64, agreed: i64 },
     #[error(
-        "not enough space on the backup disk: {} are free, the run needs {}, and {} must stay free; free some space, keep fewer backups, or lower --min-free",
+        "not enough space on the backup disk: {} free, but the backup needs {} plus a \
+         reserve of {}; free up space, retain fewer backups, or lower --min-free",
         mib(*.free_bytes), mib(*.needed_bytes), mib(*.reserve_bytes)
     )]
     InsufficientSpace {
@@ -70,7 +80,11 @@ pub enum RunError {
         reserve_bytes: u64,
     },
     #[error(
-        "not enough space on the backup disk: {} are free, {} are needed. {removed} was removed to free {}, but this space is still not free: another process may hold its files open (an export, another backup tool), or other files use the space. No other backup is removed for this run or within an hour", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
+        "not enough space on the backup disk: {} free, {} needed. Removing {removed} should \
+         have freed {}, but the space is still in use: another process (such as an export \
+         or another backup tool) may have its files open, or other files may have taken the \
+         space. No more backups will be removed during this attempt or within an hour of \
+         that removal", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
     )]
     SpaceAwaited {
         removed: String,
@@ -79,7 +93,9 @@ pub enum RunError {
         wanted_bytes: u64,
     },
     #[error(
-        "the backup disk returned other data than was written: {path} differs at {places}. The member's own data is not affected. Check this disk, or store backups on another disk"
+        "the backup disk returned corrupt data: {path} differs from what was written at \
+         offsets {places}. The member's data is not affected. Check this disk or store \
+         backups on another one"
     )]
     DiskCorruption {
         path: PathBuf,
@@ -90,21 +106,23 @@ pub enum RunError {
     DiskHangs(#[from] DiskHangs),
     #[error("cannot write or read back {path}: {source}")]
     Write { path: PathBuf, source: io::Error },
-    #[error("cannot check the snapshot: {0}")]
+    #[error("cannot verify the snapshot: {0}")]
     Check(#[from] Failure),
     #[error(
-        "the snapshot differs from the member's data at revision {revision}: HashKV of the snapshot is {found:08x}, of the member {expected:08x}"
+        "the snapshot does not match the member's data at revision {revision}: HashKV is \
+         {found:08x} for the snapshot and {expected:08x} for the member"
     )]
     Differs {
         found: u32,
         expected: u32,
         revision: i64,
     },
-    #[error("the run was stopped")]
+    #[error("the backup was stopped")]
     Stopped,
     /// The run has panicked.
     #[error(
-        "the run has ended by a bug of this program, which the log names. Please report it, and run `etcd-lifeboat verify` on the newest backup"
+        "the backup failed because of a bug in etcd-lifeboat; see the log for details. \
+         Please report it, and run `etcd-lifeboat verify` on the newest backup"
     )]
     Bug,
 }

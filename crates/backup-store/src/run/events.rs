@@ -4,7 +4,9 @@ use backup_plan::retention::Removal;
 use jiff::Timestamp;
 
 /// What becomes of the backups from before etcd began again.
-const OLD_BACKUPS: &str = "The newest backup from before stays for 13 months, unless the disk gets full. New backups take the places of the others. To keep one, run `etcd-lifeboat hold` with its name";
+const OLD_BACKUPS: &str = "The last backup of the previous cluster is retained for 13 months unless the disk fills \
+ up, but its older backups will be replaced by new ones. To keep one of them, run \
+ `etcd-lifeboat hold` with its name";
 
 /// An event during a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,69 +108,90 @@ impl std::fmt::Display for RunEvent {
             RunEvent::Swept(name) => write!(f, "removed {name}, left over from an earlier run"),
             RunEvent::SweepFailed { name, problem } => write!(
                 f,
-                "cannot remove {name}, left over from an earlier run: {problem}; remove it by hand. Backups continue"
+                "cannot remove {name}, left over from an earlier run: {problem}; remove it \
+                 manually. Backups are not affected"
             ),
             RunEvent::Defragmentation => write!(
                 f,
-                "etcd defragments its database: the backup begins after that"
+                "etcd is defragmenting its database; the backup will start when it finishes"
             ),
             RunEvent::DamagedBase { name, problem } => write!(
                 f,
-                "backup {name} is damaged on the disk: its snapshot at offsets {problem}. The new backup is whole and does not share this part. Run `etcd-lifeboat verify` on the older backups too, and check the disk"
+                "backup {name} is corrupt on disk at snapshot offsets {problem}. The new \
+                 backup is intact and does not share these blocks. Check the disk, and run \
+                 `etcd-lifeboat verify` on the older backups"
             ),
             RunEvent::Damaged { name, problem } => write!(
                 f,
-                "the disk has damaged backup {name}: {problem}. Run `etcd-lifeboat verify` on the older backups too, and check the disk"
+                "backup {name} is corrupt on disk: {problem}. Check the disk, and run \
+                 `etcd-lifeboat verify` on the older backups"
             ),
             RunEvent::UnreadableBase { name, problem } => write!(
                 f,
-                "backup {name} cannot be read, so the new backup shares no space with it: {problem}. Run `etcd-lifeboat verify` on it, and check the disk"
+                "cannot read backup {name}, so the new backup will not share blocks with \
+                 it: {problem}. Check the disk, and run `etcd-lifeboat verify` on the \
+                 unreadable backup"
             ),
             RunEvent::ManyPieces(name) => write!(
                 f,
-                "the snapshot of backup {name} is in too many pieces on the disk, so the new one is written as a whole and shares no space with earlier ones"
+                "the snapshot in backup {name} is too fragmented on disk, so the new backup \
+                 is written in full and shares no blocks with earlier ones"
             ),
             RunEvent::SharesNothing(problem) => write!(
                 f,
-                "the new backup is written as a whole and shares no space with earlier ones: {problem}"
+                "the new backup is written in full and shares no blocks with earlier ones: \
+                 {problem}"
             ),
-            RunEvent::Incomplete(problem) => write!(f, "the run is tried again: {problem}"),
+            RunEvent::Incomplete(problem) => write!(f, "retrying the backup: {problem}"),
             RunEvent::GivenUp(Removal { name, reason, .. }) => {
                 write!(f, "removed backup {name} to free space: {reason}")
             }
             RunEvent::Removed(Removal { name, reason, .. }) => {
                 write!(f, "removed backup {name}: {reason}")
             }
-            RunEvent::KeptAsHistory(name) => write!(f, "backup {name} is kept as history"),
+            RunEvent::KeptAsHistory(name) => write!(
+                f,
+                "backup {name} is now retained as an hourly or daily backup"
+            ),
             RunEvent::HistoryRemovedForSpace(Removal { name, reason, .. }) => {
-                write!(f, "removed history backup {name} to free space: {reason}")
+                write!(
+                    f,
+                    "removed hourly or daily backup {name} to free space: {reason}"
+                )
             }
             RunEvent::ChangesRemovedForSpace(since) => write!(
                 f,
-                "the change log begins at {since} now: older changes were removed to free space for this backup. Free some space on the disk, or use a larger one"
+                "the change log now starts at {since}: older changes were removed to make \
+                 room for this backup. Free up space or use a larger disk"
             ),
             RunEvent::RemovalFailed(problem) => {
                 write!(
                     f,
-                    "an old backup or old changes could not be removed to free space, so the run tries others: {problem}"
+                    "could not remove an old backup or change log segment to free space, \
+                     trying others: {problem}"
                 )
             }
             RunEvent::PruneFailed(problem) => write!(
                 f,
-                "the backup was made, but older backups could not be removed: {problem}"
+                "the backup succeeded, but older backups could not be pruned: {problem}"
             ),
             RunEvent::LogbookFailed(problem) => f.write_str(problem),
             RunEvent::ClusterChanged { old_id, new_id } => write!(
                 f,
-                "the cluster id has changed from {old_id} to {new_id}: this is another cluster than before. {OLD_BACKUPS}"
+                "the cluster ID changed from {old_id} to {new_id}, so this is a different \
+                 cluster. {OLD_BACKUPS}"
             ),
             RunEvent::RevisionFell { before, now } => write!(
                 f,
-                "the revision of this member has fallen from {before} to {now}: its data directory was emptied, or older data was restored. Run `etcd-lifeboat cluster-restore` on this node to see what to do. {OLD_BACKUPS}"
+                "this member's revision dropped from {before} to {now}: its data directory \
+                 was wiped or older data was restored. Run `etcd-lifeboat cluster-restore` \
+                 on this node for a diagnosis. {OLD_BACKUPS}"
             ),
             RunEvent::OtherData { revision } => write!(
                 f,
-                "at revision {revision}, this etcd does not continue the previous backup, although its ids are the same: the cluster was created again, or older data was restored. {OLD_BACKUPS}"
+                "etcd's history at revision {revision} does not follow from the previous \
+                 backup, although its IDs are unchanged: the cluster was recreated or older \
+                 data was restored. {OLD_BACKUPS}"
             ),
         }
     }

@@ -103,7 +103,7 @@ fn check_content(
         return Err(RunError::Cut {
             received_bytes: data_bytes,
             problem: format!(
-                "the database has {} bytes according to its meta page",
+                "the database's meta page reports a size of {} bytes",
                 checked.logical_bytes.unwrap_or_default()
             ),
         });
@@ -214,7 +214,7 @@ impl DailyComparison<'_> {
     pub(crate) async fn run(&self) -> Result<Compared, RunError> {
         let (repository, status, now) = (self.repository.clone(), self.status.clone(), self.now);
         let reading = move || last_compared(&repository, &status, now);
-        let last = self.disk.run("reading the notes", reading).await??;
+        let last = self.disk.run("reading .notes.json", reading).await??;
         let not_compared = |at, warning| Compared {
             at,
             is_equal: false,
@@ -230,18 +230,20 @@ impl DailyComparison<'_> {
             notes.compared.insert(key, now);
             notes.keep(&repository)
         };
-        if let Err(error) = self.disk.run("writing the notes", noting).await? {
+        if let Err(error) = self.disk.run("writing .notes.json", noting).await? {
             // Without the note, each run would ask the member again.
             return Ok(not_compared(
                 last,
-                Some(format!("not compared with the member: {error}")),
+                Some(format!(
+                    "skipped the hash comparison with the member: {error}"
+                )),
             ));
         }
         // A complete backup is also kept if the member cannot compute its hash.
         let theirs = match hash_comparison::ask(self.member, self.summary).await {
             Ok(theirs) => theirs,
             Err(reason) => {
-                let warning = format!("not compared with the member: {reason}");
+                let warning = format!("skipped the hash comparison with the member: {reason}");
                 return Ok(not_compared(Some(now), Some(warning)));
             }
         };
@@ -276,7 +278,7 @@ impl DailyComparison<'_> {
                 revision: self.summary.current_revision,
             }),
             Comparison::Impossible(reason) => {
-                let warning = format!("not compared with the member: {reason}");
+                let warning = format!("skipped the hash comparison with the member: {reason}");
                 Ok(not_compared(Some(now), Some(warning)))
             }
         }

@@ -119,8 +119,14 @@ pub(crate) fn prune_flawed(
 ) -> Result<Pruned, RepositoryError> {
     let is_incomplete = newest.incomplete.is_some();
     let (older_retained, reason) = match is_incomplete {
-        true => (0, "it is incomplete, and so is a newer one"),
-        false => (1, "it is not restorable, and neither are two newer ones"),
+        true => (
+            0,
+            "it is incomplete and has been superseded by a newer incomplete backup",
+        ),
+        false => (
+            1,
+            "it is not restorable and has been superseded by two newer unrestorable backups",
+        ),
     };
     let mut older = repository.local_entries()?;
     older.retain(|entry| {

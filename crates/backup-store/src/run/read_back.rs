@@ -74,7 +74,7 @@ pub(crate) fn compare_blocks(
         .map(|place| format!("{} to {}", place.start, place.end))
         .collect();
     if places.len() == PLACES {
-        named.push("maybe more".into());
+        named.push("and possibly more".into());
     }
     Err(RunError::DiskCorruption {
         path: path.into(),

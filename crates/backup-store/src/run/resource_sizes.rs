@@ -28,7 +28,7 @@ pub(crate) struct Counting {
 impl Counting {
     /// Counts, if that was not done today. Returns a warning if the result could not be written.
     pub(crate) async fn run(self, disk: &Disk, monitor: &SharedMonitor) -> Option<String> {
-        let what = "counting the objects of each resource";
+        let what = "counting objects by resource type";
         let counting = disk.run_watched(what, monitor, move |monitor| {
             // What cannot be read is reported when the next event is written.
             if self.logbook.end(self.now).map_or(true, |end| end.has_sizes) {

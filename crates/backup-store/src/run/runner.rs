@@ -122,7 +122,7 @@ impl Runner {
         let this = self.clone();
         let prepared = self
             .disk
-            .run("reading the repository", move || this.prepare())
+            .run("reading the backup directory", move || this.prepare())
             .await??;
         let mut warnings = settings.warnings.clone();
         warnings.extend(prepared.warnings);
@@ -142,7 +142,8 @@ impl Runner {
         }
         if agreed.is_none() {
             warnings.push(
-                "the cluster has no quorum: the newest acknowledged changes may be missing from the backup"
+                "the cluster has no quorum, so the backup may be missing the most recently \
+                 acknowledged changes"
                     .into(),
             );
         }
@@ -165,7 +166,7 @@ impl Runner {
         let (this, lock) = (self.clone(), prepared.lock);
         let finishing =
             self.disk
-                .run_watched("publishing the backup", &self.monitor, move |monitor| {
+                .run_watched("finalizing the backup", &self.monitor, move |monitor| {
                     this.publish(staging, &files, record, &lock, keep, monitor)
                 });
         let finished = finishing.await??;
@@ -277,7 +278,7 @@ impl Runner {
     async fn free_bytes(&self) -> Result<u64, RunError> {
         let repository = self.repository.clone();
         let asking = move || repository.space().map(|space| space.free_bytes);
-        Ok(self.disk.run("asking for the free space", asking).await??)
+        Ok(self.disk.run("checking free space", asking).await??)
     }
 
     /// Waits until what was discarded is free: filesystems free space late. What is missing then is used by others.
@@ -316,7 +317,7 @@ impl Runner {
         let written = self
             .disk
             .run_watched(
-                "writing the other files of the backup",
+                "writing the remaining backup files",
                 &self.monitor,
                 move |monitor| write_other_files(&settings, &others, &space, proven, now, monitor),
             )
@@ -377,7 +378,7 @@ impl Runner {
                 .has_room_for(all_bytes, reserve_bytes);
             // A disk can try for minutes to read a bad sector. Each run would compare it again.
             if this.has_hung && has_room && can_share(this.repository.root()) {
-                let problem = "the disk did not respond during the last run";
+                let problem = "the disk was unresponsive during the previous backup";
                 (this.on_event)(RunEvent::SharesNothing(problem.into()));
                 return Ok(None);
             }
@@ -418,7 +419,7 @@ impl Runner {
         let data_dir = place.settings.data_dir.as_ref();
         let data_dir = data_dir.ok_or_else(|| RunError::UnusableFile {
             db: DB_FILE.into(),
-            problem: "the data directory of this member is unknown; set it with --data-dir".into(),
+            problem: "the member's data directory is unknown; specify it with --data-dir".into(),
         })?;
         let source = FileSource {
             db: data_dir.join(DB_FILE),
@@ -478,7 +479,7 @@ impl Runner {
             incomplete,
             not_restorable,
         } = disk
-            .run_watched("reading the snapshot back", &limited, reading)
+            .run_watched("reading back the snapshot", &limited, reading)
             .await??;
         if let Some(agreed) = begun.agreed
             && summary.current_revision < agreed
@@ -517,7 +518,7 @@ impl Runner {
             }
         }
         let checked = files.snapshot.clone();
-        disk.run("ending the checks", move || forget(&checked))
+        disk.run("finishing verification", move || forget(&checked))
             .await?;
         warnings.extend(compared.warning);
         let mut verified = taken.verified.clone();

@@ -188,7 +188,7 @@ pub(crate) fn write_record(files: &Files, record: &Record) -> Result<(), RunErro
     // A larger record could not be read.
     if json.len() as u64 > MAX_RECORD_BYTES {
         let problem = format!(
-            "the record has {} bytes, expected at most {MAX_RECORD_BYTES}",
+            "the backup metadata is too large: {} bytes (limit {MAX_RECORD_BYTES})",
             json.len()
         );
         return Err(write_error(path)(io::Error::other(problem)));

@@ -31,7 +31,7 @@ pub(super) async fn is_there(
         return false;
     };
     let reading = move || is_in(&dir.join(SNAP_DIR));
-    disk.run("reading the snapshot of raft", reading)
+    disk.run("reading the Raft snapshot", reading)
         .await
         .unwrap_or(false)
 }

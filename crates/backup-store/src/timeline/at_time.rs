@@ -25,11 +25,11 @@ pub(crate) enum AtTime {
 /// Why the state at a time is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unrecorded {
-    #[error("the change log does not have this time yet")]
+    #[error("the change log has not reached that time yet")]
     NotYet,
-    #[error("etcd was restored or emptied at about this time")]
+    #[error("etcd was reset or restored around that time")]
     Reset,
-    #[error("changes of this time are missing from the change log")]
+    #[error("the change log has a gap at that time")]
     Gap,
 }
 

@@ -10,6 +10,6 @@ pub enum TimelineError {
     Repository(#[from] RepositoryError),
     #[error(transparent)]
     ChangeLog(#[from] ChangeLogError),
-    #[error("the change log is damaged: {0}")]
+    #[error("cannot use the change log: {0}")]
     Damaged(#[from] InSegment),
 }

@@ -1,6 +1,7 @@
 //! A life of the cluster, as people know it.
 
 use super::life::Life;
+use backup_plan::printable::counted;
 use jiff::Timestamp;
 use std::fmt;
 
@@ -22,14 +23,14 @@ fn grouped(number: u64) -> String {
 }
 
 impl fmt::Display for Life {
-    /// For example "cluster of 3 May 2026, 21,874 keys, ended 12 June 2026 14:05 UTC".
+    /// For example "cluster created 3 May 2026, 21,874 keys, ended 12 June 2026 14:05 UTC".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.created_at {
-            Some(created_at) => write!(f, "cluster of {}", day(created_at))?,
-            None => write!(f, "cluster known since {}", day(self.since))?,
+            Some(created_at) => write!(f, "cluster created {}", day(created_at))?,
+            None => write!(f, "cluster first seen {}", day(self.since))?,
         }
         if let Some(keys) = self.keys {
-            write!(f, ", {} keys", grouped(keys))?;
+            write!(f, ", {}", counted(grouped(keys), "key"))?;
         }
         match self.is_running {
             true => write!(f, ", running"),

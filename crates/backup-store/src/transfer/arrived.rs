@@ -24,7 +24,7 @@ impl Arrived {
     pub fn begin(dir: &Path, name: &str, record: Record) -> Result<Self, TransferError> {
         if time_of_name(name).is_none() {
             return Err(TransferError::Broken(format!(
-                "{name:?} is not the name of a backup"
+                "{name:?} is not a valid backup name"
             )));
         }
         let place = dir.join(name);
@@ -39,7 +39,7 @@ impl Arrived {
     pub fn path(&self, file: &str) -> Result<PathBuf, TransferError> {
         if file.is_empty() || file.starts_with('.') || file.contains('/') || file == RECORD_FILE {
             return Err(TransferError::Broken(format!(
-                "{file:?} is not a file of a backup"
+                "{file:?} is not a valid backup file name"
             )));
         }
         Ok(self.staging.path(file))

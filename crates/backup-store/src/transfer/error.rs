@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 #[non_exhaustive]
 pub enum TransferError {
     /// No backup has this name.
-    #[error("{root} has no backup {name:?}; existing backups: {there}")]
+    #[error("backup {name:?} not found in {root}; available backups: {there}")]
     NoBackup {
         /// The repository.
         root: PathBuf,
@@ -22,14 +22,16 @@ pub enum TransferError {
         there: String,
     },
     /// The repository has no proven backup.
-    #[error("{root} has no proven backup")]
+    #[error("no verified backup in {root}")]
     NoneProven {
         /// The repository.
         root: PathBuf,
     },
     /// The only verified backups in the repository were made elsewhere.
     #[error(
-        "{root} has no verified backup that this node made, only imported ones: {imported}; make a backup first, or restore .repository.json if the directory was moved without it"
+        "{root} has no verified backup taken by this node, only imported ones: {imported}; \
+         take a backup first, or restore .repository.json if the directory was moved \
+         without it"
     )]
     OnlyImported {
         /// The repository.
@@ -52,20 +54,21 @@ pub enum TransferError {
         source: io::Error,
     },
     /// The received data is not a valid backup.
-    #[error("the received backup is not valid: {0}")]
+    #[error("the received backup is invalid: {0}")]
     Broken(String),
     /// The received data ended too early: the connection broke, or the sender stopped.
-    #[error("the received backup is not complete: {0}")]
+    #[error("the received backup is incomplete: {0}")]
     Cut(String),
     /// A file or directory with the backup's name exists.
-    #[error("{place} already exists: remove it, or choose another directory with --to")]
+    #[error("{place} already exists; remove it or choose another directory with --to")]
     There {
         /// The path that exists.
         place: PathBuf,
     },
     /// Not enough space for the backup.
     #[error(
-        "not enough space in {place}: {} are free, {file} needs {}; choose another directory with --to", mib(*.free_bytes), mib(*.size_bytes)
+        "not enough space in {place}: {} free, but {file} needs {}; choose another \
+         directory with --to", mib(*.free_bytes), mib(*.size_bytes)
     )]
     Short {
         /// The target directory.

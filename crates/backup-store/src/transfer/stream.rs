@@ -108,26 +108,26 @@ pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arriv
     // Raw entries: otherwise the library reads a long name into memory, whatever length the sender claims.
     let mut entries = tar.entries().map_err(broken)?.raw(true);
     let first = entries.next().transpose().map_err(broken)?;
-    let mut first = first.ok_or_else(|| TransferError::Cut("no data arrived".into()))?;
+    let mut first = first.ok_or_else(|| TransferError::Cut("no data was received".into()))?;
     let (name, file) = names_of(&first)?;
     if file != RECORD_FILE || time_of_name(&name).is_none() {
         return Err(TransferError::Broken(format!(
-            "it begins with {name:?}/{file:?}, expected a backup's {RECORD_FILE}"
+            "expected {RECORD_FILE} as the first file, found {name:?}/{file:?}"
         )));
     }
     if first.size() > MAX_RECORD_BYTES {
         return Err(TransferError::Broken(format!(
-            "its {RECORD_FILE} has {} bytes, expected at most {MAX_RECORD_BYTES}",
+            "{RECORD_FILE} is too large: {} bytes (limit {MAX_RECORD_BYTES})",
             first.size()
         )));
     }
     let mut json = Vec::new();
     first.read_to_end(&mut json).map_err(broken)?;
     let record = Record::from_json(&json)
-        .map_err(|error| TransferError::Broken(format!("its {RECORD_FILE}: {error}")))?;
+        .map_err(|error| TransferError::Broken(format!("{RECORD_FILE}: {error}")))?;
     if record.sha256.len() > MAX_FILES {
         return Err(TransferError::Broken(format!(
-            "its {RECORD_FILE} lists {} files, expected at most {MAX_FILES}",
+            "{RECORD_FILE} lists too many files: {} (limit {MAX_FILES})",
             record.sha256.len()
         )));
     }
@@ -169,12 +169,14 @@ pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arriv
         let found = hashed.hex();
         if found != expected {
             return Err(TransferError::Broken(format!(
-                "{file}: SHA-256 is {found}, expected {expected}"
+                "{file}: SHA-256 mismatch: found {found}, expected {expected}"
             )));
         }
     }
     match missing.keys().next() {
-        Some(file) => Err(TransferError::Cut(format!("the data ended before {file}"))),
+        Some(file) => Err(TransferError::Cut(format!(
+            "the stream ended before {file} was received"
+        ))),
         None => Ok(arrived),
     }
 }
@@ -191,7 +193,7 @@ pub(crate) fn take_from(
     for file in backup.record.sha256.keys() {
         files.push((file, DeviceFile::open(&backup.path(file))?));
     }
-    let broken = |error: String| TransferError::Broken(format!("its {RECORD_FILE}: {error}"));
+    let broken = |error: String| TransferError::Broken(format!("{RECORD_FILE}: {error}"));
     let json = read_small(&backup.path(RECORD_FILE), MAX_RECORD_BYTES)
         .map_err(|error| broken(error.to_string()))?;
     let arrived = Arrived {
@@ -223,7 +225,7 @@ fn names_of(entry: &tar::Entry<'_, impl Read>) -> Result<(String, String), Trans
             Ok((name.into(), file.into()))
         }
         _ => Err(TransferError::Broken(format!(
-            "{path:?} is not a file of a backup"
+            "{path:?} is not a valid backup file"
         ))),
     }
 }

@@ -42,12 +42,13 @@ pub enum VolumeError {
     Repository(#[from] RepositoryError),
     #[error("cannot copy backup {name} to the volume: {source}")]
     Copy { name: String, source: TransferError },
-    #[error("backup {name} is damaged on the disk of the node, and was not copied: {problem}")]
+    #[error("backup {name} is corrupt on the node's disk and was not copied: {problem}")]
     DamagedOnNode { name: String, problem: String },
-    #[error("the copy of backup {name} is damaged on the volume, and was removed: {problem}")]
+    #[error("the copy of backup {name} on the volume is corrupt and was removed: {problem}")]
     Damaged { name: String, problem: String },
     #[error(
-        "the volume {place} has {} free, and backup {name} needs {}: use a larger volume, or keep fewer backups",
+        "not enough space on volume {place}: {} free, but backup {name} needs {}; use a \
+         larger volume or retain fewer backups",
         mib(*.free_bytes),
         mib(*.needed_bytes)
     )]
@@ -108,7 +109,7 @@ pub fn copy_new(
     // Reported with each new copy, and not each time that nothing is new.
     if let Some(imported) = imported.filter(|_| !done.copied.is_empty()) {
         done.warnings.push(format!(
-            "skipped backups that this node did not make: {imported}"
+            "skipped backups that were not taken by this node: {imported}"
         ));
     }
     match problem {

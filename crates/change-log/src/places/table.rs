@@ -25,12 +25,12 @@ pub struct NewestRecord {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlacesError {
-    #[error("cannot read the places of keys: {0}")]
+    #[error("cannot read the key index: {0}")]
     Read(#[from] io::Error),
     /// Nothing is wrong with those that exist.
-    #[error("cannot write the places of keys: {0}")]
+    #[error("cannot write the key index: {0}")]
     Write(io::Error),
-    #[error("the places of keys are damaged")]
+    #[error("the key index is corrupt")]
     Damaged,
 }
 

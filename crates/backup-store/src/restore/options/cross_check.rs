@@ -91,7 +91,7 @@ impl Reference {
                 },
                 _,
             )) => stopped.reason,
-            Ok(_) => "the WAL does not have all of them".into(),
+            Ok(_) => "some of them are missing from the WAL".into(),
             Err(error) => error.to_string(),
         };
         // A difference proves nothing here, because the change log can omit prefixes.
@@ -108,7 +108,8 @@ impl Reference {
             return Ok(verdict);
         }
         Ok(Verdict::Unverified(format!(
-            "it does not contradict the backup or the change log, but the changes after revision {} cannot be confirmed: {obstacle}",
+            "it is consistent with the backup and the change log, but changes after \
+             revision {} cannot be confirmed: {obstacle}",
             self.revision
         )))
     }
@@ -168,18 +169,18 @@ impl Reference {
         let (data, backup) = (database.data(), self.source.data());
         let database = Database::open(&data)?;
         if !is_related && has_same_past(&database, &Database::open(&backup)?)? != Some(true) {
-            let reason = "it has nothing in common with the backup, so etcd may have been emptied";
+            let reason = "it has no data in common with the backup, so etcd may have been reset";
             return Ok(Some(Verdict::Diverged(reason.into())));
         }
         let (history, _) = self.log.history_of(self.segments.iter());
         Ok(history.contradiction(&database)?.map(|revision| {
-            Verdict::Diverged(format!("revision {revision} differs from the change log"))
+            Verdict::Diverged(format!("revision {revision} does not match the change log"))
         }))
     }
 }
 
 fn diverged(key: &[u8], from: &str) -> Verdict {
-    Verdict::Diverged(format!("the key {} differs from {from}", printable(key)))
+    Verdict::Diverged(format!("key {} does not match {from}", printable(key)))
 }
 
 /// Skips the empty key, which marks a revision bump and is invisible to clients.

@@ -10,6 +10,7 @@ use crate::restore::plan::Accepted;
 use crate::restore::restored_cluster;
 use crate::restore::source::Source;
 use crate::restore::survivor::{Survived, Survivor, wal_reach};
+use backup_plan::printable::counted;
 use backup_plan::restore::options::RecoverySource::{
     Database, DatabaseAndPartialWal, DatabaseAndWal,
 };
@@ -136,7 +137,8 @@ impl MemberFiles<'_> {
 fn caveats(survived: &Survived) -> Vec<String> {
     let count = survived.maybe_unconfirmed_entries;
     let text = format!(
-        "WAL entries that are restored although no client may have received an answer to them: {count}"
+        "includes {} from the WAL that may never have been acknowledged to a client",
+        counted(count, "request")
     );
     Vec::from_iter((count > 0).then_some(text))
 }

@@ -13,7 +13,8 @@ use super::plan::Accepted;
 use crate::progress::Monitor;
 use backup_plan::restore::options::{RecoveryOption, data_loss};
 
-const BEFORE_RESTORE: &str = "this backup is not of the cluster that was last restored here, so it can bring back what that restore undid";
+const BEFORE_RESTORE: &str = "this backup does not belong to the cluster that was last restored on this node, so it may \
+ reintroduce changes that the last restore rolled back";
 
 /// What a node can restore from.
 #[derive(Debug, Clone)]

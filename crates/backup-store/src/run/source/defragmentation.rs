@@ -34,7 +34,9 @@ impl Defragmentation {
             return false;
         };
         let looking = move || is_running_in(&dir);
-        let looked = self.disk.run("looking for a defragmentation", looking);
+        let looked = self
+            .disk
+            .run("checking whether etcd is defragmenting", looking);
         looked.await.unwrap_or(false)
     }
 

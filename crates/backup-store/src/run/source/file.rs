@@ -131,7 +131,8 @@ impl FileSource<'_> {
         // A member that has just begun has written none yet.
         if !members.is_empty() && !members.iter().any(|member| member.id == id) {
             return Err(self.unusable(format!(
-                "it is of another cluster: member {id:x}, which answers at the endpoint, is not in it; check --data-dir"
+                "it belongs to another cluster: it does not list member {id:x}, which \
+                 serves the endpoint; check --data-dir"
             )));
         }
         let found = facts.current_revision;
@@ -139,7 +140,9 @@ impl FileSource<'_> {
         let index = facts.consistent_index.unwrap_or_default();
         if found > now.revision || (now.applied_index > 0 && index > now.applied_index) {
             return Err(self.unusable(
-                "the member has not reached its revision: it is in another directory, or from before a restore; check --data-dir".into(),
+                "it is ahead of the running member, so it is from another data directory or \
+                 predates a restore; check --data-dir"
+                    .into(),
             ));
         }
         Ok(())
@@ -177,7 +180,7 @@ impl Transaction {
     async fn next(&mut self) -> Result<Bytes, RunError> {
         let piece = self.stream.next().await?.ok_or_else(|| RunError::Cut {
             received_bytes: self.received_bytes,
-            problem: "the run was still reading the file of the database".into(),
+            problem: "the database file was still being read".into(),
         })?;
         self.received_bytes += piece.len() as u64;
         Ok(piece)
@@ -210,9 +213,7 @@ impl Database {
         let wanted = Bolt::open(&database).map_err(|error| error.to_string())?;
         let meta = wanted.meta();
         if newest < meta.txid {
-            return Err(
-                "the member works on another file, which is newer; check --data-dir".into(),
-            );
+            return Err("the member is using a different, newer file; check --data-dir".into());
         }
         let bytes = 2 * meta.page_size as usize;
         database.metas.truncate(bytes);
