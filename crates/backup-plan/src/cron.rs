@@ -93,13 +93,13 @@ impl Schedule {
         };
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
             return Err(error(
-                "the schedule cannot contain a time zone: set the time zone separately".into(),
+                "time zones are not supported in the schedule; set the time zone separately".into(),
             ));
         }
         if let Some(period) = text.strip_prefix("@every ") {
             let period = go_duration(period).ok_or_else(|| {
                 error(format!(
-                    "{period:?} is not a duration: use one such as 90s, 15m or 1h30m"
+                    "{period:?} is not a valid duration (examples: 90s, 15m, 1h30m)"
                 ))
             })?;
             // As robfig does: whole seconds, and at least one.
@@ -115,7 +115,9 @@ impl Schedule {
             "@hourly" => "0 * * * *",
             _ if text.starts_with('@') => {
                 return Err(error(
-                    "unknown descriptor: use @hourly, @daily, @midnight, @weekly, @monthly, @yearly, @annually, or @every 90s".into(),
+                    "unknown descriptor; expected @hourly, @daily, @midnight, @weekly, \
+                     @monthly, @yearly, @annually, or an interval such as @every 90s"
+                        .into(),
                 ));
             }
             fields => fields,
@@ -123,7 +125,8 @@ impl Schedule {
         let parts: Vec<_> = fields.split_whitespace().collect();
         let [minute, hour, day_of_month, month, day_of_week] = parts.as_slice() else {
             return Err(error(format!(
-                "{} fields, expected 5: minute, hour, day of month, month, day of week, such as */5 * * * *",
+                "expected 5 fields (minute, hour, day of month, month, day of week), found \
+                 {}; for example: */5 * * * *",
                 parts.len()
             )));
         };
@@ -205,12 +208,14 @@ pub fn unexpected(schedule: &str) -> Option<String> {
     let is_every = |field: &str| matches!(field, "*" | "?" | "*/1");
     if is_every(minute) && !is_every(hour) {
         return Some(format!(
-            "{schedule:?} is due each minute of these hours: for one backup an hour, set the minute, such as 0 {hour}"
+            "{schedule:?} runs every minute during the matching hours; to run only once in \
+             each of those hours, set the minute field, for example 0 {hour}"
         ));
     }
     if !is_every(day_of_month) && !is_every(day_of_week) {
         return Some(format!(
-            "{schedule:?} is due on each day that matches the day of the month or the day of the week, and not only if both match"
+            "{schedule:?} runs whenever either the day of month or the day of week matches, \
+             not only when both do"
         ));
     }
     for (field, span, unit, above) in [(minute, 60, "m", "hour"), (hour, 24, "h", "day")] {
@@ -223,7 +228,8 @@ pub fn unexpected(schedule: &str) -> Option<String> {
                 .map(|at| at.to_string())
                 .collect();
             return Some(format!(
-                "{schedule:?} begins again with each {above}, at {}: if you mean every {step}{unit}, write @every {step}{unit}",
+                "{schedule:?} restarts its count every {above}, so it runs at {}; for a \
+                 fixed {step}{unit} interval, use @every {step}{unit}",
                 at.join(", ")
             ));
         }
@@ -245,7 +251,7 @@ fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, String> {
     let (range, step) = match part.split('/').collect::<Vec<_>>().as_slice() {
         [range] => (*range, None),
         [range, step] => (*range, Some(number(step)?)),
-        _ => return Err("more than one slash: use one step such as */5".into()),
+        _ => return Err("too many slashes; expected a single step, such as */5".into()),
     };
     let ends: Vec<_> = range.split('-').collect();
     let single = ends.len() == 1;
@@ -260,7 +266,7 @@ fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, String> {
             number_or_name(end, bounds)?,
             0,
         ),
-        _ => return Err("more than one hyphen: use one range such as 1-5".into()),
+        _ => return Err("too many hyphens; expected a single range, such as 1-5".into()),
     };
     if let Some(step) = step {
         // "5/15" starts at 5 and ends at the maximum.
@@ -276,19 +282,19 @@ fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, String> {
     let Bounds { min, max, .. } = *bounds;
     if start < min || end > max {
         let hint = if bounds.name == DAY_OF_WEEK.name && end == 7 {
-            ": Sunday is 0"
+            " (Sunday is 0)"
         } else {
             ""
         };
-        return Err(format!("expected numbers from {min} to {max}{hint}"));
+        return Err(format!("expected a value from {min} to {max}{hint}"));
     }
     if start > end {
         return Err(format!(
-            "the range starts at {start} and ends at {end}: the start must not be greater than the end"
+            "the start of the range ({start}) is greater than its end ({end})"
         ));
     }
     if step == 0 {
-        return Err("the step is 0, expected 1 or more".into());
+        return Err("the step must be at least 1".into());
     }
     let bits = (start..=end)
         .step_by(step as usize)

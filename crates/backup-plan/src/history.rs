@@ -188,8 +188,8 @@ pub fn decide(
         history.partition(|candidate| wanted.contains(candidate.name.as_str()));
     let Tiers { hourly, daily } = rules.tiers;
     let reason = match rules.tiers {
-        Tiers::NONE => "no history is kept".to_string(),
-        _ => format!("newer history is kept, of {hourly} hours and of {daily} days"),
+        Tiers::NONE => "hourly and daily retention is disabled".to_string(),
+        _ => format!("exceeds the retention limits ({hourly} hourly, {daily} daily)"),
     };
     let old = old.into_iter().map(|old| removal(old, reason.clone()));
     decision.removals.extend(old);
@@ -199,8 +199,12 @@ pub fn decide(
     };
     let leaving = young.into_iter().filter(is_leaving);
     let oldest = leaving.min_by_key(|candidate| candidate.order());
-    let oldest =
-        oldest.map(|oldest| removal(oldest, "it is older than the history that is kept".into()));
+    let oldest = oldest.map(|oldest| {
+        removal(
+            oldest,
+            "older than the hourly and daily retention period".into(),
+        )
+    });
     decision.removals.extend(oldest);
     decision
 }

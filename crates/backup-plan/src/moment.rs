@@ -9,7 +9,8 @@ const BACKUP_NAME: &str = "%Y-%m-%d_%H%M%S";
 /// The text is not a time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a time: write 1h (ago), yesterday, \"yesterday 22:00\", \"2026-12-20 22:00\" or 2026-12-20T22:00:00Z"
+    "{0:?} is not a valid time; use a format such as 1h (one hour ago), yesterday, \
+     \"yesterday 22:00\", \"2026-12-20 22:00\" or 2026-12-20T22:00:00Z"
 )]
 pub struct NotATime(String);
 

@@ -22,8 +22,22 @@ const DIGEST_DIGITS: usize = 64;
 /// The origin of backups that were requested by hand.
 pub const ON_DEMAND: &str = "on-demand";
 
-/// What a record says of data in the API v2 of etcd.
+/// What a record says of data in the API v2 of etcd. Other versions compare this stored text, so it
+/// must not change; display it with [`not_backed_up_text`].
 pub const V2_DATA: &str = "etcd has data in its old API v2. No snapshot contains it, and etcd 3.6 does not start with it. If a program still needs it, let that program keep it elsewhere. Else delete it";
+
+/// The display text for an entry of [`Record::not_backed_up`].
+#[must_use]
+pub fn not_backed_up_text(stored: &str) -> &str {
+    match stored {
+        V2_DATA => {
+            "etcd contains legacy v2 API data, which snapshots do not include and which prevents \
+             etcd 3.6 from starting. Migrate it if an application still needs it; otherwise \
+             delete it"
+        }
+        other => other,
+    }
+}
 
 /// Whether this can be an origin: what Kubernetes takes as the name of a `Backup`, which is a DNS name in lower case.
 #[must_use]
@@ -152,9 +166,12 @@ pub struct Record {
 pub enum RecordError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error("the record is damaged: its SHA-256 is {found}, expected {expected}")]
+    #[error("the backup metadata is corrupt: expected SHA-256 {expected}, found {found}")]
     Changed { found: String, expected: String },
-    #[error("the record has version {version} and no SHA-256, which is not possible")]
+    #[error(
+        "the backup metadata is invalid: format version {version} requires a SHA-256 checksum, \
+     but it is missing"
+    )]
     NoDigest { version: u32 },
 }
 

@@ -3,6 +3,7 @@
 //! After a cluster was lost, its newest backup may be all that is left of it, whatever runs in its place. So it stays when newer ones take the places
 //! of all others. [`crate::lives`] says which life a backup is of.
 
+use crate::printable::counted;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
@@ -273,11 +274,11 @@ pub fn removals(
             if !full || last.contains(&candidate) {
                 continue;
             }
-            let kept = kept.len();
+            let kept = counted(kept.len(), "newer backup");
             let reason = match policy {
-                Policy::Number(_) => format!("{kept} newer backups are kept"),
+                Policy::Number(_) => format!("{kept} retained"),
                 Policy::SizeBytes(limit) => {
-                    format!("{kept} newer backups are kept, with a limit of {limit} bytes")
+                    format!("{kept} retained, with a size limit of {limit} bytes")
                 }
                 Policy::None => continue,
             };
@@ -309,23 +310,28 @@ pub fn forgotten(candidates: &[Candidate], name: &str) -> Result<Vec<Removal>, N
     let of_life = candidates
         .iter()
         .filter(|one| one.life == Some(life) && !one.held);
-    let reason = || "its cluster was forgotten".to_string();
+    let reason = || "belongs to the previous cluster selected with --forget".to_string();
     Ok(of_life.map(|one| removal(one, reason())).collect())
 }
 
 /// Why no former cluster is forgotten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotForgotten {
-    #[error("there is no such backup: `list` shows the newest backup of each former cluster")]
+    #[error("backup not found; `list` shows the latest backup of each previous cluster")]
     Unknown,
-    #[error("it is of the running cluster: retention removes its backups")]
+    #[error(
+        "this backup belongs to the current cluster, whose backups are removed by the retention \
+     policy"
+    )]
     Running,
     #[error(
-        "it has a hold: take that away first, with `etcd-lifeboat hold --release` and its name"
+        "this backup is held; release it first by passing its name to `etcd-lifeboat hold \
+         --release`"
     )]
     Held,
     #[error(
-        "its data cannot be read, so it is unknown of which cluster it is: remove its directory by hand"
+        "this backup is unreadable, so its cluster cannot be determined; delete its \
+         directory manually"
     )]
     Unreadable,
 }
@@ -433,10 +439,8 @@ fn first_that_free(
         }
         let together_bytes = freed_by(names.get(..number).unwrap_or(&names));
         let reason = match lost.contains(candidate) {
-            true => {
-                "not enough space on the disk, although it was the last one of a former cluster"
-            }
-            false => "not enough space on the disk",
+            true => "not enough free disk space (this was the last backup of a previous cluster)",
+            false => "not enough free disk space",
         };
         removed.push(Removal {
             disk_bytes: together_bytes.saturating_sub(freed_bytes),

@@ -92,7 +92,7 @@ impl ApiServer {
     fn unknown(manifest: &str, problem: &str) -> Self {
         ApiServer {
             problems: vec![format!(
-                "the files that kube-apiserver reads are unknown: {manifest}: {problem}"
+                "cannot determine which files kube-apiserver uses: {manifest}: {problem}"
             )],
             ..ApiServer::default()
         }

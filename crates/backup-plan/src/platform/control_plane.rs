@@ -163,9 +163,7 @@ impl ControlPlane {
                         let has_all = ["data-dir", "name", "initial-advertise-peer-urls"];
                         if let Some(name) = has_all.iter().find(|name| settings.get(name).is_none())
                         {
-                            return Err(incomplete(format!(
-                                "the option --{name} of etcd is missing"
-                            )));
+                            return Err(incomplete(format!("etcd's --{name} flag is not set")));
                         }
                         member = OwnMember::of_settings(&settings, &on_node);
                     }
@@ -199,16 +197,16 @@ impl ControlPlane {
             match component {
                 Component::Etcd => {
                     let found = OwnMember::of_settings(&service.settings, &on_node);
-                    let found = found.ok_or_else(|| {
-                        incomplete("the option --data-dir of etcd is missing".into())
-                    })?;
+                    let found = found
+                        .ok_or_else(|| incomplete("etcd's --data-dir flag is not set".into()))?;
                     let dirs = [Some(&found.data_dir), found.wal_dir.as_ref()];
                     // What systemd makes of such a path is not known here.
                     let unclear =
                         |dir: &&&String| !dir.starts_with('/') || dir.contains(['%', '$']);
                     if let Some(dir) = dirs.iter().flatten().find(unclear) {
                         return Err(incomplete(format!(
-                            "the directory {dir:?} of etcd is not an absolute path: write it out"
+                            "the etcd directory {dir:?} must be an absolute path without \
+                             variables or systemd specifiers"
                         )));
                     }
                     member = Some(found);
@@ -294,10 +292,12 @@ fn is_new(parts: &[Part], component: Component, path: &str) -> Result<(), String
     let other = twice.started_by.name();
     Err(match (&twice.started_by, path.starts_with(MANIFESTS)) {
         (StartedBy::Manifest(_), true) => format!(
-            "{name} is also in {other}, and the kubelet reads both: move one of them out of this folder"
+            "{name} is also defined in {other}, and the kubelet reads both manifests; move \
+             one of them out of this directory"
         ),
         _ => format!(
-            "{name} is also in {other}: both would be started. Remove the one that this node does not use"
+            "{name} is also defined in {other}, so both would be started; remove the one \
+             that this node does not use"
         ),
     })
 }

@@ -132,8 +132,9 @@ impl FoundEtcd {
         match encryption::parse(&text) {
             Ok(encryption) => self.encryption = encryption,
             Err(problem) => {
-                self.missing
-                    .push(format!("the names of encryption keys: {path}: {problem}"));
+                self.missing.push(format!(
+                    "cannot read the encryption key names: {path}: {problem}"
+                ));
             }
         }
     }
@@ -145,7 +146,8 @@ impl FoundEtcd {
             let ReferredFile { path, flag } = &file;
             let Some(real) = files.real_file(path) else {
                 let problem = format!(
-                    "{path}: the flag --{flag} of kube-apiserver names it, but it does not exist, is not a file, or is not visible here"
+                    "{path}: referenced by kube-apiserver's --{flag} flag, but does not \
+                     exist, is not a file, or is not visible to this process"
                 );
                 match file.is_of_the_system() {
                     true => self.missing.push(problem),
@@ -161,7 +163,9 @@ impl FoundEtcd {
                 self.resources.push(real.clone());
             }
             if real != plain(path) {
-                let note = format!("{path}: links lead to {real}, which is archived instead");
+                let note = format!(
+                    "{path}: resolves through a symlink to {real}, which is archived instead"
+                );
                 self.missing.push(note);
             }
         }
@@ -184,7 +188,8 @@ pub enum PlatformError {
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },
     #[error(
-        "{path}: {problem}; fix this, or set the member with --endpoints, --cacert, --cert and --key, and the files to archive with --config-dir"
+        "{path}: {problem}; fix this, or specify the etcd member (--endpoints, --cacert, \
+         --cert, --key) and the files to archive (--config-dir)"
     )]
     Incomplete { path: String, problem: String },
     #[error("this node has no etcd to back up: {0}")]
@@ -210,7 +215,10 @@ pub(super) fn read(files: &dyn NodeFiles, path: &str) -> Result<Option<String>, 
 /// What to do about files in a directory that pods see only if the installation says so.
 pub(super) fn not_visible(what: &str, dir: &str) -> String {
     let flag = ShellCommand::fragment().option("--node-directory=", dir);
-    format!("{what} does not exist, or is not visible here: pods see it if you install with {flag}")
+    format!(
+        "{what} does not exist or is not visible to this process; to mount it into the pods, \
+     install with {flag}"
+    )
 }
 
 /// A member whose certificates are not checked yet.
@@ -232,7 +240,7 @@ pub(super) struct FoundMember<'f> {
 impl FoundMember<'_> {
     /// Says that the certificate authority is missing.
     fn no_authority(&self, ca: &str) -> String {
-        let what = format!("the certificate authority {ca}");
+        let what = format!("the CA certificate {ca}");
         let own = parent(ca);
         if own.is_empty() || self.files.exists(own) {
             return format!("{what} does not exist");
@@ -250,9 +258,10 @@ impl FoundMember<'_> {
         let incomplete = PlatformError::incomplete(&source);
         let (mut cacert, mut client) = (None, None);
         if self.endpoint.starts_with("https://") {
-            let ca = self.ca.clone().ok_or_else(|| {
-                incomplete("the option --trusted-ca-file of etcd is missing".into())
-            })?;
+            let ca = self
+                .ca
+                .clone()
+                .ok_or_else(|| incomplete("etcd's --trusted-ca-file flag is not set".into()))?;
             if !files.exists(&ca) {
                 return Err(incomplete(self.no_authority(&ca)));
             }
@@ -263,7 +272,7 @@ impl FoundMember<'_> {
             if found.is_none() && !self.clients.is_empty() {
                 let names: Vec<_> = self.clients.iter().map(|(cert, _)| cert.as_str()).collect();
                 return Err(incomplete(format!(
-                    "no client certificate with a key exists; looked for {}",
+                    "no client certificate with a matching key file found; tried {}",
                     names.join(" and ")
                 )));
             }

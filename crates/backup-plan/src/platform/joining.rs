@@ -32,7 +32,7 @@ pub fn manifest_that_joins(manifest: &str, initial_cluster: &str) -> Result<Stri
         Ok(joined)
     } else {
         Err(format!(
-            "the command of etcd has no line `- --{CLUSTER}=…` that can be changed"
+            "the etcd command has no `- --{CLUSTER}=…` line that can be edited automatically"
         ))
     }
 }
@@ -46,7 +46,9 @@ pub fn service_that_joins(
     let unit = Component::Etcd.name();
     let none = || PlatformError::Incomplete {
         path: format!("{unit}.service"),
-        problem: format!("no file of the service sets {CLUSTER} in a form that can be changed"),
+        problem: format!(
+            "none of the service's files sets {CLUSTER} in a form that can be edited automatically"
+        ),
     };
     let service = Service::of_unit(files, unit)?.ok_or_else(none)?;
     // The last one wins.

@@ -24,7 +24,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     let data_dir = format!("{root}/etcd");
     if !files.exists(&format!("{data_dir}/member")) {
         return Err(PlatformError::NoEtcd(format!(
-            "k0s stores its data elsewhere ({data_dir}/member does not exist)"
+            "k0s stores its data in a different datastore ({data_dir}/member does not exist)"
         )));
     }
     let client = format!("{pki}/apiserver-etcd-client");

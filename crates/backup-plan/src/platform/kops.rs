@@ -23,9 +23,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     let pod = StaticPod::read(&manifest, "kube-apiserver").map_err(&incomplete)?;
     let flags = pod.settings();
     let servers = flags.get("etcd-servers").map_or("", String::as_str);
-    let endpoint = local_url(&servers_of(servers, ',').join(",")).ok_or_else(|| {
-        incomplete("the option --etcd-servers of kube-apiserver is missing".into())
-    })?;
+    let endpoint = local_url(&servers_of(servers, ',').join(","))
+        .ok_or_else(|| incomplete("kube-apiserver's --etcd-servers flag is not set".into()))?;
     let file = |name: &str| flags.get(name).map(|path| pod.on_node(path));
     let member = FoundMember {
         platform: Platform::Kops,

@@ -36,7 +36,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     let settings = pod.settings();
     let endpoint = settings
         .endpoint()
-        .ok_or_else(|| incomplete("the option --listen-client-urls of etcd is missing".into()))?;
+        .ok_or_else(|| incomplete("etcd's --listen-client-urls flag is not set".into()))?;
     let on_node = |name: &str| settings.get(name).map(|path| pod.on_node(path));
     let ca = on_node("trusted-ca-file").unwrap_or_else(|| CA.into());
     let etcd_pki = parent(&ca);
@@ -118,7 +118,8 @@ impl ClusterConfiguration {
 /// kubeadm always writes the kubelet's configuration. If it is not there, this process does not see it.
 fn kubelet_missing(files: &dyn NodeFiles) -> Option<String> {
     let [config, ..] = KUBELET;
-    let problem = "the kubelet's configuration and certificates: the file does not exist, or is not visible here";
+    let problem = "the file does not exist or is not visible to this process, so the kubelet's \
+     configuration and certificates are not archived";
     (!files.exists(config)).then(|| format!("{config}: {problem}"))
 }
 

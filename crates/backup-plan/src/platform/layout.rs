@@ -92,7 +92,8 @@ const ENTRIES: [Entry; 9] = [
         name: "static-pod",
         mounts: &[KUBERNETES, KUBELET, DATA],
         owner: Owner::ByConfiguration,
-        read_capability_for: "kubeadm where etcd's data belongs to another user (kubespray, or the feature gate RootlessControlPlane)",
+        read_capability_for: "kubeadm when etcd's data is owned by a non-root user (kubespray, or the \
+         RootlessControlPlane feature gate)",
         backups_kind: CREATED,
     },
     Entry {
@@ -119,7 +120,7 @@ const ENTRIES: [Entry; 9] = [
             directory("/etc/ssl/etcd"),
         ],
         owner: Owner::Other,
-        read_capability_for: "kubespray with etcd as a service",
+        read_capability_for: "kubespray with etcd as a systemd service",
         backups_kind: CREATED,
     },
     Entry {
@@ -128,7 +129,7 @@ const ENTRIES: [Entry; 9] = [
         // With `data-dir`, the second one does not exist, and the server reports what to do.
         mounts: &[directory("/etc/rancher"), optional("/var/lib/rancher")],
         owner: Owner::ByConfiguration,
-        read_capability_for: "RKE2 with a profile",
+        read_capability_for: "RKE2 with a hardening profile",
         backups_kind: CREATED,
     },
     Entry {

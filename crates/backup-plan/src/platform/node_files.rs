@@ -23,8 +23,8 @@ pub trait NodeFiles {
 /// metrics.
 pub(super) fn not_yaml(error: &serde_saphyr::Error) -> String {
     match error.location() {
-        Some(location) => format!("line {} is not the expected YAML", location.line()),
-        None => "the file is not the expected YAML".into(),
+        Some(location) => format!("invalid or unexpected YAML at line {}", location.line()),
+        None => "invalid or unexpected YAML".into(),
     }
 }
 

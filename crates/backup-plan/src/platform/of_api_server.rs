@@ -33,7 +33,7 @@ pub(super) fn find(
     }
     let Some(endpoint) = servers.iter().find(|server| is_here(server)) else {
         return Err(PlatformError::NoEtcd(format!(
-            "its API server uses the etcd of other nodes ({})",
+            "its API server uses etcd on other nodes ({})",
             servers.join(", ")
         )));
     };

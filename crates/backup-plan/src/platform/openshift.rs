@@ -40,8 +40,11 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         },
     };
     let variable = |name: &str| {
-        pod.variable(name)
-            .ok_or_else(|| incomplete(format!("the container etcd has no variable {name}")))
+        pod.variable(name).ok_or_else(|| {
+            incomplete(format!(
+                "the etcd container does not set the environment variable {name}"
+            ))
+        })
     };
     let certificate = |name: &str| variable(name).map(|path| pod.on_node(path));
     let ca = certificate("ETCDCTL_CACERT")?;
@@ -53,9 +56,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     let member = FoundMember {
         platform: Platform::OpenShift,
         found_in: vec![MANIFEST.into()],
-        endpoint: endpoint.ok_or_else(|| {
-            incomplete("the option --listen-client-urls of etcd is missing".into())
-        })?,
+        endpoint: endpoint
+            .ok_or_else(|| incomplete("etcd's --listen-client-urls flag is not set".into()))?,
         ca: Some(ca),
         clients: vec![(certificate("ETCDCTL_CERT")?, certificate("ETCDCTL_KEY")?)],
         data_dir: Some(data_dir),
@@ -102,7 +104,9 @@ fn endpoint_beside_data(
     let path = format!("{}/config.yaml", data_dir.trim_end_matches('/'));
     let Some(text) = read(files, &path)? else {
         return Err(PlatformError::incomplete(&path)(
-            "pacemaker starts etcd on this node, and this file with its settings does not exist: it did not start etcd here yet".into(),
+            "this etcd configuration file does not exist; Pacemaker manages etcd on this \
+             node and has not started it yet"
+                .into(),
         ));
     };
     let settings = Settings::from_config_file(&text).map_err(PlatformError::incomplete(&path))?;

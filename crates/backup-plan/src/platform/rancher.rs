@@ -244,7 +244,7 @@ fn find(
         return Err(PlatformError::NoEtcd(if files.exists(&sqlite) {
             format!("{name} stores its data in SQLite ({sqlite})")
         } else {
-            format!("{name} stores its data elsewhere ({config} does not exist)")
+            format!("{name} uses a different datastore ({config} does not exist)")
         }));
     };
     found_in.push(config.clone());
@@ -287,7 +287,7 @@ fn find(
         found_in,
         endpoint: settings
             .endpoint()
-            .ok_or_else(|| incomplete("listen-client-urls is missing".into()))?,
+            .ok_or_else(|| incomplete("listen-client-urls is not set".into()))?,
         ca,
         clients: client
             .into_iter()
@@ -326,7 +326,7 @@ pub(super) fn without_etcd(files: &dyn NodeFiles) -> Result<(), PlatformError> {
         let data_dir = data_dir.unwrap_or_else(|| format!("/var/lib/rancher/{name}"));
         if files.exists(&format!("{data_dir}/server")) {
             return Err(PlatformError::NoEtcd(format!(
-                "{name} uses the etcd of other nodes ({data_dir}/server/db does not exist)"
+                "{name} uses etcd on other nodes ({data_dir}/server/db does not exist)"
             )));
         }
     }

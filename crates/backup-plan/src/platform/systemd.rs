@@ -206,7 +206,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     found.metrics_urls = service.settings.metrics_urls();
     if let (false, Some(own)) = (has_ca, &found.cacert) {
         found.missing.push(format!(
-            "no file names the certificate authority of etcd's own certificate: only the certificate in {own} is accepted"
+            "no configuration file specifies the CA for etcd's server certificate, so only \
+             the certificate in {own} is trusted"
         ));
     }
     Ok(Some(found))

@@ -174,7 +174,8 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
         let larger = match larger.name == best.name {
             true => String::new(),
             false => format!(
-                ". {} is of an earlier life of the cluster, or of another one, and has more data: {} keys, and not {}",
+                ". {} has more keys ({} compared with {}) but belongs to a previous or \
+                 different cluster",
                 larger.name, larger.keys, best.keys
             ),
         };
@@ -184,17 +185,19 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
         );
     };
     let problem = if !last.verified {
-        "is not proven".to_string()
+        "is not verified".to_string()
     } else if last.life == best.life && !last.is_empty() {
-        format!("has less, up to revision {}", last.revision)
+        format!("only reaches revision {}", last.revision)
     } else {
         format!(
-            "is at revision {}: its etcd began again, or it is of another cluster",
+            "is at revision {}, so either etcd was reset or restored, or that backup is \
+             from a different cluster",
             last.revision
         )
     };
     format!(
-        "the backup with the most data of this cluster is {}, at revision {}. {} was made last, but {problem}; to use it all the same, give its name",
+        "the most complete backup of this cluster is {}, at revision {}. {} is more recent \
+         but {problem}; to use it anyway, specify it by name",
         best.name, best.revision, last.name
     )
 }

@@ -22,14 +22,19 @@ const NEWEST: EtcdVersion = EtcdVersion { major: 3, minor: 8 };
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum VersionProblem {
-    #[error("--etcd-version {found:?} is not a version from {OLDEST} to {NEWEST}, such as 3.6")]
+    #[error(
+        "--etcd-version {found:?} is not supported; expected a version from {OLDEST} to \
+     {NEWEST}, such as 3.6"
+    )]
     Unknown { found: String },
     #[error(
-        "the snapshot is of etcd {found:?}, which this program does not know: use a newer etcd-lifeboat"
+        "the snapshot is from etcd {found:?}, which this release does not support; use a \
+         newer etcd-lifeboat"
     )]
     UnknownData { found: String },
     #[error(
-        "the snapshot is of etcd {needed}: etcd {wanted} does not start from it; use etcd {needed}, or a snapshot that an etcd {wanted} made"
+        "the snapshot is from etcd {needed}, and etcd {wanted} cannot start from it; use \
+         etcd {needed} or a snapshot taken with etcd {wanted}"
     )]
     TooOld {
         wanted: EtcdVersion,

@@ -55,21 +55,26 @@ pub struct Misfits {
 pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
     let mut misfits = Misfits::default();
     for (what, of_node, of_backup) in [
-        ("of the cluster", &node.ca, &backup.ca),
-        ("of etcd", &node.etcd_ca, &backup.etcd_ca),
+        ("cluster", &node.ca, &backup.ca),
+        ("etcd", &node.etcd_ca, &backup.etcd_ca),
     ] {
         match (of_node, of_backup) {
             (Sign::Is(one), Sign::Is(other)) if one.trim_ascii() != other.trim_ascii() => {
                 misfits.refusals.push(format!(
-                    "the certificate authority {what} differs from the one in the backup: the backup is of another cluster, or this node has new certificates; in the second case unpack those of the backup first"
+                    "this node's {what} CA certificate differs from the one in the backup: \
+                     either the backup is from a different cluster, or this node's \
+                     certificates were regenerated; if they were, extract the original \
+                     certificates from the backup first"
                 ));
             }
             (Sign::Is(_), Sign::Is(_)) | (Sign::NotUsed, _) => {}
             (Sign::Missing(path), _) => misfits.refusals.push(format!(
-                "{path}, the certificate authority {what}, is missing on this node or cannot be read: unpack the control-plane files of the backup first"
+                "the {what} CA certificate {path} is missing or unreadable on this node; \
+                 extract the backup's control-plane archive first"
             )),
             (Sign::Is(_), _) => misfits.warnings.push(format!(
-                "the backup has no certificate authority {what}: whether it is of this cluster is not checked"
+                "the backup does not include the {what} CA certificate, so it cannot be \
+                 confirmed to belong to this cluster"
             )),
         }
     }
@@ -78,22 +83,31 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
         && one.trim_ascii() != other.trim_ascii()
     {
         misfits.warnings.push(
-            "the key for tokens of service accounts (sa.pub) differs from the one in the backup: tokens of service accounts from the time of the backup are not valid any more".into(),
+            "the service account key (sa.pub) differs from the one in the backup, so \
+             service account tokens issued before the backup are no longer valid"
+                .into(),
         );
     }
     match (minor(node), minor(backup)) {
-        (Some(one), Some(other)) if one != other => misfits.refusals.push(match node.version_file {
-            Some(file) => format!(
-                "the data of this node is of version {one}, but that of the backup is of {other}: install that version first, and put {file} from the archive of the backup in its place"
-            ),
-            None => format!(
-                "the API server of this node is {one}, but that of the backup was {other}: install the version of the backup first; its manifests are in the backup"
-            ),
-        }),
+        (Some(one), Some(other)) if one != other => {
+            misfits.refusals.push(match node.version_file {
+                Some(file) => format!(
+                    "this node's data is from version {one}, but the backup is from version \
+                 {other}; install that version first, and restore {file} from the backup's \
+                 control-plane archive"
+                ),
+                None => format!(
+                    "this node's API server is version {one}, but the backup was taken with \
+                 {other}; reinstall that version first (its manifests are in the backup)"
+                ),
+            })
+        }
         (Some(_), Some(_)) => {}
         _ if !node.has_api_server => {}
         _ => misfits.warnings.push(
-            "the version of the API server is unknown for this node or for the backup: it must be the same minor version".into(),
+            "cannot determine the API server version of this node or of the backup; make \
+             sure that the minor versions match"
+                .into(),
         ),
     }
     compare_uid(node, backup, &mut misfits);
@@ -110,16 +124,18 @@ fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits
         return;
     }
     let differs = format!(
-        "the namespace kube-system has the uid {other} in the backup, but {one} in the data of this node"
+        "the kube-system namespace has UID {other} in the backup but {one} in this node's data"
     );
     // The API server makes a new one when etcd begins again with nothing.
     let began_again = node.revision < backup.revision;
     match began_again {
         true => misfits.warnings.push(format!(
-            "{differs}: etcd of this node started empty"
+            "{differs}, which indicates that etcd on this node started empty"
         )),
         false => misfits.refusals.push(format!(
-            "{differs}: the backup is of another cluster. Only if etcd of this node started empty, or from a wrong backup: stand this node down, move its old member out of the data directory, and restore again"
+            "{differs}, so the backup is from a different cluster. If, and only if, etcd on \
+             this node started empty or from the wrong backup, fence this node, move the \
+             old member out of the data directory, and retry the restore"
         )),
     }
 }
@@ -152,16 +168,16 @@ pub fn above_quota(db_bytes: u64, flag: Option<&str>) -> Quota {
         return Quota::Fits;
     };
     let sizes = format!(
-        "the database has {db_bytes} bytes, and the quota of etcd on this node is {quota} bytes"
+        "the database size is {db_bytes} bytes and the etcd quota on this node is {quota} bytes"
     );
     if db_bytes >= quota {
         return Quota::Above(format!(
-            "{sizes}: etcd would refuse every write. Raise --quota-backend-bytes first"
+            "{sizes}, so etcd would reject all writes; increase --quota-backend-bytes first"
         ));
     }
     if crate::space::is_nearly_full(db_bytes, quota) {
         Quota::NearlyFull(format!(
-            "{sizes}: raise --quota-backend-bytes, or defragment etcd soon after the restore"
+            "{sizes}; increase --quota-backend-bytes, or defragment etcd soon after the restore"
         ))
     } else {
         Quota::Fits
@@ -173,14 +189,16 @@ pub fn above_quota(db_bytes: u64, flag: Option<&str>) -> Quota {
 #[must_use]
 pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
     let reason = if db_bytes >= DEFAULT_QUOTA_BYTES / 10 * 9 {
-        "the default is 2 GiB".to_string()
+        "the default quota is 2 GiB".to_string()
     } else if had_no_space {
-        "the old cluster had reached its quota (alarm NOSPACE)".into()
+        "the previous cluster had reached its quota (NOSPACE alarm)".into()
     } else {
         return None;
     };
     Some(format!(
-        "the database has {db_bytes} bytes, and etcd refuses every write above its quota; {reason}: start etcd with a larger one, such as {}, and run `etcdctl defrag` soon",
+        "the database size is {db_bytes} bytes and {reason}; etcd rejects all writes once \
+         it exceeds its quota, so start it with a larger one, such as {}, and run `etcdctl \
+         defrag` soon afterward",
         ShellCommand::fragment().option(
             "--quota-backend-bytes=",
             db_bytes.saturating_mul(2).max(4 * DEFAULT_QUOTA_BYTES)
@@ -211,17 +229,20 @@ fn compare_encryption(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut 
                     continue;
                 }
                 let missing = format!(
-                    "the encryption key {name:?} of {} for {} is missing in the EncryptionConfiguration of this node",
+                    "the {} encryption key {name:?} for {} is missing from this node's \
+                     EncryptionConfiguration",
                     provider.provider,
                     encrypted.resources.join(", ")
                 );
                 // The first one encrypted what was written last.
                 match (place, number) {
                     (0, 0) => misfits.refusals.push(format!(
-                        "{missing}: the API server could not read these objects; the file is in the backup"
+                        "{missing}, so the API server would be unable to read those \
+                         objects; the original file is in the backup"
                     )),
                     _ => misfits.warnings.push(format!(
-                        "{missing}: the API server cannot read objects that were encrypted with it"
+                        "{missing}, so the API server cannot read any objects encrypted \
+                         with that key"
                     )),
                 }
             }

@@ -14,18 +14,19 @@ pub enum ClusterProblem {
         url: String,
         problem: &'static str,
     },
-    #[error("--initial-cluster: {part:?} has no URL, expected NAME=URL")]
+    #[error("--initial-cluster: {part:?} has no URL; expected NAME=URL")]
     NoUrl { part: String },
-    #[error("--initial-cluster names no member, expected NAME=URL, with commas between several")]
+    #[error("--initial-cluster is empty; expected a comma-separated list of NAME=URL pairs")]
     Empty,
     #[error(
-        "--name {name}: --initial-cluster names no member of this name, but {}", .names.join(", ")
+        "--name {name} does not match any member in --initial-cluster ({})", .names.join(", ")
     )]
     NameMissing { name: String, names: Vec<String> },
-    #[error("--initial-cluster has the URL {url} twice: each member needs URLs of its own")]
+    #[error("--initial-cluster lists the URL {url} twice; peer URLs must be unique")]
     DuplicateUrl { url: String },
     #[error(
-        "--initial-advertise-peer-urls has {}, but --initial-cluster has {} for {name}: both must be the same",
+        "--initial-advertise-peer-urls is {}, but --initial-cluster lists {} for {name}; \
+         the two must match",
         .advertised.join(","),
         .listed.join(",")
     )]
@@ -60,26 +61,28 @@ fn peer_url(flag: &'static str, text: &str) -> Result<String, ClusterProblem> {
     };
     let (scheme, rest) = text
         .split_once("://")
-        .ok_or_else(|| refused("has no scheme, expected one such as https://10.0.0.1:2380"))?;
+        .ok_or_else(|| refused("has no scheme; expected a URL such as https://10.0.0.1:2380"))?;
     let scheme = scheme.to_ascii_lowercase();
     // Other characters would be escaped by etcd, and the ids of members follow from the escaped text.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/[]@?#%+=,".contains(&byte);
     if !rest.bytes().all(is_plain) {
-        return Err(refused("has a character that a URL cannot have"));
+        return Err(refused("contains an invalid character"));
     }
     match scheme.as_str() {
         "http" | "https" => {
             let (host, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
             if !path.is_empty() {
-                return Err(refused("has a path, expected only a host and a port"));
+                return Err(refused(
+                    "must not contain a path; expected only a host and port",
+                ));
             }
             if !is_host_and_port(host) {
-                return Err(refused("does not have the form host:port"));
+                return Err(refused("is not in host:port format"));
             }
         }
         "unix" | "unixs" if !rest.is_empty() => {}
         "unix" | "unixs" => return Err(refused("has no address")),
-        _ => return Err(refused("does not begin with http, https, unix or unixs")),
+        _ => return Err(refused("must use the http, https, unix or unixs scheme")),
     }
     Ok(format!("{scheme}://{rest}"))
 }

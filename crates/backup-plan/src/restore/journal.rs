@@ -62,17 +62,17 @@ impl Step {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Step::Build => "to build and prove the new member",
-            Step::Stop => "to stop the control plane of this node",
+            Step::Build => "to build and verify the new member",
+            Step::Stop => "to stop this node's control plane",
             Step::MoveAside => "to move the old member aside",
             Step::Compare => "to compare the old data with the backup",
             Step::Rebuild => "to build the new member from the old one",
-            Step::Place => "to put the new member in its place",
+            Step::Place => "to move the new member into place",
             Step::AddMember => "to add this member to the cluster",
             Step::StartEtcd => "to start etcd",
-            Step::Promote => "to give this member its vote",
+            Step::Promote => "to promote this member to a voting member",
             Step::StartApiServer => "to start the API server",
-            Step::Continue => "to start the controller manager and the scheduler",
+            Step::Continue => "to start the controller manager and scheduler",
             Step::Done => "nothing",
         }
     }
@@ -256,12 +256,16 @@ impl Stopped {
 #[non_exhaustive]
 pub enum JournalError {
     #[error(
-        "it is damaged: {0}. Move it to another directory, and run `etcd-lifeboat cluster-restore` to see the state of this node"
+        "the file is corrupt: {0}. Move it to another directory, then run `etcd-lifeboat \
+         cluster-restore` to check the state of this node"
     )]
     Json(#[from] serde_json::Error),
-    #[error("its version is {found}, expected {VERSION}: use the etcd-lifeboat that wrote it")]
+    #[error(
+        "expected format version {VERSION}, found {found}; use the etcd-lifeboat release that \
+     wrote it"
+    )]
     Version { found: u32 },
-    #[error("{what} is {found:?}, which this program does not write")]
+    #[error("invalid value {found:?} for {what}")]
     Value { what: &'static str, found: String },
 }
 

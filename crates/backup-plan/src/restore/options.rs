@@ -95,7 +95,7 @@ impl fmt::Display for RecoverySource {
         match self {
             Self::DatabaseAndWal => f.write_str("database + WAL"),
             Self::DatabaseAndPartialWal => f.write_str("database + readable part of the WAL"),
-            Self::Database => f.write_str("database alone"),
+            Self::Database => f.write_str("database only"),
             Self::Backup { backup } => write!(f, "backup {backup}"),
             Self::BackupAndChangeLog { backup, .. } => write!(f, "backup {backup} + change log"),
         }
@@ -168,7 +168,7 @@ pub fn data_loss(chosen: &RecoveryOption, all: &[RecoveryOption], logged: Option
     let is_credible =
         |option: &&RecoveryOption| option.is_valid() || option.source.backup().is_some();
     let known = all.iter().filter(is_credible).map(|option| option.revision);
-    let mut text = format!("every change after revision {revision}");
+    let mut text = format!("all changes after revision {revision}");
     let known = known.chain([logged]).flatten().max();
     let known = known.filter(|known| *known > revision);
     let of_member = all.iter().flat_map(|one| [one.revision, one.unreplayed_to]);
@@ -181,7 +181,7 @@ pub fn data_loss(chosen: &RecoveryOption, all: &[RecoveryOption], logged: Option
         text += &format!("; the member's own files suggest changes up to revision {possible}");
     }
     if known.or(possible).is_none() {
-        text += "; whether there were any is unknown";
+        text += ", if any";
     }
     text
 }

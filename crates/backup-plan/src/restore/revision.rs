@@ -53,11 +53,13 @@ pub struct Target {
 #[non_exhaustive]
 pub enum RevisionProblem {
     #[error(
-        "revision {from} + {by} is higher than {HIGHEST}, the highest revision of a restore: use a smaller number"
+        "revision {from} + {by} exceeds {HIGHEST}, the maximum revision for a restore; use \
+         a smaller bump"
     )]
     Overflow { from: i64, by: i64 },
     #[error(
-        "the cluster would begin at revision {target}, but the snapshot is already at revision {current}: use at least {}",
+        "the cluster would start at revision {target}, but the snapshot is already at \
+         revision {current}; use at least {}",
         ShellCommand::fragment().option("--bump-revision", .current.saturating_sub(*.last_record).saturating_add(1))
     )]
     Falls {
@@ -81,10 +83,10 @@ pub fn target(
         Bump::By(by) => (
             last_record,
             by,
-            format!("{by} above the last record, {last_record}"),
+            format!("{by} above the last stored revision ({last_record})"),
             Vec::new(),
         ),
-        Bump::To(revision) => (0, revision, "as ordered".into(), Vec::new()),
+        Bump::To(revision) => (0, revision, "as requested".into(), Vec::new()),
         Bump::Auto => auto(current, evidence, now),
     };
     let revision = from
@@ -112,7 +114,7 @@ fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, Strin
     for found in evidence {
         if !(0..=HIGHEST).contains(&found.revision) {
             warnings.push(format!(
-                "{}: revision {} is not possible; it is ignored",
+                "{}: ignoring invalid revision {}",
                 found.from, found.revision
             ));
             continue;
@@ -126,7 +128,10 @@ fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, Strin
     // Since the newest evidence, the cluster may have gone on.
     let age_s = newest.map_or(0, |at| now.duration_since(at).as_secs());
     let by = age_s.saturating_mul(PER_SECOND).max(MARGIN);
-    let reason = format!("{by} above revision {} of {}", highest.0, highest.1);
+    let reason = format!(
+        "{by} above the highest known revision ({}, from {})",
+        highest.0, highest.1
+    );
     (highest.0, by, reason, warnings)
 }
 

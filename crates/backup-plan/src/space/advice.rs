@@ -10,42 +10,46 @@ const ADVICE: [(&str, &str); 19] = [
     ("kyverno.io/clusterbackgroundscanreports", KYVERNO),
     (
         "aquasecurity.github.io/",
-        "reports of Trivy: delete them, they come back. Turn off those that you do not read",
+        "delete these Trivy reports (they are regenerated), and disable the ones you do not use",
     ),
     (
         "cert-manager.io/certificaterequests",
-        "delete the finished ones. Do two Certificates name the same Secret? Then delete one of them",
+        "delete the completed requests; if two Certificates use the same Secret, delete one of them",
     ),
     ("events", EVENTS),
     ("events.k8s.io/", EVENTS),
     (
         "argoproj.io/workflows",
-        "delete those that succeeded. Their history goes, and volumes that they still have. Set a ttlStrategy",
+        "delete succeeded workflows (this also deletes their history and remaining \
+         volumes), and set a ttlStrategy",
     ),
     (
         "secrets",
-        "are they releases of Helm? Delete all but the newest and the deployed one, and set --history-max",
+        "if these are Helm releases, delete all but the latest and the deployed revision, \
+         and set --history-max",
     ),
     (
         "jobs",
-        "delete the finished ones, and set ttlSecondsAfterFinished",
+        "delete finished Jobs and set ttlSecondsAfterFinished",
     ),
     (
         "batch/jobs",
-        "delete the finished ones, and set ttlSecondsAfterFinished",
+        "delete finished Jobs and set ttlSecondsAfterFinished",
     ),
     ("pods", LATER),
     ("namespaces", LATER),
     ("persistentvolumeclaims", LATER),
-    ("persistentvolumes", "do not delete them"),
+    ("persistentvolumes", "do not delete these"),
     (
         "apiextensions.k8s.io/",
-        "do not delete them: all their objects would go",
+        "do not delete these; deleting a CRD deletes all of its custom resources",
     ),
 ];
-const KYVERNO: &str = "reports of Kyverno: turn them off, and delete them. They come back";
-const EVENTS: &str = "delete them: they expire anyway. With a shorter --event-ttl of the API server, there are fewer";
-const LATER: &str = "they cannot be deleted while etcd is full";
+const KYVERNO: &str =
+    "disable Kyverno reporting and delete these reports (they can be regenerated)";
+const EVENTS: &str =
+    "delete these Events (they expire anyway); lower the API server's --event-ttl to retain fewer";
+const LATER: &str = "cannot be deleted while etcd is full";
 
 /// What to do about objects that fill etcd, if it is known.
 #[must_use]
@@ -61,5 +65,8 @@ pub fn advice(resource: &str) -> Option<&'static str> {
 /// What to do about objects that will fill etcd.
 pub(super) fn remedy(resource: &str) -> &'static str {
     let known = advice(resource).filter(|advice| *advice != LATER);
-    known.unwrap_or("`etcd-lifeboat top` shows who writes them: limit this program, or delete what you do not need")
+    known.unwrap_or(
+        "run `etcd-lifeboat top` to see which client writes them, then throttle that client or \
+     delete the objects you do not need",
+    )
 }

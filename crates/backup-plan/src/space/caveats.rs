@@ -6,7 +6,10 @@ use crate::platform::Platform;
 
 /// RKE2 probes `/health?serializable=true` without `exclude=NOSPACE` (rancher/rke2:
 /// `pkg/podtemplate/spec.go`). The probes run every 10 s, so these settings allow an hour.
-pub(super) const RKE2_PROBES: &str = "RKE2 restarts etcd repeatedly while the NOSPACE alarm is active. If etcd is full and its members do not stay up, add `control-plane-probe-configuration: [etcd-liveness-failure-threshold=360, etcd-startup-failure-threshold=360]` to /etc/rancher/rke2/config.yaml and restart rke2-server, on one server after another";
+pub(super) const RKE2_PROBES: &str = "RKE2 restarts etcd repeatedly while the NOSPACE alarm is active. If etcd is full and its \
+ members keep restarting, add `control-plane-probe-configuration: \
+ [etcd-liveness-failure-threshold=360, etcd-startup-failure-threshold=360]` to \
+ /etc/rancher/rke2/config.yaml and restart rke2-server, one server at a time";
 
 /// The caveats of these steps, each without its final full stop.
 #[must_use]
@@ -31,19 +34,23 @@ pub fn caveats(facts: &Facts, steps: &[Step]) -> Vec<String> {
     let mut caveats = Vec::new();
     if !unmonitored.is_empty() {
         caveats.push(format!(
-            "Snapshot readers cannot be detected on {}. Make sure that no other backup tool is running there: a defragmentation waits for it, and the member does not answer in the meantime",
+            "Cannot detect snapshots in progress on {}. Make sure that no other backup tool \
+             is running there: defragmentation waits for a snapshot to finish, and the \
+             member is unresponsive in the meantime",
             unmonitored.join(", ")
         ));
     }
     if !assumed.is_empty() {
         caveats.push(format!(
-            "The quota of {} cannot be read, and is assumed to equal that of the local member. If it differs, pass --quota BYTES",
+            "Cannot read the quota of {}; assuming that it matches the local member's. If \
+             it differs, pass --quota BYTES",
             assumed.join(", ")
         ));
     }
     if !unreachable.is_empty() {
         caveats.push(format!(
-            "This command covers only the local member. Run it on the nodes of {} as well, on one node at a time",
+            "This command covers only the local member. Also run it locally for {}, one \
+             node at a time",
             unreachable.join(", ")
         ));
     }

@@ -79,13 +79,18 @@ const GROUPS: [Group; 5] = [
 #[non_exhaustive]
 pub enum Stays {
     #[error(
-        "{0}: etcd refuses to delete them while it is full. Delete them when it takes writes again"
+        "{0}: cannot be deleted while etcd is full; delete them once etcd accepts writes again"
     )]
     Later(String),
-    #[error("{0}: this command never deletes them, because the cluster or its data would be lost")]
+    #[error(
+        "{0}: refusing to delete these, because doing so would destroy the cluster or its data"
+    )]
     Never(String),
     #[error(
-        "{0}: this command does not know what is lost with them, so it does not delete all of them. If you mean a report, add its API group, as in policyreports.wgpolicyk8s.io. Otherwise delete those that you do not need with kubectl: while etcd is full, this works for objects without finalizers"
+        "{0}: refusing to delete these in bulk, because they are not known to be safe to \
+         delete. If they are reports, include the API group, as in \
+         policyreports.wgpolicyk8s.io. Otherwise, use kubectl to delete the ones you do not \
+         need; objects without finalizers can be deleted even while etcd is full"
     )]
     Unknown(String),
 }

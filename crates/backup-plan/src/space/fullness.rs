@@ -11,12 +11,13 @@ use jiff::Timestamp;
 pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Option<String> {
     let space = space?;
     if space.full {
-        return Some("etcd is full and refuses every write: run `etcd-lifeboat space`".into());
+        return Some("etcd is full and is rejecting all writes; run `etcd-lifeboat space`".into());
     }
     let quota = space.quota_bytes?;
     let nearly_full = is_nearly_full(bytes, quota).then(|| {
         format!(
-            "etcd is nearly full: it has {} of its quota of {}. A full etcd refuses every write. Run `etcd-lifeboat space`",
+            "etcd is nearly full: it is using {} of its {} quota and will reject all writes \
+             when it reaches the limit. Run `etcd-lifeboat space`",
             size(bytes),
             size(quota)
         )
@@ -32,7 +33,7 @@ pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Optio
 fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
     let within = match days_until(forecast.full_at, now) {
         0 => "within a day".into(),
-        1 => "in a day".into(),
+        1 => "in 1 day".into(),
         days => format!("in {days} days"),
     };
     let writer = forecast.writer.as_ref();
@@ -46,7 +47,8 @@ fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
         .flat_map(char::to_uppercase)
         .collect();
     format!(
-        "etcd is full {within}, and refuses every write then: {} {}{writer}, +{} a day. {capital}{}",
+        "etcd is projected to reach its quota {within} and will then reject all writes. \
+         Main source of growth: {} {}{writer}, +{} per day. {capital}{}",
         forecast.objects,
         one_line(&forecast.resource),
         size(forecast.bytes_per_day),
@@ -66,16 +68,16 @@ pub fn fullness(bytes: u64, space: Option<&SpaceRecord>) -> String {
     let quota = space.and_then(|space| space.quota_bytes);
     let is_smallest = space.is_some_and(|space| space.unknown_quotas == 0);
     let quota = match quota {
-        None => ". Its quota is unknown".into(),
-        Some(u64::MAX) if is_smallest => ", and has no quota".into(),
-        Some(u64::MAX) => ". Its quota is unknown".into(),
-        Some(quota) if is_smallest => format!(" of its quota of {}", size(quota)),
-        Some(quota) => format!(" of its quota of at most {}", size(quota)),
+        None => " (quota unknown)".into(),
+        Some(u64::MAX) if is_smallest => " (no quota)".into(),
+        Some(u64::MAX) => " (quota unknown)".into(),
+        Some(quota) if is_smallest => format!(" (quota: {})", size(quota)),
+        Some(quota) => format!(" (quota: at most {})", size(quota)),
     };
     let left = space.map(|space| size(space.defragmented_bytes));
-    let left = left.map(|left| format!(". A defragmentation would leave {left}"));
+    let left = left.map(|left| format!(". After defragmentation, it would be {left}"));
     format!(
-        "The database has {}{quota}{}",
+        "The database size is {}{quota}{}",
         size(bytes),
         left.unwrap_or_default()
     )

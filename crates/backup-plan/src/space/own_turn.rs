@@ -33,23 +33,30 @@ pub enum Obstacle {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(
-        "it is unknown whether a client is reading a snapshot, which would stall the member: its metrics cannot be read, or it runs etcd 3.6.0 to 3.6.5, which does not count all snapshots. Update etcd, or run `etcd-lifeboat space --free`"
+        "cannot determine whether a client is streaming a snapshot, which would stall the \
+         member: either its metrics are unavailable, or it runs etcd 3.6.0 to 3.6.5, which \
+         does not count all snapshots. Upgrade etcd, or run `etcd-lifeboat space --free`"
     )]
     Unmonitored,
     #[error(
-        "the other members accept clients only on their own nodes, so their state is unknown. Run `etcd-lifeboat space --free` on one node after another"
+        "the other members accept only local client connections, so their state is unknown. \
+         Run `etcd-lifeboat space --free` on each node, one at a time"
     )]
     LoopbackOnly,
     #[error(
-        "it could stand still for {longest_s} s, and a server allows {MAX_PAUSE_S} s. Do it at a quiet moment yourself: etcdctl defrag"
+        "the member could be unresponsive for {longest_s} s, but automatic defragmentation \
+         allows at most {MAX_PAUSE_S} s. Defragment it manually during a quiet period: \
+         etcdctl defrag"
     )]
     TooLong { longest_s: u64 },
     #[error(
-        "the new file needs {}, and a part of its disk must stay free, or the disk is not visible here. Free some space on the disk of etcd", size(*.needed_bytes)
+        "the new database file needs {} plus a reserve, and etcd's disk either has too \
+         little free space or is not visible to this process. Free up space on that disk", size(*.needed_bytes)
     )]
     LittleRoom { needed_bytes: u64 },
     #[error(
-        "etcd {version} can damage its data if a member gets a snapshot meanwhile. Update etcd to the newest patch release"
+        "etcd {version} can corrupt its data if a member receives a snapshot during \
+         defragmentation. Upgrade etcd to the latest patch release"
     )]
     OldVersion { version: String },
 }

@@ -21,57 +21,71 @@ pub struct Limits {
 #[non_exhaustive]
 pub enum Refusal {
     #[error(
-        "the cluster has no quorum: start the members that are down first. If they are lost: etcd-lifeboat cluster-restore"
+        "the cluster has no quorum. Start the stopped members first; if they cannot be \
+         recovered, run `etcd-lifeboat cluster-restore`"
     )]
     NoQuorum,
     #[error(
-        "member {member} has the alarm CORRUPT: its data differs from that of the others. Replace this member first: remove it, and let it join again with an empty data directory"
+        "member {member} has a CORRUPT alarm: its data differs from the other members' \
+         data. Replace it first by removing it and rejoining it with an empty data directory"
     )]
     Corrupt { member: String },
-    #[error("member {member} does not answer: {problem}. Start it, or remove it from the cluster")]
+    #[error("member {member} is not responding: {problem}. Start it or remove it from the cluster")]
     Away { member: String, problem: String },
     #[error(
         "member {member} is not running: {problem}. It is probably restarting, so do not remove it. {RKE2_PROBES}"
     )]
     Restarting { member: String, problem: String },
     #[error(
-        "member {member} is not running: {problem}. Start it, or wait for the kubelet to do so"
+        "member {member} is not running: {problem}. Start it, or wait for the kubelet to restart it"
     )]
     Stopped { member: String, problem: String },
     #[error(
-        "member {member} has the NOSPACE alarm and accepts clients only on its own node. Run the same command on that node next"
+        "member {member} has a NOSPACE alarm and accepts only local client connections. Run \
+         the same command on its node next"
     )]
     AlarmElsewhere { member: String },
     #[error(
-        "member {member} does not answer: {problem}. It may only be busy, so do not remove it. Look at its disk, its log and its network"
+        "member {member} is not responding: {problem}. It may just be busy, so do not \
+         remove it. Check its disk, logs and network"
     )]
     Silent { member: String, problem: String },
     #[error(
-        "member {member} cannot be asked from here: {problem}. It may be healthy, so do not remove it. Start it with an address that leads to it from this machine: --advertise-client-urls"
+        "member {member} cannot be queried from this machine: {problem}. It may be healthy, \
+         so do not remove it. Restart it with --advertise-client-urls set to an address \
+         that this machine can reach"
     )]
     Elsewhere { member: String, problem: String },
     #[error(
-        "member {member} does not have all changes of the others yet: wait until it has them. If that takes minutes, look at its disk and its network"
+        "member {member} is lagging behind the other members. Wait for it to catch up; if \
+         that takes more than a few minutes, check its disk and network"
     )]
     Behind { member: String },
-    #[error("member {member} has no vote yet: wait until it has joined, or remove it")]
+    #[error("member {member} is still a learner; wait until it is promoted, or remove it")]
     Learner { member: String },
-    #[error("member {member} is being defragmented: wait for its end")]
+    #[error("member {member} is being defragmented; wait for that to finish")]
     Defragments { member: String },
     #[error(
-        "member {member} runs etcd {version}, which can lose data in a crash or refuses to delete objects when it is full. Update all members to the newest patch release first: etcd starts also when it is full"
+        "member {member} runs etcd {version}, which can lose data in a crash or reject \
+         deletions when full. Upgrade all members to the latest patch release first; etcd \
+         can be restarted even when it is full"
     )]
     OldVersion { member: String, version: String },
     #[error(
-        "OpenShift defragments etcd itself. Look at its operator: oc get clusteroperator etcd. This command does it only when etcd refuses writes, or if the condition DefragControllerDisabled of etcd/cluster is True"
+        "OpenShift defragments etcd automatically; check its operator with `oc get \
+         clusteroperator etcd`. This command defragments only if etcd is rejecting writes \
+         or the DefragControllerDisabled condition on etcd/cluster is True"
     )]
     OpenShift,
     #[error(
-        "the quota of member {member} is unknown, because its metrics cannot be read. Say it as its flag --quota-backend-bytes has it, and 2147483648 if it has none: --quota BYTES"
+        "cannot determine the quota of member {member}, because its metrics are \
+         unavailable. Pass --quota BYTES with the value of its --quota-backend-bytes flag, \
+         or 2147483648 if that flag is not set"
     )]
     UnknownQuota { member: String },
     #[error(
-        "the disk of member {member} has {} free, and a defragmentation needs {} for the new file: free some space there", size(*.free_bytes), size(*.needed_bytes)
+        "member {member} has {} of free disk space, but defragmentation needs {} for the \
+         new database file; free up space on that disk", size(*.free_bytes), size(*.needed_bytes)
     )]
     DiskFull {
         member: String,
@@ -79,7 +93,10 @@ pub enum Refusal {
         needed_bytes: u64,
     },
     #[error(
-        "member {member} runs etcd {version}, which crashes if its disk becomes full in a defragmentation, and its disk is not visible here. Look there with df: it needs {} of free space. If all members have so much, say it: --disks-have-room", size(*.needed_bytes)
+        "member {member} runs etcd {version}, which crashes if the disk fills up during \
+         defragmentation, and its free space cannot be checked from here. Use df on that \
+         node to confirm that at least {} is free. If every member has enough space, pass \
+         --disks-have-room", size(*.needed_bytes)
     )]
     UnknownDisk {
         member: String,
@@ -87,7 +104,8 @@ pub enum Refusal {
         needed_bytes: u64,
     },
     #[error(
-        "member {member} could stand still for {longest_s} s, and {allowed_s} s are allowed. If your applications can wait for so long, allow it: {}", ShellCommand::fragment().option("--max-pause", .longest_s)
+        "member {member} could be unresponsive for {longest_s} s, which exceeds the limit \
+         of {allowed_s} s. If your applications can tolerate that pause, pass {}", ShellCommand::fragment().option("--max-pause", .longest_s)
     )]
     TooLong {
         member: String,
@@ -95,7 +113,9 @@ pub enum Refusal {
         allowed_s: u64,
     },
     #[error(
-        "the objects themselves fill etcd: {} without any old version, and the quota of member {member} is {}. Delete what you do not need, and run this command again: etcd deletes also when it is full. Or raise the quota of all members", size(*.live_bytes), size(*.quota_bytes)
+        "etcd is full of live data: {} would remain after compaction, and the quota of \
+         member {member} is {}. Delete objects that you do not need (deletions work even \
+         when etcd is full) and run this command again, or increase the quota on all members", size(*.live_bytes), size(*.quota_bytes)
     )]
     LiveData {
         member: String,
@@ -103,7 +123,10 @@ pub enum Refusal {
         quota_bytes: u64,
     },
     #[error(
-        "member {member} still has {} of its quota of {} after the defragmentation, so the alarm stays. Delete what you do not need, and run this command again: etcd deletes also when it is full. Or raise the quota of all members", size(*.size_bytes), size(*.quota_bytes)
+        "member {member} still uses {} of its {} quota after defragmentation, so the \
+         NOSPACE alarm remains active. Delete objects that you do not need (deletions work \
+         even when etcd is full) and run this command again, or increase the quota on all \
+         members", size(*.size_bytes), size(*.quota_bytes)
     )]
     StillFull {
         member: String,

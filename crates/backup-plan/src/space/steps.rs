@@ -133,11 +133,14 @@ impl Step {
     #[must_use]
     pub fn text(&self) -> String {
         match self {
-            Step::BackUp => "make a proven backup, unless the newest one has all changes".into(),
-            Step::Compact => "compact: remove the old versions that the backup has".into(),
+            Step::BackUp => "take a verified backup, unless the latest one is up to date".into(),
+            Step::Compact => {
+                "compact the old revisions, which remain available in the backup".into()
+            }
             Step::MoveLeader { member, .. } => {
                 format!(
-                    "make {member} the leader, so that the clients of other members keep their leases"
+                    "transfer leadership to {member}, so that clients of the other members \
+                     keep their leases"
                 )
             }
             Step::Defragment {
@@ -147,19 +150,21 @@ impl Step {
                 ..
             } => {
                 let who = match stops_all {
-                    true => "all of etcd",
+                    true => "the whole cluster",
                     false => "this member",
                 };
                 let time = match usual_s == longest_s {
                     true => format!("about {usual_s} s"),
                     false => format!("about {usual_s} s, or {longest_s} s on a busy machine"),
                 };
-                format!("defragment {member}: {who} does not answer for {time}")
+                format!("defragment {member}: {who} will be unresponsive for {time}")
             }
             Step::ClearAlarm => {
-                "clear the alarm, if each database is below 90 % of its quota".into()
+                "disarm the NOSPACE alarm if every database is below 90% of its quota".into()
             }
-            Step::TryWrite => "try a write, and look for the alarm again a minute later".into(),
+            Step::TryWrite => {
+                "test a write, then check a minute later that the alarm has not returned".into()
+            }
         }
     }
 }

@@ -18,7 +18,8 @@ pub struct Window {
 /// The text is no window.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a part of a day with at least half an hour: write its beginning and its end, for example 02:00-05:00"
+    "{0:?} is not a valid maintenance window; expected start and end times at least 30 \
+     minutes apart, such as 02:00-05:00"
 )]
 pub struct NotAWindow(String);
 

@@ -9,23 +9,27 @@ const UNKNOWN_MEMBER: &str = "0";
 pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
     facts.corrupt_alarms.first()?;
     let mut text = String::from(
-        "etcd has a quorum, but it has a CORRUPT alarm and refuses all writes. Backups made during the alarm cannot be restored.",
+        "etcd has quorum, but a CORRUPT alarm is active and all writes are rejected. \
+         Backups taken while the alarm is active cannot be restored.",
     );
     let has_left = |one: &&CorruptAlarm| one.member.is_none() && one.member_id != UNKNOWN_MEMBER;
     let (left, current): (Vec<_>, Vec<_>) = facts.corrupt_alarms.iter().partition(has_left);
     for CorruptAlarm { member_id, .. } in left {
         text += &format!(
-            " The alarm names member {member_id}, which has left the cluster, so nothing has to be replaced for it."
+            " The alarm refers to member {member_id}, which is no longer in the cluster and \
+             does not need to be replaced."
         );
     }
     let mut next = Vec::new();
     if !current.is_empty() {
         if current.iter().any(|alarm| alarm.is_only_member) {
-            text += " The data of the only member is corrupt, so restore a backup from before the alarm.";
+            text += " The only member's data is corrupt, so restore a backup taken before the alarm \
+             was raised.";
             return Some(advice(text, restore(&[])));
         }
         if let [other] = facts.peers.as_slice() {
-            text += " Two members have no majority that could tell which one is right, so restore a backup from before the alarm.";
+            text += " With only two members, there is no majority to determine which one is \
+             correct, so restore a backup taken before the alarm was raised.";
             return Some(advice(text, restore(&[&other.name])));
         }
         text += &how_to_replace(facts, &current);
@@ -35,9 +39,9 @@ pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
             "on each node whose hash differs from the majority's: {}",
             ours::stand_down()
         ));
-        next.push(format!("then there: {}", ours::join()));
+        next.push(format!("then, on the same node: {}", ours::join()));
     }
-    text += " etcd never clears the alarm by itself, so disarm it as the last step.";
+    text += " etcd never clears the alarm automatically, so disarm it as the last step.";
     next.push(facts.etcdctl.clone().literal("alarm disarm").into());
     Some(advice(text, next))
 }
@@ -50,17 +54,20 @@ fn how_to_replace(facts: &NodeFacts, alarms: &[&CorruptAlarm]) -> String {
         .filter_map(|one| one.member.as_deref())
         .collect();
     let mut text = match suspects.join(", ") {
-        none if none.is_empty() => " etcd could not tell which member has diverged.".into(),
+        none if none.is_empty() => " etcd could not determine which member has diverged.".into(),
         suspects => format!(
-            " etcd reports that {suspects} has diverged, but it can name a healthy member if the leader is corrupt."
+            " etcd reports divergence on {suspects}, but it may blame a healthy member if \
+             the leader is the corrupt one."
         ),
     };
-    text += " Compare the hashes, and replace only a member in the minority. It receives its data from the new leader.";
+    text += " Compare the hashes and replace only a member that is in the minority. The replacement \
+     receives its data from the new leader.";
     let working = names(facts, PeerState::Quorum).len() + 1;
     let members = facts.peers.len() + 1;
     if working - 1 <= members / 2 {
         text += &format!(
-            " Only {working} of {members} members work, so stopping one would end the quorum: start the missing members first."
+            " Only {working} of {members} members are up, so stopping one would cause a \
+             loss of quorum. Start the missing members first."
         );
     }
     text

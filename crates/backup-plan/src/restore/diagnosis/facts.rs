@@ -159,10 +159,10 @@ impl PeerState {
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
-            PeerState::Quorum => "answers, with a quorum",
-            PeerState::Answers => "answers, without a quorum",
-            PeerState::Stopped => "etcd is stopped there",
-            PeerState::Unreachable => "does not answer: off, or cut off from here",
+            PeerState::Quorum => "responding, has quorum",
+            PeerState::Answers => "responding, no quorum",
+            PeerState::Stopped => "etcd is stopped",
+            PeerState::Unreachable => "unreachable (down or partitioned from this node)",
         }
     }
 }

@@ -46,22 +46,34 @@ pub fn advise(facts: &NodeFacts) -> Advice {
     }
     if let MemberState::Quorum { learner, revision } = facts.member {
         let mut text = match revision <= EMPTY && facts.backup.is_none() {
-            true => "etcd answers on this node, and has no data. This node has no backup either, so whether something was lost is unknown. If it had data before: do not let anything write into it, bring a backup to this node, for example with `etcd-lifeboat offsite fetch`, and look again.",
-            false => "etcd answers on this node, and its cluster has a quorum. Nothing has to be restored.",
+            true => {
+                "etcd is responding on this node but is empty. There is no backup on this node \
+             to compare it with, so data loss cannot be ruled out. If etcd previously held \
+             data, prevent all writes to it, copy a backup to this node (for example with \
+             `etcd-lifeboat offsite fetch`), and run this command again."
+            }
+            false => {
+                "etcd is responding on this node and the cluster has quorum. No restore is needed."
+            }
         }
         .to_string();
         if learner {
-            text += " This member is a learner: it has no vote yet.";
+            text += " This member is a learner and cannot vote yet.";
         }
         if facts.serves_older_data
             && let Some(backup) = &facts.backup
         {
             text += &format!(
-                " Its data is older than that of the backup {}, which is of the same cluster: older data was restored here.",
+                " The current data is older than backup {} of the same cluster, so etcd was \
+                 restored to an earlier state.",
                 backup.name
             );
         }
-        text += " If objects of Kubernetes were deleted or changed by mistake, bring only them back, without a restore. On your own machine, with the kubectl plugin, `kubectl lifeboat put-back namespace/NAME` shows how. Only if all of the data is wrong: make a backup of what is there now, and stand down all nodes, this one last. Then restore an older backup here.";
+        text += " If Kubernetes objects were deleted or changed by mistake, restore only those \
+         objects rather than the whole cluster: run `kubectl lifeboat restore \
+         namespace/NAME` on your workstation to see the plan. Roll back the whole cluster \
+         only if all of its data is bad. To do so, back up the current state, fence every \
+         node (this one last), and then restore an older backup on this node.";
         return Advice {
             situation: Situation::Healthy,
             text,
@@ -72,7 +84,9 @@ pub fn advise(facts: &NodeFacts) -> Advice {
         return Advice {
             situation: Situation::Unknown,
             text: format!(
-                "etcd answers on this node, but whether its cluster has a quorum is unknown: {problem}. As long as that is so, nothing can be restored here. If etcd asks for a user, give one with --user."
+                "etcd is responding on this node, but its quorum status cannot be \
+                 determined: {problem}. A restore is not possible on this node until this \
+                 is resolved. If etcd requires authentication, pass --user."
             ),
             next: Vec::new(),
         };
@@ -82,7 +96,9 @@ pub fn advise(facts: &NodeFacts) -> Advice {
         return Advice {
             situation: Situation::MemberLost,
             text: format!(
-                "The cluster has a quorum ({} answers), but the member of this node does not work. A restore would begin a second cluster. Repair etcd here, or let this node join again with an empty member.",
+                "The cluster has quorum (reported by {}), but the etcd member on this node \
+                 is not working. A restore would create a second cluster. Repair etcd on \
+                 this node, or rejoin the cluster with an empty data directory.",
                 with_quorum.join(", ")
             ),
             next: vec![ours::join()],
@@ -91,9 +107,14 @@ pub fn advise(facts: &NodeFacts) -> Advice {
     let Some(best) = best(&facts.options) else {
         return Advice {
             situation: Situation::NothingHere,
-            text: "No quorum answers, and this node has no valid recovery option. Run this command on the other nodes, or copy a backup to this node. If you have off-site backups, the following commands download and restore one.".into(),
+            text: "No reachable member has quorum, and this node has no valid recovery option. \
+             Run this command on the other nodes, or copy a backup to this node. If you \
+             have off-site backups, use the following commands to download and restore one."
+                .into(),
             next: vec![
-                "etcd-lifeboat offsite fetch s3://BUCKET/PREFIX latest --node NODE --key FILE --to /var/lib/etcd-auto-backup".into(),
+                "etcd-lifeboat offsite fetch s3://BUCKET/PREFIX latest --node NODE \
+                 --offsite-key FILE --to /var/lib/etcd-auto-backup"
+                    .into(),
                 format!("{COMMAND} latest"),
             ],
         };
@@ -114,11 +135,16 @@ fn two_clusters(facts: &NodeFacts) -> Option<Advice> {
     (!others.is_empty()).then(|| Advice {
         situation: Situation::TwoClusters,
         text: format!(
-            "TWO CLUSTERS are at work: this node is in one, and {others} in another one. What is written into one is not in the other. After a restore, the restored one is right. This one is at revision {revision}. Stand down the nodes of the wrong one at once, and let them join the right one. If these machines were given to another cluster on purpose, all is well."
+            "SPLIT BRAIN: two clusters are running, with this node in one and {others} in \
+             the other. Writes to one are not replicated to the other. After a restore, the \
+             restored cluster is the correct one. This node's cluster is at revision \
+             {revision}. Fence the nodes of the wrong cluster immediately, then rejoin them \
+             to the correct one. If those machines were moved to another cluster on \
+             purpose, no action is needed."
         ),
         next: vec![
-            format!("on each node of the wrong cluster: {}", ours::stand_down()),
-            format!("then there, one after another: {}", ours::join()),
+            format!("on each node in the wrong cluster: {}", ours::stand_down()),
+            format!("then, on the same nodes, one at a time: {}", ours::join()),
         ],
     })
 }
@@ -141,7 +167,11 @@ fn began_again(facts: &NodeFacts) -> Option<Advice> {
     Some(Advice {
         situation: Situation::DataLost,
         text: format!(
-            "etcd answers on this node, but it is at revision {revision}, and the best proven backup is at revision {}. Revisions never fall by themselves: probably the data directory was emptied, and etcd started empty. Stand this node down at once, because controllers remove what they do not find.",
+            "etcd is responding on this node, but it is at revision {revision}, while the \
+             best verified backup is at revision {}. Revisions never decrease in normal \
+             operation, so the data directory was probably wiped and etcd started empty. \
+             Fence this node immediately, because controllers delete resources that they \
+             cannot find in etcd.",
             backup.revision
         ),
         next,

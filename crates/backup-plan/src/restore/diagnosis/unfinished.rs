@@ -15,27 +15,34 @@ pub(super) fn go_on(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
     let undo = undo(facts, unfinished);
     let if_restored = match (unfinished.operation, unfinished.way_back) {
         (Operation::Restore | Operation::RestoreFromDisk, WayBack::OldMember) => {
-            " If another node was restored meanwhile, run `etcd-lifeboat cluster-restore --stand-down` here instead, and then `--join`."
+            " If another node has been restored in the meantime, run `etcd-lifeboat \
+             cluster-restore --stand-down` on this node instead, followed by `--join`."
         }
         _ => "",
     };
     let (text, next) = match (unfinished.operation, unfinished.next) {
         _ if unfinished.is_undone => (
-            format!("A {begun} was being undone on this node, and that did not end.{if_restored}"),
+            format!(
+                "The rollback of a {begun} operation on this node did not complete.{if_restored}"
+            ),
             vec![undo],
         ),
         (Operation::StandDown, Step::Done) => return is_stood_down(facts, unfinished),
         (_, Step::StartApiServer | Step::Continue) => after_etcd_served(facts, unfinished),
         (_, step) => {
             let mut text = format!(
-                "A {begun} was begun on this node and did not end. The next step is {}.{if_restored}",
+                "A {begun} operation was started on this node but did not complete. The \
+                 next step is {}.{if_restored}",
                 step.name()
             );
             let mut next = vec![format!("{COMMAND} --resume")];
             match unfinished.way_back {
-                WayBack::Closed => text += " It cannot be undone any more.",
+                WayBack::Closed => text += " The operation can no longer be rolled back.",
                 WayBack::GiveUp => {
-                    text += " etcd was started, so the old member does not start again here. If etcd cannot serve this data, give the restore up: then this node is stood down, and another restore can begin.";
+                    text += " Because etcd has already been started, a rollback will not restart \
+                     the old member. If etcd cannot serve the restored data, roll back to \
+                     abandon the restore. This leaves the node fenced and ready for another \
+                     restore.";
                     next.push(undo);
                 }
                 WayBack::Forget | WayBack::OldMember | WayBack::StandDown => next.push(undo),
@@ -71,7 +78,9 @@ pub fn older_than_backup(facts: &NodeFacts) -> Option<String> {
     };
     (*revision < backup.revision).then(|| {
         format!(
-            "The old member has at most revision {revision}, but the backup {} has revision {}: probably etcd had started empty. Controllers remove what they do not find, so restore the backup instead. ",
+            "The old member is at revision {revision} at most, but backup {} is at revision \
+             {}, so etcd probably started empty. Controllers delete resources that they \
+             cannot find in etcd, so restore the backup instead. ",
             backup.name, backup.revision
         )
     })
@@ -83,19 +92,21 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
     let (mut text, go_on) = match unfinished.next {
         Step::Continue if answers => (
             String::from(
-                "etcd and the API server run. The controller manager and the scheduler of this node wait until you have looked at the cluster.",
+                "etcd and the API server are running. The controller manager and scheduler \
+                 on this node remain stopped until you have inspected the cluster.",
             ),
             "--continue",
         ),
         Step::Continue => (
             String::from(
-                "The controller manager and the scheduler of this node wait until you have looked at the cluster.",
+                "The controller manager and scheduler on this node remain stopped until you \
+                 have inspected the cluster.",
             ),
             "--continue",
         ),
         step => (
             format!(
-                "A {} was begun on this node and did not end. The next step is {}.",
+                "A {} operation was started on this node but did not complete. The next step is {}.",
                 unfinished.operation.name(),
                 step.name()
             ),
@@ -103,10 +114,11 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
         ),
     };
     if !answers {
-        text +=
-            " But etcd has served, and does not answer now. Look at its log, and repair it first.";
+        text += " However, etcd was serving requests earlier and is no longer responding. Check \
+             its logs and repair it first.";
     }
-    text += " If that is not possible, or if the data is wrong, stand this node down. Then another restore or a join can begin.";
+    text += " If you cannot proceed, or if the data is wrong, fence this node. You can then start \
+     another restore or rejoin the cluster.";
     (
         text,
         vec![
@@ -125,36 +137,41 @@ pub(super) fn suspects_data(facts: &NodeFacts) -> bool {
 fn is_stood_down(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
     let mut next = Vec::new();
     let mut text =
-        "This node is stood down: its control plane is stopped, and its member is aside."
+        "This node is fenced: its control plane is stopped and its etcd data has been moved aside."
             .to_string();
     let with_quorum = names(facts, PeerState::Quorum);
     if with_quorum.is_empty() {
-        text += " No quorum answers. Restore one node first, this one or another, and then let the others join it.";
+        text += " No reachable member has quorum. Restore one node first (this one or another), \
+         then rejoin the others to it.";
         if suspects_data(facts) {
-            text += " The cluster had a quorum when this node was stood down. If its data was wrong, the newest backup and the old member have the mistake, too: choose a backup from before it.";
+            text += " The cluster had quorum when this node was fenced. If you fenced it because of \
+             bad data, the latest backup and the old member contain that data too, so \
+             choose a backup taken before the problem occurred.";
             next.push("etcd-lifeboat list".into());
-            next.extend(next_without_quorum(facts, "NAME-OF-THE-BACKUP"));
+            next.extend(next_without_quorum(facts, "BACKUP-NAME"));
         } else if let Some(best) = best(&facts.options) {
             text += &best_option(facts, best);
             next.extend(next_without_quorum(facts, NEWEST));
         } else {
-            text += " This node has no valid recovery option. To restore here, copy a backup to this node.";
-            next.extend(next_without_quorum(facts, "DIRECTORY-OF-THE-BACKUP"));
+            text += " This node has no valid recovery option. To restore on this node, copy a \
+             backup to it first.";
+            next.extend(next_without_quorum(facts, "BACKUP-PATH"));
         }
         if unfinished.way_back == WayBack::Closed {
-            text += " If a restore was given up here because etcd could not serve its backup, choose another one.";
+            text += " If you abandoned a restore on this node because etcd could not serve the \
+             restored data, choose a different backup.";
         } else {
             if let Some(warning) = older_than_backup(facts) {
                 text += &format!(" {}", warning.trim_end());
             }
             next.push(format!(
-                "{}    # only as long as no node was restored",
+                "{}    # only if no node has been restored",
                 undo(facts, unfinished)
             ));
         }
     } else {
         text += &format!(
-            " A cluster with a quorum answers at {}: this node can join it.",
+            " The cluster has quorum (reported by {}), so this node can rejoin it.",
             with_quorum.join(", ")
         );
         next.push(ours::join());

@@ -5,7 +5,8 @@ use crate::restore::instructions::ours::{self, GONE_MEMBERS};
 use crate::restore::options::RecoveryOption;
 
 pub(super) const NEWEST: &str = "--newest";
-const IF_DATA_IS_WRONG: &str = " If the data itself is wrong, restore a point in time before the mistake instead; `etcd-lifeboat list` shows which are available.";
+const IF_DATA_IS_WRONG: &str = " If the data itself is bad, restore to a point in time before the problem occurred \
+ instead; `etcd-lifeboat list` shows the available recovery points.";
 
 pub(super) fn names(facts: &NodeFacts, state: PeerState) -> Vec<String> {
     let peers = facts.peers.iter().filter(|peer| peer.state == state);
@@ -14,42 +15,51 @@ pub(super) fn names(facts: &NodeFacts, state: PeerState) -> Vec<String> {
 
 pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
     if facts.peers.is_empty() {
-        let text = "etcd does not work on this node, which is its only known member. First try to start it again: then nothing has to be restored, and nothing is lost.";
+        let text = "etcd is not working on this node, which is the cluster's only known member. Try \
+         restarting it first: if it recovers, no restore is needed and no data is lost.";
         return text.to_string() + &best_option(facts, best);
     }
     let all = facts.peers.len() + 1;
     let quorum = all / 2 + 1;
     let mut text = match facts.member {
         MemberState::NoQuorum { .. } => {
-            format!("etcd answers on this node, but a quorum needs {quorum} of {all} members.")
+            format!(
+                "etcd is responding on this node, but the cluster has lost quorum, which \
+             requires {quorum} of {all} members."
+            )
         }
         _ => format!(
-            "etcd does not answer on this node, and no quorum of the {all} members is known."
+            "etcd is not responding on this node, and none of the {all} members is known to \
+             have quorum."
         ),
     };
     let unreachable = names(facts, PeerState::Unreachable);
     if !unreachable.is_empty() {
         text += &format!(
-            " Cannot be reached: {}. Each may be off, or cut off from here and at work.",
+            " Unreachable: {}. An unreachable member may be down, or it may still be \
+             running behind a network partition.",
             unreachable.join(", ")
         );
     }
-    text += " First try to start the members that are lost: with a quorum, nothing has to be restored, and nothing is lost.";
+    text += " Try restarting the failed members first: if the cluster regains quorum, no restore is \
+     needed and no data is lost.";
     text + &best_option(facts, best)
 }
 
 /// Names the best option, and says how to compare it with the other nodes.
 pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
     let mut text = format!(
-        " The newest recoverable state on this node is {}, from {}.",
+        " The latest recovery point on this node is {} (source: {}).",
         best.recovery_point(),
         best.source
     );
     if !facts.peers.is_empty() {
-        text += " Run this command on the other nodes too, and restore on the one with the highest revision.";
+        text += " Run this command on the other nodes too, and restore on the node with the highest \
+         revision.";
         if let Some(term) = best.raft_term {
             text += &format!(
-                " If the nodes show different Raft terms, the highest term wins, whatever the revision. This node's is {term}."
+                " If the nodes report different Raft terms, choose the one with the highest \
+                 term, regardless of revision. This node's term is {term}."
             );
         }
     }
@@ -63,7 +73,7 @@ pub(super) fn next_without_quorum(facts: &NodeFacts, source: &'static str) -> Ve
             PeerState::Answers => next.push(format!("on {}: {}", peer.name, ours::stand_down())),
             PeerState::Unreachable => {
                 next.push(format!(
-                    "on {}, unless it is destroyed: {}",
+                    "on {}, if it still exists: {}",
                     peer.name,
                     ours::stand_down()
                 ));

@@ -6,8 +6,8 @@ use crate::platform::{Platform, RestoredBy};
 use shell_command::ShellCommand;
 
 /// Stands for a backup that a person chooses.
-const CHOSEN: &str = "NAME-OF-THE-BACKUP";
-const CHOSEN_PATH: &str = "/var/lib/etcd-auto-backup/NAME-OF-THE-BACKUP";
+const CHOSEN: &str = "BACKUP-NAME";
+const CHOSEN_PATH: &str = "/var/lib/etcd-auto-backup/BACKUP-NAME";
 
 /// A control-plane node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,10 +39,12 @@ pub fn cases(platform: Platform, kubernetes_minor: u32, nodes: &[Node]) -> Vec<C
     };
     // The most frequent one. Whoever restores the whole cluster for it loses all changes since.
     let deleted = Case {
-        title: "Objects were deleted or changed by mistake: the API server answers",
+        title: "Objects were deleted or changed by mistake (the API server is up)",
         steps: vec![Instruction::new(
-            "Bring back only these, without a restore. On your own machine, with the kubectl plugin, this shows the plan. It changes nothing without --yes:",
-            &["kubectl lifeboat put-back namespace/NAME"],
+            "Restore only the affected objects, not the whole cluster. Run the kubectl \
+             plugin on your workstation. It shows a plan and changes nothing until you add \
+             --yes:",
+            &["kubectl lifeboat restore namespace/NAME"],
         )],
     };
     let others = match platform.restored_by() {
@@ -63,7 +65,7 @@ impl Names<'_> {
     fn lost(&self) -> (&str, &str) {
         match self.others.last() {
             Some(last) => (last, self.first),
-            None => (self.first, "A-NODE-THAT-WORKS"),
+            None => (self.first, "HEALTHY-NODE"),
         }
     }
 
@@ -73,7 +75,7 @@ impl Names<'_> {
 }
 
 fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
-    const QUORUM_LOST: &str = "Too many nodes are lost: the API server does not answer";
+    const QUORUM_LOST: &str = "Quorum is lost (the API server is down)";
     let (first, others) = (names.first, names.others());
     let is_single = names.others.is_empty();
     // Only kubeadm gives the members of etcd the names of the nodes.
@@ -87,15 +89,16 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
         commands: vec![ours::restore(source, &without)],
     };
     let go_on = format!(
-        "Go on as in \u{201c}{QUORUM_LOST}\u{201d}, from \u{201c}Look at the cluster\u{201d} on."
+        "Continue with the \u{201c}inspect the cluster\u{201d} step under \
+         \u{201c}{QUORUM_LOST}\u{201d}."
     );
     let (lost, working) = names.lost();
     let mut cases = Vec::new();
     if !is_single {
         cases.push(Case {
-            title: "etcd of one node does not work, the others do",
+            title: "etcd has failed on one node (the others are healthy)",
             steps: vec![Instruction {
-                text: format!("On that node, for example {lost}:"),
+                text: format!("On the failed node, for example {lost}:"),
                 commands: vec![ours::join()],
             }],
         });
@@ -104,16 +107,18 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
     if !is_single {
         quorum_lost.push(Instruction {
             text: format!(
-                "Choose the node with the newest disk or backup: `{}` shows both. Below it is {first}. If it is another one, exchange the names.",
+                "Choose the node with the most recent data on disk or in a backup; `{}` \
+                 shows both. The following steps assume {first}. If you choose a different \
+                 node, swap the names.",
                 ours::COMMAND
             ),
             commands: Vec::new(),
         });
         quorum_lost.push(ours::stop(format!(
-            "On each other node that still runs ({others}):"
+            "Fence every other node that is still running ({others}):"
         )));
     }
-    quorum_lost.push(restore(format!("On {first}:"), "--newest"));
+    quorum_lost.push(restore(format!("Restore on {first}:"), "--newest"));
     quorum_lost.extend(ours::after_restore(platform, first, &names.others));
     cases.push(Case {
         title: QUORUM_LOST,
@@ -122,47 +127,63 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
     let new_machines = match platform {
         _ if is_single => "",
         Platform::Kubeadm => {
-            " The other nodes are new machines: let them join as in the last case."
+            " Replace the other nodes with new machines, as described in the last section."
         }
-        _ => " The other nodes are new machines: install them as you did before.",
+        _ => {
+            " Replace the other nodes with new machines, and install them the same way as the \
+         originals."
+        }
     };
     cases.push(Case {
-        title: "All control-plane nodes are lost, and only a backup is left",
+        title: "All control-plane nodes are lost and only a backup remains",
         steps: vec![
             Instruction {
-                text: format!("Install a machine with the name, the address and the versions of {first}, or of another node whose backup you have. Copy the backup to it, or fetch one from outside, as “Backups” says:"),
+                text: format!(
+                    "Provision a machine with the same name, address and software versions as \
+                 {first}, or as another node that you have a backup of. Copy the backup to \
+                 it, or download an off-site backup as described under “Backups”:"
+                ),
                 commands: vec![
                     "mkdir -p -m 700 /var/lib/etcd-auto-backup".into(),
-                    "cp -a COPY-OF-THE-BACKUP /var/lib/etcd-auto-backup/".into(),
+                    "cp -a BACKUP-PATH /var/lib/etcd-auto-backup/".into(),
                 ],
             },
             Instruction::new(
-                "There. It prints how the files of the control plane come out of the backup:",
+                "On the same machine, print the instructions for extracting the \
+                 control-plane files from the backup:",
                 &[ours::COMMAND],
             ),
-            restore("There, when these files are in their places:".into(), "latest"),
+            restore(
+                "Once those files are in place, restore the backup:".into(),
+                "latest",
+            ),
             Instruction::new(&format!("{go_on}{new_machines}"), &[]),
         ],
     });
     // A restore sets back everything, so what is there now is kept first.
     cases.push(Case {
-        title: "All of the data is wrong, and the API server answers",
+        title: "All data is bad and must be rolled back (the API server is up)",
         steps: vec![
             Instruction {
-                text: format!("This sets back the whole cluster, and costs all changes since. On {first}, keep what is there now, and choose a backup from before the mistake:"),
-                commands: vec![
-                    "etcd-lifeboat cluster-backup --backup-dir /var/lib/etcd-auto-backup".into(),
-                    "etcd-lifeboat list".into(),
-                ],
+                text: format!(
+                    "This rolls back the whole cluster and discards every change made since the \
+                 backup. On {first}, back up the current state, then choose a backup taken \
+                 before the problem occurred:"
+                ),
+                commands: vec!["etcd-lifeboat backup".into(), "etcd-lifeboat list".into()],
             },
-            ours::stop(if is_single { format!("On {first}:") } else { format!("On {others}, and then on {first}:") }),
-            restore(format!("On {first}:"), CHOSEN),
+            ours::stop(if is_single {
+                format!("Fence {first}:")
+            } else {
+                format!("Fence {others}, and then {first}. On each node:")
+            }),
+            restore(format!("Restore on {first}:"), CHOSEN),
             Instruction::new(&go_on, &[]),
         ],
     });
     if platform == Platform::Kubeadm && !is_single {
         cases.push(Case {
-            title: "A destroyed node comes back as a new machine, and the others work",
+            title: "A destroyed node must be replaced with a new machine (the others are healthy)",
             steps: kubeadm::replace(lost, working),
         });
     }
@@ -178,17 +199,20 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
         (Some(server), _) => {
             if !names.others.is_empty() {
                 let mut steps = vec![Instruction {
-                    text: format!("On {working}, or another server that works:"),
+                    text: format!("On {working} or another healthy server:"),
                     commands: vec![ShellCommand::new("kubectl delete node").arg(lost).into()],
                 }];
                 steps.push(rancher::rejoin(server, lost));
                 let token = format!("{}/server/token", server.data_dir);
                 steps.push(Instruction {
-                    text: "If it comes back as a new machine instead: install it as you added a server before, with the address of a server that works, and with its token:".into(),
+                    text: "If you are replacing the server with a new machine instead, install it \
+                     like any additional server, using the address and token of a healthy \
+                     server. To print the token:"
+                        .into(),
                     commands: vec![ShellCommand::new("cat").arg(token).into()],
                 });
                 cases.push(Case {
-                    title: "etcd of one server is lost, and the others work",
+                    title: "etcd has failed on one server (the others are healthy)",
                     steps,
                 });
             }
@@ -202,17 +226,21 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
         }
         (None, Platform::Kops) => kops::restore(&[]),
         _ => vec![Instruction::new(
-            "The platform's own tools restore etcd: see its documentation. A snapshot for them, which begins above all revisions:",
+            "Restore etcd with the platform's own tools, as described in its documentation. \
+             To create a snapshot for them, with the revision bumped above all earlier \
+             revisions:",
             &["etcd-lifeboat restore latest --bump-revision auto --to-snapshot /root"],
         )],
     };
     let mut steps = vec![Instruction::new(
-        "On each control-plane node that is left. It names the best backup there, and prints the steps below with the paths and flags of that node. Where they differ, take those:",
+        "Run this on each surviving control-plane node. It identifies that node's best \
+         backup and prints the steps below with the node's own paths and flags. If the \
+         printed steps differ from these, follow the printed ones:",
         &[ours::COMMAND],
     )];
     steps.extend(restore);
     cases.push(Case {
-        title: "Too many nodes are lost, all data is lost, or the data is wrong",
+        title: "Quorum is lost, all data is lost, or the cluster must be rolled back",
         steps,
     });
     cases

@@ -44,27 +44,41 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
     };
     vec![
         Instruction {
-            text: "Where kops works, with the same credentials. etcd-manager-ctl is a release of github.com/kubernetes-sigs/etcd-manager. Choose a backup from each list:".into(),
+            text: "On a machine where you run kops, and with the same credentials, list the \
+             backups and choose one from each list. You can download etcd-manager-ctl from \
+             the releases at github.com/kubernetes-sigs/etcd-manager:"
+                .into(),
             commands: commands("list-backups"),
         },
         Instruction {
-            text: "There. This only requests the restore:".into(),
-            commands: commands("restore-backup NAME-FROM-ITS-LIST"),
+            text: "On the same machine, request the restore. This does not start it yet:".into(),
+            commands: commands("restore-backup BACKUP-NAME-FROM-LIST"),
         },
         Instruction::new(
-            "On every control-plane node. etcd-manager starts again by itself, and restores when all of them are back:",
+            "On every control-plane node, stop etcd-manager. It restarts automatically and \
+             performs the restore once all instances are back:",
             &["crictl stop $(crictl ps -q --name '^etcd-manager$')"],
         ),
         Instruction::new(
-            "When the API server answers, compare the addresses that it has with those of the control-plane nodes:",
-            &["kubectl get endpoints kubernetes", "kubectl get nodes -o wide"],
+            "Once the API server responds, compare its endpoint addresses with the \
+             addresses of the control-plane nodes:",
+            &[
+                "kubectl get endpoints kubernetes",
+                "kubectl get nodes -o wide",
+            ],
         ),
         Instruction::new(
-            "Only if it has more addresses, on a control-plane node, with etcdctl of the same version as etcd. API servers that run write theirs again at once:",
-            &["etcdctl --endpoints=https://127.0.0.1:4001 --cacert=/srv/kubernetes/kube-apiserver/etcd-ca.crt --cert=/srv/kubernetes/kube-apiserver/etcd-client.crt --key=/srv/kubernetes/kube-apiserver/etcd-client.key del --prefix /registry/masterleases/"],
+            "Only if there are stale addresses, delete the leases from a control-plane \
+             node, using an etcdctl that matches the etcd version. Running API servers \
+             recreate their own leases immediately:",
+            &[
+                "etcdctl --endpoints=https://127.0.0.1:4001 --cacert=/srv/kubernetes/kube-apiserver/etcd-ca.crt --cert=/srv/kubernetes/kube-apiserver/etcd-client.crt --key=/srv/kubernetes/kube-apiserver/etcd-client.key del --prefix /registry/masterleases/",
+            ],
         ),
         Instruction::new(
-            "Where kops works. This replaces every machine, with the backups of etcd-lifeboat on its disk: copy what you need first.",
+            "On the machine where you run kops, start a rolling update. This replaces every \
+             machine and destroys the etcd-lifeboat backups on its disk, so first copy any \
+             that you need:",
             &["kops rolling-update cluster --force --yes"],
         ),
     ]
@@ -75,9 +89,11 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
 pub fn own_backup(path: &str) -> Instruction {
     let restore = ShellCommand::new("etcd-lifeboat restore")
         .arg(path)
-        .flag("--data-dir /root/etcd-beside");
+        .flag("--data-dir /root/etcd-scratch");
     Instruction {
-        text: "etcd-manager cannot restore a backup of etcd-lifeboat. To get single objects out of one, start an etcd beside the cluster from this copy:".into(),
+        text: "etcd-manager cannot restore etcd-lifeboat backups. To retrieve individual objects \
+         from one, restore it to a scratch directory and start a standalone etcd from there:"
+            .into(),
         commands: vec![restore.into()],
     }
 }

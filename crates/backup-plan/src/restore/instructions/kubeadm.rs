@@ -19,7 +19,8 @@ pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
     vec![
         Instruction {
             text: format!(
-                "On {working}, or another control-plane node that works. This removes {node} and its member of etcd: `kubeadm join` refuses a cluster with a member that does not answer."
+                "On {working} or another healthy control-plane node, remove {node} and its \
+                 etcd member. `kubeadm join` fails if the cluster has an unreachable member:"
             ),
             commands: vec![
                 "export KUBECONFIG=/etc/kubernetes/admin.conf".into(),
@@ -29,14 +30,19 @@ pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
             ],
         },
         Instruction {
-            text: "There. This prints the command for the new machine. Its key is valid for 2 hours:".into(),
+            text: "On the same node, print the join command for the new machine. Its certificate \
+             key is valid for 2 hours:"
+                .into(),
             commands: vec![
                 "key=$(kubeadm init phase upload-certs --upload-certs | tail -n 1)".into(),
                 r#"kubeadm token create --certificate-key "${key:?}" --print-join-command"#.into(),
             ],
         },
         Instruction {
-            text: "On the new machine, with the same versions of kubelet, kubeadm and containerd: run the printed command, `kubeadm join … --control-plane --certificate-key …`.".into(),
+            text: "On the new machine, install the same versions of kubelet, kubeadm and \
+             containerd, then run the printed command (`kubeadm join … --control-plane \
+             --certificate-key …`)."
+                .into(),
             commands: Vec::new(),
         },
     ]

@@ -68,19 +68,21 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
     let mut steps = Vec::new();
     if !is_single {
         steps.push(Instruction::new(
-            "Open an SSH session to every control-plane node now. Without an API server, `oc debug` cannot.",
+            "Open an SSH session to every control-plane node now, because `oc debug` does \
+             not work without an API server.",
             &[],
         ));
         steps.push(stop_others(scripts));
     }
     let why_changed = if scripts.waits_for_ours {
-        " (`sed` takes a name out of the script: it would wait until the backup servers of etcd-lifeboat end, too)"
+        " (`sed` removes a container name from the script, which would otherwise also wait \
+         for the etcd-lifeboat backup servers to exit)"
     } else {
         ""
     };
     let (place, command) = match source {
         Source::Backup(directory) => (
-            "On the node with the best backup, as root",
+            "As root on the node with the best backup, run the restore script",
             if scripts.stops_and_keeps {
                 ShellCommand::fragment()
             } else {
@@ -91,7 +93,7 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
             .arg(directory),
         ),
         Source::Disk => (
-            "On the node with the newest disk, as root",
+            "As root on the node with the most recent data on disk, run the restore script",
             scripts.run("quorum-restore.sh"),
         ),
     };
@@ -107,15 +109,17 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
     }
     let kubeconfig = format!("export KUBECONFIG={KUBECONFIG}");
     steps.push(Instruction::new(
-        "On the restored node, until the API server answers, which takes some minutes:",
+        "On the restored node, retry until the API server responds, which takes a few minutes:",
         &[&kubeconfig, "oc get nodes"],
     ));
     steps.push(Instruction::new(
-        "Only if nodes stay NotReady: on each of them the first command, then the others. Look at each request before you approve it:",
+        "Only if nodes remain NotReady, run the first command on each of them, then list \
+         and approve the certificate signing requests. Review each request before approving \
+         it:",
         &[
             "mkdir -p /root/kubelet-pki && mv /var/lib/kubelet/pki/*.pem /root/kubelet-pki/ && systemctl restart kubelet",
             "oc get csr",
-            "oc adm certificate approve NAME-OF-THE-REQUEST",
+            "oc adm certificate approve CSR-NAME",
         ],
     ));
     steps.extend(roll_out(scripts, is_single));
@@ -123,7 +127,7 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
 }
 
 fn stop_others(scripts: Scripts) -> Instruction {
-    let place = "On each other control-plane node, as root:";
+    let place = "As root on every other control-plane node, stop etcd:";
     if scripts.stops_and_keeps {
         return Instruction::new(place, &[&scripts.run("disable-etcd.sh").to_string()]);
     }
@@ -158,18 +162,20 @@ fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
     let mut steps = Vec::new();
     if is_single {
         steps.push(Instruction::new(
-            "Wait until the cluster is stable. This can take 15 minutes:",
+            "Wait for the cluster to stabilize, which can take 15 minutes:",
             &[wait],
         ));
     } else {
         steps.push(Instruction::new(
-            "Switch the quorum guard of etcd off, wait until the cluster is stable, which can take 15 minutes, and switch the guard on again:",
+            "Disable the etcd quorum guard, wait for the cluster to stabilize (this can \
+             take 15 minutes), then re-enable the guard:",
             &[&off, wait, &guard("null")],
         ));
     }
     if scripts.stops_and_keeps {
         steps.push(Instruction::new(
-            "Only if etcd does not come back on all nodes, in another session while you wait:",
+            "Only if etcd does not recover on every node, force a redeployment from another \
+             session while you wait:",
             &[&patch("etcd")],
         ));
         return steps;
@@ -177,11 +183,11 @@ fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
     // Their manifests were moved away, and come back with a new revision only.
     steps.insert(
         0,
-        Instruction::new("Request a new rollout of etcd:", &[&patch("etcd")]),
+        Instruction::new("Force a redeployment of etcd:", &[&patch("etcd")]),
     );
     let others = ["kubeapiserver", "kubecontrollermanager", "kubescheduler"].map(patch);
     steps.push(Instruction {
-        text: "Then a new rollout of the rest of the control plane:".into(),
+        text: "Then force a redeployment of the other control-plane components:".into(),
         commands: others.into(),
     });
     steps

@@ -8,7 +8,7 @@ use shell_command::ShellCommand;
 pub const COMMAND: &str = "etcd-lifeboat cluster-restore";
 
 /// Where only a person can know which members are gone.
-pub const GONE_MEMBERS: &str = "MEMBERS-THAT-ARE-OFF-OR-STOOD-DOWN";
+pub const GONE_MEMBERS: &str = "POWERED-OFF-OR-FENCED-MEMBERS";
 
 /// Stops the control plane of a node, and moves its member aside.
 #[must_use]
@@ -46,9 +46,9 @@ pub fn go_on() -> [String; 2] {
 #[must_use]
 pub fn join_restored() -> [String; 3] {
     [
-        format!("{}    # if that was not done", stand_down()),
+        format!("{}    # unless already fenced", stand_down()),
         join(),
-        format!("{COMMAND} --continue      # if it asks for that"),
+        format!("{COMMAND} --continue      # if instructed to"),
     ]
 }
 
@@ -71,7 +71,10 @@ pub fn get_program(platform: Platform, image: &str) -> Option<Instruction> {
         .arg(format!("{dir}/etcd-lifeboat"))
         .literal("/usr/local/bin/");
     Some(Instruction {
-        text: "If `etcd-lifeboat` is not on the node, take it from its image. If the shell does not find it then, write `/usr/local/bin/etcd-lifeboat`:".into(),
+        text: "If `etcd-lifeboat` is not installed on the node, extract it from the container \
+         image. If the shell still cannot find it, use the full path, \
+         `/usr/local/bin/etcd-lifeboat`:"
+            .into(),
         commands: vec![
             ShellCommand::new("mkdir -p").arg(dir).and(mount).into(),
             install.into(),
@@ -90,7 +93,8 @@ pub fn stop(text: String) -> Instruction {
 }
 
 /// Two of three old members are a quorum of the old cluster.
-pub const ONE_AT_A_TIME: &str = "Switch lost machines on one at a time, and stand each one down at once: together, old members go on with the old cluster. ";
+pub const ONE_AT_A_TIME: &str = "Power on the failed machines one at a time and fence each one immediately; otherwise the \
+ old members can regain quorum and revive the previous cluster. ";
 
 /// Shows the cluster, on a control-plane node. root has no kubeconfig there.
 #[must_use]
@@ -111,12 +115,13 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
     let mut steps = vec![
         Instruction {
             text: format!(
-                "On {first}, look at the cluster. Switch off each node that runs, but is unknown to the cluster:"
+                "On {first}, inspect the cluster. Power off any node that is running but is \
+                 not listed:"
             ),
             commands: look(platform),
         },
         Instruction {
-            text: format!("On {first}:"),
+            text: format!("On {first}, start the controllers and restart the kubelet:"),
             commands: go_on().into(),
         },
     ];
@@ -128,7 +133,7 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
     if !others.is_empty() {
         steps.push(Instruction {
             text: format!(
-                "{ONE_AT_A_TIME}On {}, one after another:",
+                "{ONE_AT_A_TIME}Rejoin {}, one node at a time:",
                 others.join(", ")
             ),
             commands: join_restored().into(),
@@ -139,7 +144,8 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
         &["systemctl restart kubelet"],
     ));
     steps.push(Instruction::new(
-        "Start the pods of operators, CSI drivers and autoscalers again, because they remember the old state. For each of their namespaces:",
+        "Restart operators, CSI drivers and autoscalers, because they have cached the state \
+         from before the restore. For each of their namespaces:",
         &["kubectl -n NAMESPACE rollout restart deployment,daemonset"],
     ));
     steps

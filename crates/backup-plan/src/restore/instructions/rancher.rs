@@ -26,7 +26,10 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     let mut place = format!("On {first}");
     if let Source::Backup(backup) = source {
         steps.push(Instruction {
-            text: format!("On {first}, make a snapshot whose revision is higher than all before:"),
+            text: format!(
+                "On {first}, create a snapshot with the revision bumped above all earlier \
+             revisions:"
+            ),
             commands: vec![
                 ShellCommand::new("raised=$(etcd-lifeboat restore")
                     .arg(backup)
@@ -35,24 +38,26 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
                     .into(),
             ],
         });
-        place = "There".into();
+        place = "On the same server".into();
         // With a bucket in the configuration, the path would be looked for there.
         command += " --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false";
     }
     steps.push(Instruction {
-        text: format!("{place}{}", before_reset(server)),
+        text: format!("{place}, reset the cluster{}", before_reset(server)),
         commands: vec![command],
     });
     let put_back = if server.joins_by.is_empty() {
         ""
     } else {
-        " (Put `server` back when the others have joined.)"
+        " (Add `server` back once the other servers have rejoined.)"
     };
     steps.push(Instruction {
-        text: format!("There, when that command has ended by itself:{put_back}"),
+        text: format!(
+            "Wait for that command to exit, then start the service on the same server:{put_back}"
+        ),
         commands: vec![ShellCommand::new("systemctl start").arg(unit).into()],
     });
-    steps.push(rejoin(server, &format!("{others}, one after another")));
+    steps.push(rejoin(server, &format!("{others}, one at a time")));
     steps
 }
 
@@ -62,15 +67,16 @@ pub fn replace(server: &Server) -> Vec<Instruction> {
     let (kubectl, ends) = match server.name {
         "rke2" => (
             "/var/lib/rancher/rke2/bin/kubectl --kubeconfig /etc/rancher/rke2/rke2.yaml",
-            ". This ends all of its pods",
+            ", stop the service and all of its pods",
         ),
-        _ => ("k3s kubectl", ""),
+        _ => ("k3s kubectl", ", stop the service"),
     };
     vec![
         Instruction::new(
-            "Look at the log of this server, and start it again. Only if that does not help, go on. On a server that works:",
+            "Check this server's logs and restart it. Continue only if that does not help. \
+             On a healthy server, delete the failed node:",
             &[&ShellCommand::new(kubectl)
-                .literal("delete node NAME-OF-THIS-NODE")
+                .literal("delete node FAILED-NODE-NAME")
                 .to_string()],
         ),
         Instruction {
@@ -86,14 +92,15 @@ fn stop(server: &Server) -> Instruction {
         .arg(server.unit)
         .to_string();
     if server.name != "rke2" {
-        return Instruction::new("On every server:", &[&stop]);
+        return Instruction::new("On every server, stop the service:", &[&stop]);
     }
     let data_dir = (!server.has_usual_data_dir()).then_some(&server.data_dir);
     let kill_all = ShellCommand::fragment()
         .options("RKE2_DATA_DIR=", data_dir)
         .literal("rke2-killall.sh");
     Instruction::new(
-        "On every server. The second command ends every pod of the server, not only etcd, which would go on without it:",
+        "On every server, stop the service. etcd keeps running until the second command, \
+         which kills it along with every other pod on the server:",
         &[&stop, &kill_all.to_string()],
     )
 }
@@ -103,13 +110,14 @@ fn before_reset(server: &Server) -> String {
     let mut text = match server.joins_by.as_slice() {
         [] => String::new(),
         places => format!(
-            ". First take `server` out of {}, because the command refuses to run while it is set",
+            ". First remove `server` from {}, because the command refuses to run while it is set",
             places.join(" and ")
         ),
     };
     if server.has_own_variables {
         text += &format!(
-            ". First set the variables of Environment= in {}.service",
+            ". Before running the command, export the variables that Environment= sets in \
+             {}.service",
             server.unit
         );
     }
@@ -128,7 +136,7 @@ pub fn rejoin(server: &Server, others: &str) -> Instruction {
     } = server;
     let port = if *name == "rke2" { 9345 } else { 6443 };
     let address = server.address.as_deref();
-    let address = address.unwrap_or("ADDRESS-OF-THE-RESTORED-SERVER");
+    let address = address.unwrap_or("RESTORED-SERVER-ADDRESS");
     let parts = format!("/etc/rancher/{name}/config.yaml.d");
     let db = format!("{data_dir}/server/db");
     let write_config = ShellCommand::new(r"printf 'server: %s\ntoken-file: %s\n'")
@@ -141,7 +149,9 @@ pub fn rejoin(server: &Server, others: &str) -> Instruction {
         .suffix(".$(date +%s)");
     Instruction {
         text: format!(
-            "On {others}. The file lets it join a server that works: without `server`, as on the first server of many clusters, it would begin an empty cluster of its own."
+            "On {others}, rejoin the cluster. The configuration file points to a healthy \
+             server; without a `server` setting, which a cluster's first server often \
+             lacks, the node would start an empty cluster of its own:"
         ),
         commands: vec![
             ShellCommand::new("mkdir -p").arg(parts).into(),
