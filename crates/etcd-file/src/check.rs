@@ -105,7 +105,8 @@ fn judge_metas(bolt: &Bolt<'_>, origin: Origin, findings: &mut Findings) {
         let Err(problem) = meta else { continue };
         let offset_bytes = bolt.offset_of(page);
         let finding = Finding::error(format!(
-            "this meta page is not valid: {problem}; the tree of the other meta page, of transaction {}, was checked",
+            "invalid meta page: {problem}; the other meta page (transaction {}) was used \
+             for the check",
             bolt.meta.txid
         ))
         .on_page(page, offset_bytes);
@@ -117,14 +118,14 @@ fn judge_metas(bolt: &Bolt<'_>, origin: Origin, findings: &mut Findings) {
     // After the largest possible id comes 0, and then bbolt frees pages that are in use.
     if bolt.meta.txid > MAX_TXID {
         findings.push(Finding::error(format!(
-            "the transaction id {} is too high for a real database",
+            "transaction ID {} is implausibly high",
             bolt.meta.txid
         )));
     }
     let extra_bytes = bolt.size_bytes.saturating_sub(bolt.logical_bytes());
     if origin == Origin::Snapshot && extra_bytes > 0 {
         let finding = Finding::error(format!(
-            "{extra_bytes} bytes after the high-water mark {}; etcd ignores them",
+            "{extra_bytes} trailing bytes past the high-water mark {}; etcd ignores them",
             bolt.meta.high_water_mark
         ));
         findings.push(finding.as_warning().at_offset(bolt.logical_bytes()));

@@ -93,7 +93,7 @@ pub enum FactsError {
         problem: RevisionError,
     },
     /// An alarm that can't be read.
-    #[error("bucket alarm has an entry that etcd cannot decode")]
+    #[error("the alarm bucket contains an entry that etcd cannot decode")]
     Alarm,
 }
 

@@ -308,7 +308,7 @@ impl Sorted {
         if HEAD_BYTES + key_bytes + value_bytes > self.longest {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "it has not the bytes that were written",
+                "the data read back differs from what was written",
             ));
         }
         key.resize(key_bytes, 0);

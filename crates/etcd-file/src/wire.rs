@@ -40,14 +40,14 @@ pub(crate) fn read<'b>(
             .and_then(|at| fields.get(at));
         let content = match (known, content) {
             (None, _) => continue,
-            (Some(_), Content::Fixed(_)) => return Err("a field with a type that is not allowed"),
+            (Some(_), Content::Fixed(_)) => return Err("unsupported wire type"),
             (Some(Field::Number), number @ Content::Number(_)) => number,
             (Some(Field::Bytes), bytes @ Content::Bytes(_)) => bytes,
             (Some(Field::Message(fields)), Content::Bytes(inner)) => {
                 read(inner, fields, &mut |_, _| {})?;
                 Content::Bytes(inner)
             }
-            (Some(_), _) => return Err("a field with the wrong type"),
+            (Some(_), _) => return Err("wrong wire type for field"),
         };
         on_field(number, content);
     }
@@ -108,18 +108,18 @@ pub fn next(bytes: &[u8]) -> Result<(u64, Content<'_>, &[u8]), &'static str> {
     const FIXED64: u64 = 1;
     const BYTES: u64 = 2;
     const FIXED32: u64 = 5;
-    let (tag, rest) = varint(bytes).ok_or("a field without its field number")?;
+    let (tag, rest) = varint(bytes).ok_or("missing field number")?;
     let (number, wire_type) = (tag >> 3, tag & 7);
     if !(1..=MAX_FIELD).contains(&number) {
-        return Err("a field number that is not valid");
+        return Err("invalid field number");
     }
     match wire_type {
         NUMBER => {
-            let (value, rest) = varint(rest).ok_or("a truncated number")?;
+            let (value, rest) = varint(rest).ok_or("truncated varint")?;
             Ok((number, Content::Number(value), rest))
         }
         BYTES => {
-            let (len, rest) = varint(rest).ok_or("a truncated length")?;
+            let (len, rest) = varint(rest).ok_or("truncated field length")?;
             let (value, rest) = split_at(rest, len)?;
             Ok((number, Content::Bytes(value), rest))
         }
@@ -129,14 +129,14 @@ pub fn next(bytes: &[u8]) -> Result<(u64, Content<'_>, &[u8]), &'static str> {
             let value = value.fold(0, |value, byte| value << 8 | u64::from(*byte));
             Ok((number, Content::Fixed(value), rest))
         }
-        _ => Err("a field with a type that is not allowed"),
+        _ => Err("unsupported wire type"),
     }
 }
 
 fn split_at(bytes: &[u8], len: u64) -> Result<(&[u8], &[u8]), &'static str> {
     let len = usize::try_from(len).ok();
     let split = len.and_then(|len| bytes.split_at_checked(len));
-    split.ok_or("a field longer than the message")
+    split.ok_or("field extends past the end of the message")
 }
 
 /// A message whose fields are all numbers. Those that are zero are left out.

@@ -82,9 +82,12 @@ impl Connection {
     pub async fn client(&self) -> Result<Client, Error> {
         let config = &self.settings.config;
         let pool = Arc::new(Mutex::new(self.pool(&self.credentials.get().await?)?));
-        let impersonation = config
-            .extra_headers_layer()
-            .map_err(|_| Error::invalid("the impersonation", "it contains a control character"))?;
+        let impersonation = config.extra_headers_layer().map_err(|_| {
+            Error::invalid(
+                "impersonation settings",
+                "a value contains a control character",
+            )
+        })?;
         let this = self.clone();
         let service = ServiceBuilder::new()
             .layer(config.base_uri_layer())

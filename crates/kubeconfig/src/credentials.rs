@@ -75,7 +75,9 @@ impl Credentials {
                 }
                 (_, Some(previous), _) => Some(previous),
                 (_, None, Some(token)) => Some(bearer(token)?),
-                (Ok(_), None, None) => return Err(Error::invalid("tokenFile", "it is empty")),
+                (Ok(_), None, None) => {
+                    return Err(Error::invalid("tokenFile", "the file is empty"));
+                }
                 (Err(error), None, None) => return Err(error),
             }
         } else if let Some(token) = &user.token {
@@ -119,6 +121,9 @@ fn client_certificate(user: &User) -> Result<Option<Arc<CertifiedKey>>, Error> {
     };
     let (data, path) = (user.client_key_data.as_deref(), user.client_key.as_deref());
     let key = data_or_file("client-key", data, path)?;
-    let key = key.ok_or(Error::invalid("client-certificate", "it has no client-key"))?;
+    let key = key.ok_or(Error::invalid(
+        "client-certificate",
+        "client-key is not set",
+    ))?;
     tls::identity(&chain, &key).map(Some)
 }

@@ -18,29 +18,29 @@ pub enum Error {
     },
     #[error("{} is not a valid kubeconfig{}", path.display(), line.map(|line| format!(" (line {line})")).unwrap_or_default())]
     Syntax { path: PathBuf, line: Option<u64> },
-    #[error("cannot find the cluster: no kubeconfig at {0}; set KUBECONFIG or use --kubeconfig")]
+    #[error("no kubeconfig found at {0}; set KUBECONFIG or use --kubeconfig")]
     NoKubeconfig(String),
-    #[error("cannot find the cluster: the kubeconfig has no current context; use --context")]
+    #[error("the kubeconfig has no current context; select one with --context")]
     NoContext,
-    #[error("the kubeconfig has no {kind} {name:?}")]
+    #[error("{kind} {name:?} not found in the kubeconfig")]
     NotFound { kind: &'static str, name: String },
-    #[error("the cluster {0:?} of the kubeconfig has no server")]
+    #[error("no server is defined for cluster {0:?} in the kubeconfig")]
     NoServer(String),
-    #[error("the server is not the URL of an API server: write https://{0}")]
+    #[error("invalid API server URL: expected https://{0}")]
     Server(String),
-    #[error("{field} is not valid: {problem}")]
+    #[error("invalid {field}: {problem}")]
     Invalid {
         field: &'static str,
         problem: &'static str,
     },
     #[error("cannot set up TLS: {0}")]
     Tls(#[from] rustls::Error),
-    #[error("the credential plugin {command} {problem}")]
+    #[error("credential plugin {command} {problem}")]
     Plugin { command: String, problem: String },
     #[error("cannot refresh the OIDC token: {0}")]
     Oidc(String),
     #[error(
-        "the auth-provider {0:?} has been removed from kubectl: use a credential plugin such as \
+        "auth-provider {0:?} has been removed from kubectl; use a credential plugin such as \
          gke-gcloud-auth-plugin or kubelogin"
     )]
     AuthProvider(String),

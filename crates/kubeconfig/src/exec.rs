@@ -41,7 +41,9 @@ pub(crate) fn run(exec: &Exec, cluster: &Cluster) -> Result<Status, Error> {
     let mode = exec.interactive_mode.as_deref();
     let interactive = mode != Some("Never") && io::stdin().is_terminal();
     if mode == Some("Always") && !interactive {
-        return Err(failed("needs a terminal as standard input".into()));
+        return Err(failed(
+            "is interactive, but standard input is not a terminal".into(),
+        ));
     }
     let cluster = exec.provide_cluster_info.then(|| cluster_info(cluster));
     let spec = json!({"interactive": interactive, "cluster": cluster.transpose()?});
@@ -62,8 +64,10 @@ pub(crate) fn run(exec: &Exec, cluster: &Cluster) -> Result<Status, Error> {
     let mut child = command.spawn().map_err(|error| {
         failed(match (error.kind(), &exec.install_hint) {
             (io::ErrorKind::NotFound, Some(hint)) => format!("was not found\n{}", hint.trim()),
-            (io::ErrorKind::NotFound, None) => "was not found; install it, or check PATH".into(),
-            _ => format!("cannot be started: {error}"),
+            (io::ErrorKind::NotFound, None) => {
+                "was not found; install it or check your PATH".into()
+            }
+            _ => format!("failed to start: {error}"),
         })
     })?;
     let mut output = Vec::new();
@@ -85,7 +89,7 @@ pub(crate) fn run(exec: &Exec, cluster: &Cluster) -> Result<Status, Error> {
         || (!has_certificate && status.token.is_none())
     {
         return Err(failed(
-            "returned neither a token nor a certificate with its key".into(),
+            "returned neither a token nor a certificate and key".into(),
         ));
     }
     Ok(status)

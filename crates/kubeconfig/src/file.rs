@@ -274,6 +274,6 @@ pub(crate) fn data_or_file(
     // The output of `base64` has line breaks, which Go ignores.
     let data: String = data.split_whitespace().collect();
     let decoded = base64::engine::general_purpose::STANDARD.decode(data);
-    let decoded = decoded.map_err(|_| Error::invalid(field, "its data is not base64"))?;
+    let decoded = decoded.map_err(|_| Error::invalid(field, "the data is not valid base64"))?;
     Ok(Some(decoded))
 }

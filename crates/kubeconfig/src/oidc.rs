@@ -54,12 +54,12 @@ pub(crate) async fn id_token(
     let (path, user) = origin;
     let cannot_save = |error: io::Error| {
         Error::Oidc(format!(
-            "cannot save the new tokens in {}: {error}",
+            "cannot save the new tokens to {}: {error}",
             path.display()
         ))
     };
     if !path.is_file() {
-        return Err(cannot_save(io::Error::other("it is not a regular file")));
+        return Err(cannot_save(io::Error::other("not a regular file")));
     }
     let stored = stored_provider(&Kubeconfig::from_file(path)?, user);
     let provider = stored.as_ref().unwrap_or(provider);
@@ -80,7 +80,7 @@ pub(crate) async fn id_token(
         (REFRESH_TOKEN, refresh_token.as_ref()),
     ];
     let mut text = String::from_utf8(read("the kubeconfig", path)?)
-        .map_err(|_| cannot_save(io::Error::other("it is not UTF-8")))?;
+        .map_err(|_| cannot_save(io::Error::other("the file is not valid UTF-8")))?;
     for (key, new) in tokens {
         if let Some((old, new)) = provider.get(key).zip(new) {
             text = replace_value(&text, key, old, new);
@@ -119,7 +119,7 @@ fn expiry_of(token: &str) -> Option<Timestamp> {
 /// Returns the new ID token, and the new refresh token if the provider has rotated it.
 async fn refresh(provider: &AuthProvider) -> Result<(String, Option<String>), Error> {
     let required = |key| {
-        let missing = || Error::Oidc(format!("the kubeconfig has no {key}; log in again"));
+        let missing = || Error::Oidc(format!("{key} is not set in the kubeconfig; log in again"));
         provider.get(key).ok_or_else(missing)
     };
     let (refresh_token, client_id) = (required(REFRESH_TOKEN)?, required("client-id")?);
@@ -173,7 +173,7 @@ async fn send(
     const FIELD: &str = "idp-certificate-authority";
     let request = request.header(ACCEPT, "application/json");
     let request = request.body(Body::from(body.into_bytes()));
-    let request = request.map_err(|_| Error::Oidc("the provider's URL is not valid".into()))?;
+    let request = request.map_err(|_| Error::Oidc("invalid identity provider URL".into()))?;
     let data = provider.get("idp-certificate-authority-data");
     let pem = data_or_file(FIELD, data, provider.get(FIELD).map(Path::new))?;
     let roots = pem.map(|pem| certificates(FIELD, &pem)).transpose()?;
@@ -232,7 +232,8 @@ impl Lock {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 Err(_) if start.elapsed() > LOCK_TIMEOUT => {
                     let path = path.display();
-                    let problem = format!("it is locked; remove {path} if kubectl is not running");
+                    let problem =
+                        format!("the file is locked; remove {path} if kubectl is not running");
                     return Err(io::Error::other(problem));
                 }
                 Err(_) => tokio::time::sleep(LOCK_TIMEOUT / 100).await,

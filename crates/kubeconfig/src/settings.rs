@@ -238,8 +238,8 @@ fn set_impersonation(config: &mut Config, user: &User) -> Result<(), Error> {
     let has_details =
         user.as_uid.is_some() || !user.as_groups.is_empty() || !user.as_user_extra.is_empty();
     if has_details && user.as_user.is_none() {
-        let problem = "groups, a UID or extra fields are given without a user; add --as";
-        return Err(Error::invalid("the impersonation", problem));
+        let problem = "impersonating groups, a UID or extra fields requires a user; add --as";
+        return Err(Error::invalid("impersonation settings", problem));
     }
     let info = &mut config.auth_info;
     info.impersonate.clone_from(&user.as_user);

@@ -23,7 +23,7 @@ pub(crate) fn certificates(
         .map_while(Result::ok)
         .collect();
     if found.is_empty() {
-        return Err(Error::invalid(field, "it contains no PEM certificate"));
+        return Err(Error::invalid(field, "no PEM certificate found"));
     }
     Ok(found)
 }
@@ -33,15 +33,15 @@ pub(crate) fn identity(certificate: &[u8], key: &[u8]) -> Result<Arc<CertifiedKe
     let invalid = |problem| Error::invalid("client-key", problem);
     let chain = certificates("client-certificate", certificate)?;
     let key = PrivateKeyDer::from_pem_slice(key)
-        .map_err(|_| invalid("it contains no unencrypted PEM private key"))?;
+        .map_err(|_| invalid("no unencrypted PEM private key found"))?;
     let key = ring::sign::any_supported_type(&key).map_err(|_| {
-        invalid("the supported keys are RSA of 2048 to 4096 bits, P-256, P-384 and Ed25519")
+        invalid("unsupported key type; use RSA (2048 to 4096 bits), P-256, P-384 or Ed25519")
     })?;
     let identity = CertifiedKey::new(chain, key);
     // Any other error means that rustls cannot parse the certificate, for example one of X.509
     // version 1. Only the server needs to parse it.
     if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
-        return Err(invalid("it does not belong to the client certificate"));
+        return Err(invalid("the key does not match the client certificate"));
     }
     Ok(Arc::new(identity))
 }

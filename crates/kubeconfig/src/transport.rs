@@ -69,8 +69,8 @@ pub(crate) fn authorization(scheme: &str, token: &str) -> Result<HeaderValue, Er
         .ok()
         .filter(|_| value.is_ascii());
     let mut header = header.ok_or(Error::invalid(
-        "the token",
-        "it contains a line break or another invalid character; copy it again, in one line",
+        "token",
+        "it contains a line break or another invalid character; paste it again as a single line",
     ))?;
     header.set_sensitive(true);
     Ok(header)
@@ -104,7 +104,7 @@ impl Dialer {
         stream.map_err(|error| {
             let address = address.trim_end_matches('/');
             let cause = with_causes(&*error);
-            format!("cannot connect through the proxy {address}: {cause}").into()
+            format!("cannot connect through proxy {address}: {cause}").into()
         })
     }
 

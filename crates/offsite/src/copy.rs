@@ -194,7 +194,7 @@ impl<'s> Shipment<'s> {
         } = resume(state, fresh, store, dir, now, monitor)?;
         let hash_key = state.hash_key().ok_or_else(|| {
             state_error(io::Error::other(
-                "its key is not valid: remove this directory",
+                "the hash key is invalid; remove this directory",
             ))
         })?;
         state.begin_lock(store.lock());
@@ -263,7 +263,7 @@ impl<'s> Shipment<'s> {
             if backup.path(name) == backup.snapshot() {
                 (unused, bytes) = self.unused_of(&file)?;
             }
-            monitor.step("copying", bytes);
+            monitor.step("uploading", bytes);
             self.send_file(name, file, bytes, &unused, monitor)?;
         }
         if let Some(open) = self.open.take() {
@@ -276,7 +276,7 @@ impl<'s> Shipment<'s> {
     fn unused_of(&self, file: &DeviceFile) -> Result<(Vec<Range<u64>>, u64), CopyError> {
         let problem = |problem: String| CopyError::Backup {
             name: self.backup.name().into(),
-            problem: format!("its database is damaged, or cannot be read: {problem}"),
+            problem: format!("the database is corrupt or unreadable: {problem}"),
         };
         let data_bytes = match Trailer::of(file.size_bytes) {
             Trailer::Present { data_bytes } => data_bytes,
@@ -360,7 +360,7 @@ impl<'s> Shipment<'s> {
         if !proof.holds(self.backup, name) {
             return Err(CopyError::Backup {
                 name: self.backup.name().into(),
-                problem: format!("{name} is damaged: it has changed since it was proven"),
+                problem: format!("{name} is corrupt: it has changed since it was verified"),
             });
         }
         // The SHA-256 at the end of a snapshot is not stored.
@@ -591,6 +591,6 @@ pub(crate) fn cluster_of(backup: &Backup) -> Result<u64, CopyError> {
     let cluster = u64::from_str_radix(&backup.record.member.cluster_id, 16);
     cluster.map_err(|_| CopyError::Backup {
         name: backup.name().into(),
-        problem: "its record has no valid cluster ID".into(),
+        problem: "the metadata has no valid cluster ID".into(),
     })
 }

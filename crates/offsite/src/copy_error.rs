@@ -19,22 +19,24 @@ pub enum CopyError {
     Locked(#[from] RepositoryError),
     #[error("cannot read backup {name}: {problem}")]
     Backup { name: String, problem: String },
-    #[error("cannot write the state of the copies in {dir}: {source}")]
+    #[error("cannot write the upload state in {dir}: {source}")]
     State { dir: PathBuf, source: io::Error },
-    #[error("cannot pack or encrypt the copy: {0}")]
+    #[error("cannot compress or encrypt the backup: {0}")]
     Seal(io::Error),
-    #[error("the clock of this node differs by {} s from that of {store}: the copy would be removed at the wrong time; correct the clock", .skew.as_secs().abs())]
+    #[error("the clocks of this node and {store} differ by {} s, so the backup would expire at the \
+     wrong time; correct the clock", .skew.as_secs().abs())]
     Clock { store: String, skew: SignedDuration },
     #[error(
-        "{} is not mounted, but it was when the last copy went to {store}: mount it. If copies belong on this disk from now on, remove {}", .mount.display(), .file.display()
+        "{} is not mounted, but it was during the last upload to {store}; mount it, or \
+         remove {} if you now want to store off-site backups on the underlying disk", .mount.display(), .file.display()
     )]
     NotMounted {
         store: String,
         mount: PathBuf,
         file: PathBuf,
     },
-    #[error("{store} has another object with the name {name}")]
+    #[error("a different object named {name} already exists in {store}")]
     Taken { store: String, name: String },
-    #[error("the copy was interrupted; the next one goes on with it")]
+    #[error("the upload was interrupted; the next upload will resume it")]
     Stopped,
 }

@@ -15,16 +15,17 @@ use std::path::PathBuf;
 pub enum FetchError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("{0}; the store gives other objects, so take another copy")]
+    #[error("{0}; other objects are readable, so try another backup")]
     Unreadable(StoreError),
     #[error("cannot read {name}: {source}")]
     Open { name: String, source: OpenError },
     #[error("cannot use {name}: {source}")]
     Manifest { name: String, source: ManifestError },
-    #[error("the record in {name} is not valid: {source}")]
+    #[error("invalid backup metadata in {name}: {source}")]
     Record { name: String, source: RecordError },
     #[error(
-        "{name} was signed by {found}, expected {expected}: another node or another person has written it. `--node` chooses the copies of one node"
+        "{name} was signed by {found}, expected {expected}: it was written by another node \
+         or by someone else. Use `--node` to select a specific node's backups"
     )]
     Signer {
         name: String,
@@ -32,16 +33,17 @@ pub enum FetchError {
         expected: String,
     },
     #[error(
-        "{one} and {other} are servers of their own, with different data: choose one with --node, or with its name after the place, such as s3://BUCKET/PREFIX#{one}"
+        "{one} and {other} are independent etcd servers with different data; select one \
+         with --node, or append its name to the URL, as in s3://BUCKET/PREFIX#{one}"
     )]
     Servers { one: String, other: String },
-    #[error("{name} cannot come back: {pack} {loss}; take another copy")]
+    #[error("{name} is not restorable: {pack} {loss}; use another backup")]
     Lost {
         name: String,
         pack: String,
         loss: Loss,
     },
-    #[error("{name} is damaged: its SHA-256 is {found}, expected {expected}; take another copy. {}", heals(*.is_marked))]
+    #[error("{name} is corrupt: its SHA-256 is {found}, expected {expected}; use another backup. {}", heals(*.is_marked))]
     Pack {
         name: String,
         found: String,
@@ -50,19 +52,21 @@ pub enum FetchError {
         is_marked: bool,
     },
     #[error(
-        "{file} is not as it was copied: its hash is {found}, expected {expected}; take another copy"
+        "{file} does not match what was uploaded: its hash is {found}, expected {expected}; \
+         use another backup"
     )]
     Content {
         file: String,
         found: String,
         expected: String,
     },
-    #[error("{name} lists {file:?}, which cannot be a file of a backup")]
+    #[error("{name} lists {file:?}, which is not a valid backup file name")]
     File { name: String, file: String },
     #[error("cannot write {path}: {source}")]
     Write { path: PathBuf, source: io::Error },
     #[error(
-        "{place} already exists, with this backup: if `verify` finds damage there, move it away, and fetch it again"
+        "this backup has already been downloaded to {place}; if `verify` reports it as \
+         corrupt, move it aside and download it again"
     )]
     Brought { place: PathBuf },
     #[error(transparent)]
@@ -73,8 +77,8 @@ pub enum FetchError {
 
 fn heals(is_marked: bool) -> &'static str {
     match is_marked {
-        true => "The next copy of its node sends this data again",
-        false => "Remove this object: then the next copy of its node sends the data again",
+        true => "The node will send this data again with its next upload",
+        false => "Delete this object so that the node sends the data again with its next upload",
     }
 }
 

@@ -87,6 +87,6 @@ pub(crate) fn copy(
     }
     Err(CopyError::Backup {
         name: last.name().into(),
-        problem: "it is damaged, and no whole one before it is left: check the disk".into(),
+        problem: "it is corrupt, and no earlier intact backup remains; check the disk".into(),
     })
 }

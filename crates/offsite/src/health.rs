@@ -71,11 +71,11 @@ impl Health {
         let mut news = self.lost.iter();
         let newest = news.find(|lost| now.duration_since(lost.since) < NEWS)?;
         let count = match self.lost.len() {
-            1 => "1 copy cannot".into(),
-            count => format!("{count} copies cannot"),
+            1 => "1 off-site backup is".into(),
+            count => format!("{count} off-site backups are"),
         };
         Some(format!(
-            "{count} come back: a part of {} {}",
+            "{count} not restorable: part of {} {}",
             newest.backup, newest.loss
         ))
     }

@@ -52,14 +52,16 @@ pub struct EarlyRule {
 impl fmt::Display for EarlyRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let next = match self.class {
-            Class::Day if self.is_printed => "first copy of the next day",
-            Class::Week if self.is_printed => "first copy of the next week",
-            Class::Month if self.is_printed => "first copy of the next month",
-            _ => "next copy",
+            Class::Day if self.is_printed => "first upload of the next day",
+            Class::Week if self.is_printed => "first upload of the next week",
+            Class::Month if self.is_printed => "first upload of the next month",
+            _ => "next upload",
         };
         write!(
             f,
-            "a rule of the bucket removes objects after {} days, too early: replace it by those of `etcd-lifeboat offsite lifecycle`, with your --keep. The {next} looks again",
+            "a bucket lifecycle rule deletes objects after {} days, which is too early; \
+             replace it with the rules that `etcd-lifeboat offsite lifecycle` prints for \
+             your --keep setting. This is checked again on the {next}",
             self.days
         )
     }

@@ -33,7 +33,7 @@ pub enum NewestError {
     Repository(#[from] RepositoryError),
     #[error(transparent)]
     Backup(#[from] TransferError),
-    #[error("cannot use the key with which this node signs its copies: {0}")]
+    #[error("cannot use this node's signing key for off-site backups: {0}")]
     Signer(io::Error),
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -127,7 +127,7 @@ impl NodeCopies<'_> {
                 !is_damaged
             });
             let instead = match copied {
-                Some(Ok(copied)) => format!("; {} was copied in its place", copied.copy.backup),
+                Some(Ok(copied)) => format!("; uploaded {} instead", copied.copy.backup),
                 _ => String::new(),
             };
             let problem = problem + &instead;
@@ -141,13 +141,14 @@ impl NodeCopies<'_> {
         });
         let mut warnings = self.warnings(store);
         let imported = describe_imported(&repository.entries().unwrap_or_default());
-        warnings
-            .extend(imported.map(|imported| {
-                format!("skipped backups that this node did not make: {imported}")
-            }));
+        warnings.extend(imported.map(|imported| {
+            format!("skipped backups that were not taken by this node: {imported}")
+        }));
         warnings.extend(copied.health.other_server.as_ref().map(|newest| {
             format!(
-                "another server copies to {} under the names of this one, last {newest}: if it is of another cluster, give each cluster a place of its own",
+                "another server is uploading to {} with the same node name and cluster ID \
+                 (its newest backup is {newest}); if it belongs to a different cluster, \
+                 give each cluster its own destination",
                 store.name()
             )
         }));
@@ -171,13 +172,15 @@ impl NodeCopies<'_> {
         let mut warnings = Vec::new();
         if is_on_node(store, self.backup_path) {
             warnings.push(format!(
-                "{} is on the disk of this node, and would be lost with it: if another disk or a share belongs there, mount it",
+                "{} is on this node's own disk and would be lost with the node; if it \
+                 should be on another disk or a network share, mount that first",
                 store.name()
             ));
         }
         if !store.refuses_to_overwrite() {
             warnings.push(format!(
-                "{} does not support If-None-Match, so it cannot refuse to overwrite a copy: use a bucket with versions",
+                "{} does not support If-None-Match, so it cannot prevent backups from being \
+                 overwritten; use a versioned bucket",
                 store.name()
             ));
         }

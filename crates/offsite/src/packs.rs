@@ -205,13 +205,17 @@ fn read_pack(
             while wanted >= end {
                 let units = BUFFER_UNITS.min(pack.units.saturating_sub(end));
                 if units == 0 {
-                    return Err(open_error(OpenError::Damaged("it ends too early".into())));
+                    return Err(open_error(OpenError::Damaged(
+                        "the pack is truncated".into(),
+                    )));
                 }
                 read(units, &mut buffer)?;
                 (start, end) = (end, end + units);
             }
             let Some(skipped) = wanted.checked_sub(start) else {
-                return Err(open_error(OpenError::Damaged("its rows overlap".into())));
+                return Err(open_error(OpenError::Damaged(
+                    "the pack has overlapping extents".into(),
+                )));
             };
             let units = (extent.units - done).min(end - wanted);
             let from = skipped as usize * UNIT_BYTES;

@@ -12,8 +12,8 @@ use std::path::Path;
 
 /// Longer than a request takes. Then the object can be removed.
 const LOCKED_FOR: SignedDuration = SignedDuration::from_secs(10);
-const LOCKS: &str = "yes: `copy --lock` works";
-const REFUSED: &str = "not possible, as it should be on a node";
+const LOCKS: &str = "yes: `copy --lock` is supported";
+const REFUSED: &str = "denied, as recommended for nodes";
 
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,12 +100,15 @@ impl Probe<'_> {
     fn check_rules(&mut self) {
         if let Some(expiration) = self.store.last_expiration() {
             let found = days_of_rule(expiration.at, self.now());
-            let rule = format!("a rule of the bucket removes objects after {found} days");
+            let rule = format!("a lifecycle rule deletes objects after {found} days");
             let result = match Some(found) < days(Keep::default(), Class::Month) {
                 true => Err(format!(
-                    "{rule}, too early for the default --keep: replace it by those of `etcd-lifeboat offsite lifecycle`"
+                    "{rule}, which is too early for the default --keep; replace it with the \
+                     rules from `etcd-lifeboat offsite lifecycle`"
                 )),
-                false => Ok(format!("{rule}: that is enough for the default --keep")),
+                false => Ok(format!(
+                    "{rule}, which is long enough for the default --keep"
+                )),
             };
             self.note("lifecycle", result, false);
         }
@@ -113,7 +116,8 @@ impl Probe<'_> {
 
     fn check_disk(&mut self) {
         if is_on_node(self.store, Path::new("/")) {
-            let found = "that of the system of this machine: if another disk or a share belongs there, mount it";
+            let found = "this machine's system disk; if the directory should be on another disk or a \
+             network share, mount that first";
             self.note("disk", Err(found.into()), false);
         }
     }
@@ -122,14 +126,14 @@ impl Probe<'_> {
         let listed = match self.lists(&self.name) {
             Ok(true) => Ok("yes".into()),
             Ok(false) => {
-                Err("no: the object that was just written is missing from the list".into())
+                Err("no: the object that was just written is missing from the listing".into())
             }
             Err(error) => Err(error.to_string()),
         };
         self.note("list", listed, true);
         let read = match self.store.get(&self.name, 1 << 10) {
             Ok(read) if read == CONTENT => Ok("yes".into()),
-            Ok(_) => Err("no: the store returns other bytes than it got".into()),
+            Ok(_) => Err("no: the data read back differs from what was written".into()),
             Err(StoreError::Refused { .. }) => Ok(REFUSED.into()),
             Err(error) => Err(error.to_string()),
         };
@@ -143,14 +147,14 @@ impl Probe<'_> {
 
     fn check_create_only(&mut self) {
         let again = match self.store.put(&self.name, "overwritten\n".into()) {
-            Ok(Put::Exists) => Ok("yes, if it is asked to".into()),
+            Ok(Put::Exists) => Ok("yes, on request".into()),
             Ok(Put::Created) => {
                 self.made(&self.name.clone());
-                Err("no: the store ignores If-None-Match".into())
+                Err("no: the destination ignores If-None-Match".into())
             }
             Err(error) => Err(error.to_string()),
         };
-        self.note("refuse to overwrite", again, false);
+        self.note("prevent overwrites", again, false);
     }
 
     fn check_damage(&mut self) {
@@ -165,10 +169,12 @@ impl Probe<'_> {
         let notices = match is_kept {
             false => Ok("yes".into()),
             true => Err(
-                "no: the store keeps what was damaged on its way. `fetch` notices that, and needs another copy then".into(),
+                "no: the destination accepts data that was corrupted in transit. `fetch` \
+                 detects the corruption, but you then need another backup"
+                    .into(),
             ),
         };
-        self.note("check what arrives", notices, false);
+        self.note("verify checksums", notices, false);
         if is_kept {
             let _ = self.remove(&damaged);
         }
@@ -184,7 +190,7 @@ impl Probe<'_> {
         let (result, locked) = match locked {
             Some(Ok(locked)) if locked.is_shown => (Ok(LOCKS.into()), Some(locked)),
             Some(Ok(locked)) => {
-                let unknown = "unknown: the store does not show the lock of an object";
+                let unknown = "unknown: the destination does not report the lock status of objects";
                 (Err(unknown.into()), Some(locked))
             }
             Some(Err(error)) => {
@@ -193,12 +199,13 @@ impl Probe<'_> {
                     let _ = self.remove(&name);
                 }
                 let no = format!(
-                    "no: anyone who can delete can remove copies before their time. Object lock needs a new bucket ({error})"
+                    "no: anyone with delete permission can delete backups before they \
+                     expire. Object lock requires a new bucket ({error})"
                 );
                 (Err(no), None)
             }
             None => {
-                let no = "no: anyone who can delete can remove copies before their time";
+                let no = "no: anyone with delete permission can delete backups before they expire";
                 (Err(no.into()), None)
             }
         };
@@ -218,13 +225,14 @@ impl Probe<'_> {
             Some((theirs, ours)) => {
                 let seconds = theirs.duration_since(ours).as_secs();
                 match seconds.abs() <= 300 {
-                    true => Ok(format!("{seconds} s from this machine")),
+                    true => Ok(format!("offset from this machine: {seconds} s")),
                     false => Err(format!(
-                        "{seconds} s from this machine: no copies are made with a difference of more than 300 s"
+                        "offset from this machine: {seconds} s; uploads are refused if it \
+                         exceeds 300 s"
                     )),
                 }
             }
-            None => Ok("that of this machine".into()),
+            None => Ok("same as this machine".into()),
         };
         self.note("clock", clock, true);
     }
@@ -240,27 +248,25 @@ impl Probe<'_> {
         let keeps_versions = !self.versions.is_empty();
         let removes = Tried::of(&self.remove(&name));
         let removed = match &removes {
-            Tried::Possible => "possible: nodes need no such right, only `prune` does".into(),
-            _ => format!("{REFUSED}; {name} stays"),
+            Tried::Possible => {
+                "allowed, but nodes do not need this permission; only `prune` does".into()
+            }
+            _ => format!("{REFUSED}; {name} was left behind"),
         };
         let removes_versions = self.remove_versions();
         let can_clean = removes_versions == Some(Tried::Possible);
         let ends_locks = locked.and_then(|(name, locked)| self.end_lock(&name, &locked, can_clean));
-        self.note("remove", Ok(removed), false);
+        self.note("delete", Ok(removed), false);
         let kept = match keeps_versions {
-            true => "possible: the store keeps the older version",
-            false => "possible: the older content is lost",
+            true => "allowed: the previous version is kept",
+            false => "allowed: the previous content is lost",
         };
         self.note_tried("overwrite", &overwrites, kept);
         if let Some(tried) = &removes_versions {
-            self.note_tried("remove older versions", tried, "possible");
+            self.note_tried("delete old versions", tried, "allowed");
         }
         if let Some(tried) = &ends_locks {
-            self.note_tried(
-                "end a lock",
-                tried,
-                "possible, for locks of the mode governance",
-            );
+            self.note_tried("bypass a lock", tried, "allowed for governance-mode locks");
         }
         Theft {
             overwrites,

@@ -50,7 +50,7 @@ pub fn protection(
     } = place
     else {
         return vec![step(
-            "Let the server of this disk take snapshots, which the nodes cannot remove",
+            "Configure the storage server to take snapshots that the nodes cannot delete",
             Vec::new(),
         )];
     };
@@ -84,13 +84,15 @@ impl Bucket<'_> {
         if software == Software::Amazon {
             if can(&theft.overwrites) {
                 steps.push(step(
-                    "Let the bucket refuse to overwrite a copy. This replaces its policy: if it has one, add the statement to it",
+                    "Configure the bucket to reject overwrites. This command replaces the \
+                     bucket policy, so if you already have one, add the statement to it \
+                     instead",
                     vec![self.put_policy(&self.written_once())],
                 ));
             }
         } else if theft.removes_versions.is_none() {
             steps.push(step(
-                "Let the bucket keep older versions",
+                "Enable versioning on the bucket",
                 vec![match software {
                     Software::MinIo => ShellCommand::new("mc version enable")
                         .arg(format!("ALIAS/{}", self.name))
@@ -111,7 +113,8 @@ impl Bucket<'_> {
         }
         if theft.ends_locks == Some(Tried::Refused) {
             steps.push(step(
-                "Or lock the copies with `copy --lock governance`: these credentials cannot end a lock",
+                "Alternatively, lock the backups with `copy --lock governance`: these \
+                 credentials cannot bypass a lock",
                 Vec::new(),
             ));
         }
@@ -135,9 +138,11 @@ impl Bucket<'_> {
     /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>
     fn rights(&self, software: Software, locks_days: Option<i64>) -> Instruction {
         let text = match locks_days {
-            None => "Give the user of the nodes these rights, and no others".into(),
+            None => "Grant the nodes' user only these permissions".into(),
             Some(days) => format!(
-                "Only if you use `copy --lock`, give these rights instead. With them, the user can lock objects for at most {days} days. If your `--keep` is longer than the default, write more days"
+                "If you use `copy --lock`, grant these permissions instead. They allow the \
+                 user to lock objects for up to {days} days; raise that limit if your \
+                 `--keep` is longer than the default"
             ),
         };
         let lock = locks_days.map(|_| "s3:PutObjectRetention");
@@ -166,7 +171,7 @@ impl Bucket<'_> {
         match software {
             // https://docs.aws.amazon.com/cli/latest/reference/iam/put-user-policy.html
             Software::Amazon => step(
-                &format!("{text}. For a role, the command is put-role-policy"),
+                &format!("{text}. For an IAM role, use put-role-policy"),
                 vec![
                     ShellCommand::new("aws iam put-user-policy --user-name USER")
                         .option("--policy-name", policy_name)
@@ -176,7 +181,7 @@ impl Bucket<'_> {
             ),
             // https://min.io/docs/minio/linux/reference/minio-mc-admin/mc-admin-policy.html
             Software::MinIo => step(
-                &format!("{text}. ALIAS is what mc calls this server"),
+                &format!("{text}. ALIAS is your mc alias for this server"),
                 vec![
                     ShellCommand::new("echo")
                         .arg(policy(&statements))
@@ -203,18 +208,23 @@ impl Bucket<'_> {
                 }
                 let more = match locks_days {
                     None if software == Software::Versity => {
-                        "USER is the access key of the nodes. It must not be the owner of the bucket, who can do everything"
+                        "USER is the nodes' access key. It must not be the bucket owner, \
+                         who always has full access"
                     }
                     None => {
-                        "USER must not be the owner of the bucket, who can do everything. On Backblaze B2, give the nodes an application key without deleteFiles instead"
+                        "USER must not be the bucket owner, who always has full access. On \
+                         Backblaze B2, give the nodes an application key without \
+                         deleteFiles instead"
                     }
                     Some(_) => {
-                        "Some stores ignore the limit: there, stolen credentials can lock objects for ever, and you pay for them"
+                        "Some providers ignore the limit, in which case stolen credentials \
+                         can lock objects indefinitely at your expense"
                     }
                 };
                 step(
                     &format!(
-                        "{text}. This replaces the policy of the bucket: if it has one, add the statements to it. {more}"
+                        "{text}. This command replaces the bucket policy, so if you already \
+                         have one, add the statements to it instead. {more}"
                     ),
                     vec![self.put_policy(&policy(&statements))],
                 )
@@ -244,7 +254,8 @@ fn azure(container: &str, now: Timestamp) -> Vec<Instruction> {
         .option("--expiry", in_a_year.strftime("%Y-%m-%d"))
         .flag("--https-only --output tsv");
     vec![step(
-        "Give the nodes what this command prints as AZURE_STORAGE_SAS_TOKEN, and not the key of the account. Make a new one before it expires",
+        "On the nodes, set AZURE_STORAGE_SAS_TOKEN to the output of this command instead of \
+         using the account key. Renew the token before it expires",
         vec![command.into()],
     )]
 }
@@ -259,7 +270,7 @@ fn google(bucket: &str) -> Vec<Instruction> {
             .to_string()
     };
     vec![step(
-        "Give the service account of the nodes these two roles, and take all others from it",
+        "Grant the nodes' service account these two roles and revoke all others",
         vec![grant("objectCreator"), grant("legacyBucketReader")],
     )]
 }

@@ -35,7 +35,10 @@ pub fn not_opened(
 /// The store did not answer, or refused.
 pub fn note(store: &dyn Store, cluster: u64, now: Timestamp) -> Result<(), StoreError> {
     let name = format!("{}/{}", dir(cluster), time_text(now));
-    store.put(&name, "a person has decrypted a copy at this time\n".into())?;
+    store.put(
+        &name,
+        "an off-site backup was successfully decrypted at this time\n".into(),
+    )?;
     Ok(())
 }
 

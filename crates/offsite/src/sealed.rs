@@ -20,27 +20,31 @@ pub enum KeyError {
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
     #[error(
-        "{path} has no public key: write one in each line, as `etcd-lifeboat offsite keygen` prints it"
+        "no public key found in {path}: expected one key per line, as printed by \
+         `etcd-lifeboat offsite keygen`"
     )]
     NoRecipient { path: PathBuf },
-    #[error("{path} has no private key: expected a line that begins with AGE-SECRET-KEY-")]
+    #[error("no private key found in {path}: expected a line starting with AGE-SECRET-KEY-")]
     NoIdentity { path: PathBuf },
     #[error(
-        "line {line} of {path} is a private key, which must not be on a node: write the public key there, which begins with age1"
+        "line {line} of {path} is a private key, which must not be stored on a node; \
+         replace it with the public key, which starts with age1"
     )]
     Private { path: PathBuf, line: usize },
     #[error(
-        "line {line} of {path} is a public key, which can only encrypt: give the file with the private key, which begins with AGE-SECRET-KEY-"
+        "line {line} of {path} is a public key, which cannot decrypt; use the file that \
+         contains the private key, which starts with AGE-SECRET-KEY-"
     )]
     Public { path: PathBuf, line: usize },
     #[error(
-        "line {line} of {path} is a key of ssh, which cannot be used for copies: `etcd-lifeboat offsite keygen` makes one that can"
+        "line {line} of {path} is an SSH key, which is not supported; generate an age key \
+         with `etcd-lifeboat offsite keygen`"
     )]
     Ssh { path: PathBuf, line: usize },
-    #[error("line {line} of {path} is not a key of age")]
+    #[error("line {line} of {path} is not a valid age key")]
     NotAKey { path: PathBuf, line: usize },
     #[error(
-        "{path} is protected by a passphrase: decrypt it first, with `{}`",
+        "{path} is protected by a passphrase; decrypt it first with `{}`",
         ShellCommand::new("age -d").arg(path.display()).redirect("FILE")
     )]
     Locked { path: PathBuf },
@@ -268,11 +272,13 @@ impl Sealing {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    #[error("it is encrypted: the file with the private key is needed")]
+    #[error("the object is encrypted; a private key is required")]
     NoKey,
-    #[error("none of the given private keys fits: it was encrypted for others")]
+    #[error(
+        "the object was encrypted for a different key; none of the supplied private keys match"
+    )]
     OtherKey,
-    #[error("it is damaged: {0}")]
+    #[error("corrupt object: {0}")]
     Damaged(String),
 }
 

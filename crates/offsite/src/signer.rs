@@ -31,7 +31,7 @@ impl Signer {
         let damaged = |error| {
             let path = path.display();
             io::Error::other(format!(
-                "{path} is damaged ({error}): remove it, and a new one is made"
+                "{path} is corrupt ({error}); remove it to have a new key generated"
             ))
         };
         Ok(Signer(Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(damaged)?))
@@ -52,7 +52,7 @@ impl Signer {
 fn make(path: &Path) -> io::Result<()> {
     let random = SystemRandom::new();
     let pkcs8 = Ed25519KeyPair::generate_pkcs8(&random)
-        .map_err(|_| io::Error::other("the kernel gives no random numbers"))?;
+        .map_err(|_| io::Error::other("cannot get random numbers from the kernel"))?;
     let new = path.with_extension(format!("{:016x}", random_id()?));
     durable_file::write(&new, pkcs8.as_ref())?;
     match durable_file::publish(&new, path) {

@@ -344,7 +344,7 @@ pub(crate) fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
     use ring::rand::{SecureRandom, SystemRandom};
     SystemRandom::new()
         .fill(bytes)
-        .map_err(|_| io::Error::other("the kernel gives no random numbers"))
+        .map_err(|_| io::Error::other("cannot get random numbers from the kernel"))
 }
 
 pub(crate) fn random_id() -> io::Result<u64> {

@@ -69,7 +69,7 @@ pub(crate) fn check_archives(store: &dyn Store, objects: &mut [StoredObject]) {
 
 /// Lets the node and everybody who lists copies know that an object is damaged. Returns whether that was possible.
 pub(crate) fn mark_damaged(store: &dyn Store, object: &str) -> bool {
-    let text = "this object was read, and it is not what its node has sent\n";
+    let text = "this object was read back and does not match what the node uploaded\n";
     let mark = Beside::Damaged.name(object);
     store.put(&mark, text.into()).is_ok()
 }

@@ -36,7 +36,7 @@ pub fn verify(
     let head = &manifest.head;
     let hash_key = HashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
     if head.files.iter().any(|file| file.bytes > MAX_FILE_BYTES) {
-        let source = ManifestError::Damaged("it has a file of an impossible size".into());
+        let source = ManifestError::Damaged("implausible file size".into());
         let name = copy.key.to_string();
         return Err(FetchError::Manifest { name, source });
     }

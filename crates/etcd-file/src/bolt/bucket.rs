@@ -24,7 +24,7 @@ impl BucketRoot {
     ) -> Result<Self, PageError> {
         if element.value_bytes < BUCKET_HEADER_BYTES {
             return Err(PageError::Damaged(format!(
-                "the bucket header has {} bytes, expected {BUCKET_HEADER_BYTES}",
+                "bucket header is {} bytes, expected {BUCKET_HEADER_BYTES}",
                 element.value_bytes
             )));
         }
@@ -36,7 +36,7 @@ impl BucketRoot {
                 end: element.end(),
             }),
             _ if element.value_bytes != BUCKET_HEADER_BYTES => Err(PageError::Damaged(format!(
-                "a bucket with its own page has a header of {} bytes, expected {BUCKET_HEADER_BYTES}",
+                "header of a non-inline bucket is {} bytes, expected {BUCKET_HEADER_BYTES}",
                 element.value_bytes
             ))),
             root => Ok(BucketRoot::Page(root)),

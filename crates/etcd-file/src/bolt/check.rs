@@ -131,7 +131,8 @@ impl<'f> Walk<'_, 'f> {
             if meta.header_id != page || meta.header_flags != META {
                 self.findings.push(
                     Finding::error(format!(
-                        "the page header says page {} and type {:#06x}, expected page {page} and type {META:#06x} (meta)",
+                        "page header has ID {} and type {:#06x}, expected ID {page} and \
+                         type {META:#06x} (meta)",
                         meta.header_id, meta.header_flags
                     ))
                     .on_page(page, self.bolt.offset_of(page)),
@@ -152,10 +153,8 @@ impl<'f> Walk<'_, 'f> {
                     self.visited.insert(own);
                     if list.free.contains(own) {
                         self.findings.push(
-                            Finding::error(
-                                "the free list contains this page, but the free list itself is stored on it",
-                            )
-                            .on_page(own, self.bolt.offset_of(own)),
+                            Finding::error("page stores the free list but is also listed as free")
+                                .on_page(own, self.bolt.offset_of(own)),
                         );
                     }
                 }
@@ -220,7 +219,7 @@ impl<'f> Walk<'_, 'f> {
         if self.stack.len() >= MAX_DEPTH {
             self.report_error(
                 id,
-                PageError::Damaged(format!("the tree is deeper than {MAX_DEPTH} pages")),
+                PageError::Damaged(format!("tree is more than {MAX_DEPTH} levels deep")),
             )?;
             return Ok(false);
         }
@@ -255,7 +254,8 @@ impl<'f> Walk<'_, 'f> {
             self.report_error(
                 id,
                 PageError::Damaged(format!(
-                    "a tree refers to this page, expected a page from 2 to below the high-water mark {high_water_mark}"
+                    "page reference is out of range: must be at least 2 and below the \
+                     high-water mark {high_water_mark}"
                 )),
             )?;
             return Ok(false);
@@ -263,7 +263,7 @@ impl<'f> Walk<'_, 'f> {
         if self.visited.contains(id) {
             self.report_error(
                 id,
-                PageError::Damaged("a tree refers to this page more than once".into()),
+                PageError::Damaged("page is referenced more than once".into()),
             )?;
             return Ok(false);
         }
@@ -276,7 +276,7 @@ impl<'f> Walk<'_, 'f> {
             self.report.tree_pages += 1;
             if !self.visited.insert(used) {
                 let problem =
-                    format!("this is an overflow page of page {id}, but it is also used elsewhere");
+                    format!("page is an overflow page of page {id} but is also used elsewhere");
                 self.report_error(used, PageError::Damaged(problem))?;
             }
             if self
@@ -284,7 +284,7 @@ impl<'f> Walk<'_, 'f> {
                 .as_ref()
                 .is_some_and(|list| list.free.contains(used))
             {
-                let problem = "the free list contains this page, but a tree uses it".into();
+                let problem = "page is in use but is also listed as free".into();
                 self.report_error(used, PageError::Damaged(problem))?;
             }
         }
@@ -303,8 +303,9 @@ impl<'f> Walk<'_, 'f> {
         let expected = *bucket.leaf_depth.get_or_insert(depth);
         if depth != expected {
             let offset = self.bolt.offset_of(id);
-            let problem =
-                format!("this leaf page is at depth {depth}, the others are at depth {expected}");
+            let problem = format!(
+                "leaf page is at depth {depth}, but the other leaves are at depth {expected}"
+            );
             self.push(Finding::error(problem).as_warning().on_page(id, offset));
         }
     }
@@ -385,7 +386,7 @@ impl<'f> Walk<'_, 'f> {
             return Ok(None);
         }
         if element.is_bucket && level.page.inline {
-            let problem = format!("element {index}: a bucket inside an inline bucket");
+            let problem = format!("element {index}: bucket is nested inside an inline bucket");
             self.report_error(id, PageError::Damaged(problem))?;
             return Ok(None);
         }
@@ -415,7 +416,7 @@ impl<'f> Walk<'_, 'f> {
                 visitor.bucket(key);
             }
             (1, None) => {
-                let problem = format!("element {index}: a value where only buckets are allowed");
+                let problem = format!("element {index}: expected a bucket, found a value");
                 self.push(Finding::error(problem).on_page(id, element.key_at));
             }
             (2, _) => {
@@ -444,7 +445,7 @@ impl<'f> Walk<'_, 'f> {
         if element.key_at != level.data_end && (overlaps || level.packed) {
             level.packed = false;
             let finding = Finding::error(format!(
-                "element {}: its data starts at offset {}, but the element before it ends at {}",
+                "element {}: data starts at offset {}, but the previous element ends at {}",
                 level.next - 1,
                 element.key_at,
                 level.data_end
@@ -480,15 +481,15 @@ impl<'f> Walk<'_, 'f> {
         }
         let finding = if unordered {
             Finding::error(format!(
-                "element {index}: its key is not greater than the key before it"
+                "element {index}: key is not greater than the previous key"
             ))
         } else if differs_from_parent {
             Finding::error(format!(
-                "element {index}: its key is greater than its key in the parent page"
+                "element {index}: key is greater than the corresponding key in the parent page"
             ))
         } else if key.len() > MAX_KEY_BYTES as usize {
             Finding::error(format!(
-                "element {index}: its key has {} bytes, expected at most {MAX_KEY_BYTES}",
+                "element {index}: key is {} bytes, expected at most {MAX_KEY_BYTES}",
                 key.len()
             ))
             .as_warning()
@@ -506,7 +507,7 @@ impl<'f> Walk<'_, 'f> {
         for page in 2..self.bolt.meta.high_water_mark {
             if !self.visited.contains(page) && !list.free.contains(page) {
                 self.findings.push(
-                    Finding::error("no tree uses this page, and the free list does not contain it")
+                    Finding::error("page is unreachable but is not listed as free")
                         .on_page(page, self.bolt.offset_of(page)),
                 );
             }

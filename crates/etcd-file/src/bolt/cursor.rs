@@ -194,17 +194,20 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
             |problem: String| CursorError::on(id, offset_bytes, PageError::Damaged(problem));
         if self.stack.len() >= MAX_DEPTH {
             return Err(damaged(format!(
-                "the tree is deeper than {MAX_DEPTH} pages"
+                "tree is more than {MAX_DEPTH} levels deep"
             )));
         }
         if !(2..self.bolt.meta.high_water_mark).contains(&id) {
             return Err(damaged(format!(
-                "a tree refers to this page, expected a page from 2 to below the high-water mark {}",
+                "page reference is out of range: must be at least 2 and below the \
+                 high-water mark {}",
                 self.bolt.meta.high_water_mark
             )));
         }
         let Some(pages_left) = self.pages_left.checked_sub(1) else {
-            return Err(damaged("the tree has more pages than the file".into()));
+            return Err(damaged(
+                "tree references more pages than the file contains".into(),
+            ));
         };
         self.pages_left = pages_left;
         let mut page = self.spare.pop().unwrap_or_default();

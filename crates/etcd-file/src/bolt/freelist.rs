@@ -29,11 +29,11 @@ pub(crate) fn read(
     let start = bolt.offset_of(page);
     let mut bytes = [0; HEADER_BYTES as usize + ID_BYTES as usize];
     read_at(bolt, &mut bytes, start)?;
-    let truncated = || PageError::Damaged("the page header is truncated".into());
+    let truncated = || PageError::Damaged("page header is truncated".into());
     let header = PageHeader::parse(meta.byte_order, &bytes).ok_or_else(truncated)?;
     if header.id != page || header.flags != FLAG_FREELIST {
         return Err(PageError::Damaged(format!(
-            "the page header says it is page {} and {}, expected a free list page",
+            "page header has ID {} and type {}, expected a free list page",
             header.id,
             flags_name(header.flags)
         )));
@@ -41,7 +41,7 @@ pub(crate) fn read(
     let pages = u64::from(header.overflow) + 1;
     if page + pages > meta.high_water_mark {
         return Err(PageError::Damaged(format!(
-            "{} overflow pages reach beyond the high-water mark {}",
+            "page overflow ({}) extends past the high-water mark {}",
             header.overflow, meta.high_water_mark
         )));
     }
@@ -57,7 +57,7 @@ pub(crate) fn read(
     let room = (start + pages * page_size - ids_at) / ID_BYTES;
     if count > room {
         return Err(PageError::Damaged(format!(
-            "the free list says it has {count} ids, but it has space for only {room}"
+            "free list claims {count} page IDs but only has room for {room}"
         )));
     }
 
@@ -78,14 +78,15 @@ pub(crate) fn read(
             };
             if !(2..meta.high_water_mark).contains(&id) {
                 report(format!(
-                    "the free list contains this page, expected pages from 2 to below the high-water mark {}",
+                    "free list entry is out of range: must be at least 2 and below the \
+                     high-water mark {}",
                     meta.high_water_mark
                 ));
             } else if !free.insert(id) {
-                report("the free list contains this page twice".into());
+                report("page appears twice in the free list".into());
             } else if id < before {
                 report(format!(
-                    "the free list contains this page after page {before}, expected ascending order"
+                    "free list is not sorted: this page is listed after page {before}"
                 ));
             }
             before = id;

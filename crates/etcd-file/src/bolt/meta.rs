@@ -41,10 +41,10 @@ pub struct Meta {
 #[non_exhaustive]
 pub enum MetaProblem {
     /// The file ends before the meta does.
-    #[error("the file ends before the meta page does")]
+    #[error("meta page is truncated")]
     Cut,
     /// Not a bbolt file, or a meta that was overwritten.
-    #[error("magic is {found:08x}, expected {MAGIC:08x} in either byte order")]
+    #[error("magic number is {found:08x}, expected {MAGIC:08x} in either byte order")]
     Magic {
         /// The magic in the file, read as little-endian.
         found: u32,
@@ -72,7 +72,7 @@ pub enum MetaProblem {
         found: u32,
     },
     /// The meta page is not where its page size requires it.
-    #[error("page size is {found}, but this is the place of a meta page with page size {expected}")]
+    #[error("page size is {found}, but the offset of the meta page implies {expected}")]
     Place {
         /// The page size that its position requires.
         expected: u64,
@@ -80,7 +80,7 @@ pub enum MetaProblem {
         found: u32,
     },
     /// This meta page and the other one were written by machines of different byte orders.
-    #[error("its byte order differs from the other meta page")]
+    #[error("the two meta pages have different byte orders")]
     MixedByteOrder,
 }
 

@@ -34,8 +34,8 @@ pub enum OpenError {
     },
     /// The file is truncated: pages are missing.
     #[error(
-        "the file has {size_bytes} bytes, expected at least {expected_bytes}: \
-         {high_water_mark} pages of {page_size} bytes; the file is truncated"
+        "the file is truncated: found {size_bytes} bytes, expected at least \
+         {expected_bytes} ({high_water_mark} pages of {page_size} bytes)"
     )]
     Cut {
         /// Size of the file, in bytes.
@@ -49,12 +49,13 @@ pub enum OpenError {
     },
     /// The meta refers to a page that cannot exist in the file.
     #[error(
-        "meta of transaction {txid}: {field} is page {found}, expected from 2 to below the high-water mark {high_water_mark}"
+        "meta page of transaction {txid}: {field} page {found} is out of range: must be at \
+         least 2 and below the high-water mark {high_water_mark}"
     )]
     OutOfRange {
         /// The transaction that wrote the meta.
         txid: u64,
-        /// The field: `the root` or `the free list`.
+        /// The field: `root` or `free list`.
         field: &'static str,
         /// The page number in this field.
         found: u64,
@@ -62,7 +63,7 @@ pub enum OpenError {
         high_water_mark: u64,
     },
     /// More pages than [`MAX_PAGES`], the limit that keeps the memory bounded.
-    #[error("the file has {high_water_mark} pages, more than the {MAX_PAGES} that can be checked")]
+    #[error("the file is too large to check: {high_water_mark} pages, limit {MAX_PAGES}")]
     TooManyPages {
         /// Number of pages according to the meta page.
         high_water_mark: u64,
@@ -148,7 +149,7 @@ impl<'a> Bolt<'a> {
         if high_water_mark > MAX_PAGES {
             return Err(OpenError::TooManyPages { high_water_mark });
         }
-        for (field, page) in [("the root", Some(root)), ("the free list", freelist)] {
+        for (field, page) in [("root", Some(root)), ("free list", freelist)] {
             if let Some(found) = page
                 && !(2..high_water_mark).contains(&found)
             {

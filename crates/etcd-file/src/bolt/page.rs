@@ -108,11 +108,11 @@ impl PageHeader {
 /// The name of a page type, for messages.
 pub(crate) fn flags_name(flags: u16) -> String {
     match flags {
-        FLAG_BRANCH => "a branch page".into(),
-        FLAG_LEAF => "a leaf page".into(),
-        FLAG_META => "a meta page".into(),
-        FLAG_FREELIST => "a free list page".into(),
-        other => format!("of unknown type {other:#06x}"),
+        FLAG_BRANCH => "branch".into(),
+        FLAG_LEAF => "leaf".into(),
+        FLAG_META => "meta".into(),
+        FLAG_FREELIST => "free list".into(),
+        other => format!("{other:#06x} (unknown)"),
     }
 }
 
@@ -166,14 +166,14 @@ impl Page {
         let header = self.header(bolt)?;
         if header.id != id {
             return Err(PageError::Damaged(format!(
-                "the page header says it is page {}",
+                "page header has the wrong page ID ({})",
                 header.id
             )));
         }
         let pages = u64::from(header.overflow) + 1;
         if id + pages > bolt.meta.high_water_mark {
             return Err(PageError::Damaged(format!(
-                "{} overflow pages reach beyond the high-water mark {}",
+                "page overflow ({}) extends past the high-water mark {}",
                 header.overflow, bolt.meta.high_water_mark
             )));
         }
@@ -192,7 +192,8 @@ impl Page {
     ) -> Result<(), PageError> {
         if end - start < PAGE_HEADER_BYTES as u64 {
             return Err(PageError::Damaged(format!(
-                "the inline bucket has {} bytes, expected at least {PAGE_HEADER_BYTES} for its page header",
+                "inline bucket is {} bytes, expected at least {PAGE_HEADER_BYTES} for the \
+                 page header",
                 end - start
             )));
         }
@@ -200,7 +201,8 @@ impl Page {
         let header = self.header(bolt)?;
         if header.id != 0 || header.flags != FLAG_LEAF || header.overflow != 0 {
             return Err(PageError::Damaged(format!(
-                "the page of an inline bucket has id {}, is {} and has {} overflow pages, expected a leaf page with id 0 and no overflow pages",
+                "inline bucket page has ID {}, type {} and overflow {}, expected a leaf \
+                 page with ID 0 and no overflow",
                 header.id,
                 flags_name(header.flags),
                 header.overflow
@@ -223,7 +225,7 @@ impl Page {
     fn header(&self, bolt: &Bolt<'_>) -> Result<PageHeader, PageError> {
         let bytes = self.head.slice(self.start, PAGE_HEADER_BYTES as u64);
         PageHeader::parse(bolt.meta.byte_order, bytes)
-            .ok_or_else(|| PageError::Damaged("the page header is truncated".into()))
+            .ok_or_else(|| PageError::Damaged("page header is truncated".into()))
     }
 
     fn adopt(&mut self, header: PageHeader, end: u64) -> Result<(), PageError> {
@@ -232,7 +234,7 @@ impl Page {
             FLAG_LEAF => Some(Kind::Leaf),
             flags => {
                 return Err(PageError::Damaged(format!(
-                    "the page is {}, expected a branch or a leaf page",
+                    "page type is {}, expected branch or leaf",
                     flags_name(flags)
                 )));
             }
@@ -248,7 +250,7 @@ impl Page {
             )));
         }
         if self.kind == Some(Kind::Branch) && self.count == 0 {
-            return Err(PageError::Damaged("the branch page has no children".into()));
+            return Err(PageError::Damaged("branch page has no children".into()));
         }
         Ok(())
     }
@@ -285,24 +287,25 @@ impl Page {
         }
         if element.key_at < self.data_start() {
             return damaged(format!(
-                "its key starts at offset {}, inside the element array that ends at {}",
+                "key starts at offset {}, inside the element array, which ends at {}",
                 element.key_at,
                 self.data_start()
             ));
         }
         if element.end() > self.end {
             return damaged(format!(
-                "its key of {key_bytes} and value of {value_bytes} bytes end at offset {}, after the page's end at {}",
+                "key ({key_bytes} bytes) and value ({value_bytes} bytes) end at offset {}, \
+                 past the end of the page at {}",
                 element.end(),
                 self.end
             ));
         }
         if key_bytes == 0 {
-            return damaged("its key is empty".into());
+            return damaged("key is empty".into());
         }
         if key_bytes > READABLE_KEY_BYTES {
             return damaged(format!(
-                "its key has {key_bytes} bytes, expected at most {MAX_KEY_BYTES}"
+                "key is {key_bytes} bytes, expected at most {MAX_KEY_BYTES}"
             ));
         }
         Ok(element)

@@ -102,12 +102,14 @@ impl Used<'_, '_> {
             let on_page = |error| CursorError::on(id, bolt.offset_of(id), error);
             let damaged = |problem: &str| on_page(PageError::Damaged(problem.into()));
             if waiting.len() > MAX_DEPTH {
-                return Err(damaged("the tree is too deep"));
+                return Err(damaged("tree is too deep"));
             }
             if let BucketRoot::Page(id) = child
                 && (!(2..bolt.meta.high_water_mark).contains(&id) || !self.entered.insert(id))
             {
-                return Err(damaged("a tree refers to this page, which is not possible"));
+                return Err(damaged(
+                    "page is out of range or is referenced more than once",
+                ));
             }
             if let BucketRoot::Page(id) = child
                 && let Some(pages) = self.leaves.pages(id)

@@ -25,7 +25,8 @@ pub enum KeyspaceError {
     Log(#[from] WalError),
     /// A key is longer than can be compared.
     #[error(
-        "the record of revision {revision} has a key of {found_bytes} bytes; keys of up to {MAX_KEY_BYTES} bytes can be compared"
+        "the key at revision {revision} is too long to compare: {found_bytes} bytes, limit \
+         {MAX_KEY_BYTES}"
     )]
     LongKey {
         /// The revision of the record.
@@ -37,9 +38,7 @@ pub enum KeyspaceError {
     #[error(transparent)]
     Tail(#[from] TailProblem),
     /// More entries, or more changed keys, than fit in the memory budget.
-    #[error(
-        "more {what} of the log are not in the database than can be replayed: more than {limit}"
-    )]
+    #[error("the WAL is too far ahead of the database to replay: more than {limit} {what}")]
     TooMuch {
         /// Of what.
         what: &'static str,

@@ -136,6 +136,6 @@ pub(super) fn split_first(records: &[u8]) -> Result<(&[u8], &[u8]), Failure> {
 pub(super) fn damaged() -> Failure {
     Failure::scratch(io::Error::new(
         io::ErrorKind::InvalidData,
-        "it has not the bytes that were written",
+        "the data read back differs from what was written",
     ))
 }

@@ -29,7 +29,7 @@ impl Chains {
         if more > 0 {
             findings.push(
                 Finding::error(format!(
-                    "{more} more records do not match the record before them"
+                    "further records that are inconsistent with the key's previous record: {more}"
                 ))
                 .in_bucket(KEY_BUCKET),
             );
@@ -52,23 +52,27 @@ impl KeyObserver for Chains {
             return;
         } else if record.tombstone && before.tombstone {
             format!(
-                "record of revision {revision}: it deletes a key that revision {previous} had already deleted"
+                "record at revision {revision}: deletes a key that was already deleted at \
+                 revision {previous}"
             )
         } else if record.tombstone {
             return;
         } else if before.tombstone && record.version != 1 {
             format!(
-                "record of revision {revision}: its version is {}, expected 1: revision {previous} had deleted the key",
+                "record at revision {revision}: version is {}, expected 1 because the key \
+                 was deleted at revision {previous}",
                 record.version
             )
         } else if !before.tombstone && before.version.checked_add(1) != Some(record.version) {
             format!(
-                "record of revision {revision}: its version is {}, but the key's previous record, of revision {previous}, has version {}",
+                "record at revision {revision}: version is {}, but the key's previous \
+                 record (revision {previous}) has version {}",
                 record.version, before.version
             )
         } else if !before.tombstone && record.create_revision != before.create_revision {
             format!(
-                "record of revision {revision}: its create_revision is {}, but the key's previous record, of revision {previous}, has create_revision {}",
+                "record at revision {revision}: create_revision is {}, but the key's \
+                 previous record (revision {previous}) has create_revision {}",
                 record.create_revision, before.create_revision
             )
         } else {

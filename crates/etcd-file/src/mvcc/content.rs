@@ -167,7 +167,8 @@ impl<'s> Content<'s> {
         if self.has_meta_bucket && self.records > 0 && no_index {
             findings.push(in_bucket(
                 META_BUCKET,
-                "consistent_index is missing or 0: no member of a cluster wrote this file".into(),
+                "consistent_index is missing or 0: this file was not written by an etcd member"
+                    .into(),
             ));
         }
         let finished = self.finished_compact.unwrap_or(-1);
@@ -175,7 +176,8 @@ impl<'s> Content<'s> {
         let revision = self.last.map_or(0, |last| last.main);
         if finished > scheduled {
             let problem = format!(
-                "compaction to revision {finished} is finished, but the last one scheduled is {scheduled}"
+                "the finished compaction (revision {finished}) is ahead of the last \
+                 scheduled compaction (revision {scheduled})"
             );
             findings.push(in_bucket(META_BUCKET, problem).as_warning());
         }
@@ -198,7 +200,8 @@ impl<'s> Content<'s> {
         } = observer;
         if leases.missing > 0 {
             let problem = format!(
-                "{} live keys are attached to leases that do not exist, such as lease {}; these keys never expire",
+                "keys attached to a nonexistent lease will never expire (found {}, for \
+                 example on lease {})",
                 leases.missing, leases.example
             );
             findings.push(in_bucket(LEASE_BUCKET, problem).as_warning());
@@ -246,13 +249,12 @@ impl<'s> Content<'s> {
         };
         // The tombstone mark is not part of the revision: both records would be the same change.
         if self.last == Some(revision) {
-            report(format!(
-                "record of revision {revision}: there are two records of this revision"
-            ));
+            report(format!("record at revision {revision}: duplicate revision"));
         }
         if revision.main > MAX_REVISION {
             report(format!(
-                "record of revision {revision}: the revision is too high for a real cluster, and etcd could not write any more"
+                "record at revision {revision}: the revision is implausibly high, and etcd \
+                 would be unable to accept writes"
             ));
         }
         let last = self.last.replace(revision);
@@ -269,33 +271,33 @@ impl<'s> Content<'s> {
             Ok(kv) => kv,
             Err(DecodeError::Failed(failure)) => return Err(failure),
             Err(error) => {
-                report(format!("record of revision {revision}: {error}"));
+                report(format!("record at revision {revision}: {error}"));
                 return Ok(());
             }
         };
         if !tombstone && !bump_marker {
             let problem = if kv.mod_revision != revision.main {
                 Some(format!(
-                    "its mod_revision is {}, expected {}",
+                    "mod_revision is {}, expected {}",
                     kv.mod_revision, revision.main
                 ))
             } else if kv.create_revision > kv.mod_revision || kv.create_revision < 1 {
                 Some(format!(
-                    "its create_revision is {}, expected 1 to {}",
+                    "create_revision is {}, expected 1 to {}",
                     kv.create_revision, kv.mod_revision
                 ))
             } else if kv.version < 1 {
-                Some(format!("its version is {}, expected 1 or more", kv.version))
+                Some(format!("version is {}, expected at least 1", kv.version))
             } else if (kv.version == 1) != (kv.create_revision == kv.mod_revision) {
                 Some(format!(
-                    "its version is {}, but it was created at revision {}",
+                    "version {} is inconsistent with create_revision {}",
                     kv.version, kv.create_revision
                 ))
             } else {
                 None
             };
             if let Some(problem) = problem {
-                report(format!("record of revision {revision}: {problem}"));
+                report(format!("record at revision {revision}: {problem}"));
             }
         }
         let value = &mut entry.value;
@@ -327,14 +329,15 @@ impl<'s> Content<'s> {
             b"consistent_index" => match value.try_into() {
                 Ok(bytes) => self.consistent_index = Some(u64::from_be_bytes(bytes)),
                 Err(_) => report(format!(
-                    "consistent_index has {} bytes, expected 8",
+                    "consistent_index is {} bytes, expected 8",
                     entry.value.len()
                 )),
             },
             name @ (b"scheduledCompactRev" | b"finishedCompactRev") => {
                 match RecordKey::parse(value) {
                     Ok(key) if key.revision.main > MAX_REVISION => report(format!(
-                        "{} is {}: this revision is too high for a real cluster, and etcd could not write any more",
+                        "{} is {}: the revision is implausibly high, and etcd would be \
+                         unable to accept writes",
                         printable(name),
                         key.revision.main
                     )),
@@ -346,7 +349,7 @@ impl<'s> Content<'s> {
                 }
             }
             b"term" if value.len() != 8 => {
-                report(format!("term has {} bytes, expected 8", entry.value.len()));
+                report(format!("term is {} bytes, expected 8", entry.value.len()));
             }
             b"storageVersion" => {
                 self.storage_version = Some(printable(value));
@@ -371,11 +374,11 @@ impl<'s> Content<'s> {
         let value = entry.value.in_memory().unwrap_or_default();
         let problem = match serde_json::from_slice::<Member>(value) {
             Ok(Member { id }) if format!("{id:x}").as_bytes() == entry.key => return,
-            Ok(Member { id }) => format!("member {}: its own id is {id:x}", printable(entry.key)),
-            Err(error) => format!(
-                "member {}: not the expected JSON: {error}",
+            Ok(Member { id }) => format!(
+                "member {}: the entry has a different ID ({id:x})",
                 printable(entry.key)
             ),
+            Err(error) => format!("member {}: invalid JSON: {error}", printable(entry.key)),
         };
         self.findings.push(
             Finding::error(problem)
@@ -394,7 +397,7 @@ impl<'s> Content<'s> {
                 .value
                 .pieces(0, len, |piece| value.extend_from_slice(piece))?;
         } else {
-            let problem = format!("the value has {len} bytes, expected at most {MAX_BYTES}");
+            let problem = format!("value is {len} bytes, expected at most {MAX_BYTES}");
             self.add(entry, Problem::Error(problem));
             return Ok(());
         }
@@ -437,10 +440,10 @@ impl<'s> Content<'s> {
 fn alarm_warning(member: u64, alarm: u64) -> Problem {
     let name = match alarm {
         NO_SPACE => "NOSPACE (the database reached its quota)".to_string(),
-        2 => "CORRUPT (this member's data differs from the others')".to_string(),
-        other => format!("number {other}"),
+        2 => "CORRUPT (its data differs from that of the other members)".to_string(),
+        other => format!("unknown type {other}"),
     };
-    Problem::Warning(format!("an alarm is raised for member {member:x}: {name}"))
+    Problem::Warning(format!("member {member:x} has an active alarm: {name}"))
 }
 
 impl Visitor for Content<'_> {
@@ -473,9 +476,8 @@ impl Visitor for Content<'_> {
         self.status_hash = hash;
         if entry.is_bucket {
             let name = printable(entry.key);
-            let problem = format!(
-                "bucket \"{name}\" is inside another bucket, where etcd stores only values"
-            );
+            let problem =
+                format!("unexpected nested bucket \"{name}\": etcd does not nest buckets");
             self.add(&entry, Problem::Error(problem));
             return Ok(());
         }

@@ -84,7 +84,8 @@ impl Gaps {
         } else {
             "history was never compacted".into()
         };
-        const CAUSE: &str = "the file has lost data, or mixes two states of a database, like a copy of the file of a running member";
+        const CAUSE: &str = "the file has lost data or mixes two database states, which can happen if it was \
+         copied from a running member";
         if let Some(gap) = self
             .last
             .filter(|gap| gap.highest > compact_revision.max(FIRST_REVISION))
@@ -93,7 +94,7 @@ impl Gaps {
                 Some(after) => format!("between revisions {after} and {}", gap.before),
                 None => format!("before revision {}", gap.before),
             };
-            let problem = format!("records are missing {place}, but {compacted}: {CAUSE}");
+            let problem = format!("records are missing {place}, although {compacted}: {CAUSE}");
             findings.push(
                 Finding::error(problem)
                     .on_page(gap.page, gap.offset_bytes)
@@ -105,7 +106,8 @@ impl Gaps {
             .filter(|revision| *revision > compact_revision)
         {
             let problem = format!(
-                "revision {revision} changes a key that exists, but the record of this key before that is missing, and {compacted}: {CAUSE}"
+                "revision {revision} modifies an existing key whose previous record is \
+                 missing, although {compacted}: {CAUSE}"
             );
             findings.push(Finding::error(problem).in_bucket(KEY_BUCKET));
         }

@@ -24,7 +24,7 @@ pub enum HashKvError {
     Records(#[from] RecordsError),
     /// More records than fit in the memory budget.
     #[error(
-        "more than {} records: too many to hash with bounded memory",
+        "too many records to hash within the memory limit (more than {})",
         LiveRecords::MAX
     )]
     TooManyRecords,

@@ -33,7 +33,7 @@ pub struct KeyValue {
 #[non_exhaustive]
 pub enum DecodeError {
     /// The bytes are not protobuf, or not this message.
-    #[error("byte {at_bytes} of the record: {problem}")]
+    #[error("malformed record at byte {at_bytes}: {problem}")]
     Malformed {
         /// Where in the value.
         at_bytes: u64,
@@ -65,22 +65,21 @@ impl KeyValue {
                 problem,
             };
             let head = value.piece(at, FIELD_HEAD_BYTES)?;
-            let (tag, rest) =
-                varint(head).ok_or_else(|| malformed("a field without its field number"))?;
+            let (tag, rest) = varint(head).ok_or_else(|| malformed("missing field number"))?;
             let number = varint(rest);
             let offset_after = |rest: &[u8]| at + (head.len() - rest.len()) as u64;
             let (wire_type, field) = (tag & 7, tag >> 3);
             if !(1..=MAX_FIELD).contains(&field) {
-                return Err(malformed("a field number that is not valid"));
+                return Err(malformed("invalid field number"));
             }
             if matches!(field, 1 | 5) != (wire_type == BYTES) && field <= 6
                 || matches!(field, 2 | 3 | 4 | 6) && wire_type != VARINT
             {
-                return Err(malformed("a field with the wrong type"));
+                return Err(malformed("wrong wire type for field"));
             }
             at = match wire_type {
                 VARINT => {
-                    let (number, rest) = number.ok_or_else(|| malformed("a truncated number"))?;
+                    let (number, rest) = number.ok_or_else(|| malformed("truncated varint"))?;
                     let number = number.cast_signed();
                     match field {
                         2 => out.create_revision = number,
@@ -92,10 +91,11 @@ impl KeyValue {
                     offset_after(rest)
                 }
                 BYTES => {
-                    let (bytes, rest) = number.ok_or_else(|| malformed("a truncated length"))?;
+                    let (bytes, rest) =
+                        number.ok_or_else(|| malformed("truncated field length"))?;
                     let start = offset_after(rest);
                     if bytes > len - start {
-                        return Err(malformed("a field longer than the record"));
+                        return Err(malformed("field extends past the end of the record"));
                     }
                     let place = start..start + bytes;
                     match field {
@@ -107,13 +107,13 @@ impl KeyValue {
                 }
                 FIXED64 => offset_after(rest) + 8,
                 FIXED32 => offset_after(rest) + 4,
-                _ => return Err(malformed("a field of an unknown type")),
+                _ => return Err(malformed("unknown wire type")),
             };
         }
         if at > len {
             return Err(DecodeError::Malformed {
                 at_bytes: len,
-                problem: "a field longer than the record",
+                problem: "field extends past the end of the record",
             });
         }
         Ok(out)

@@ -149,7 +149,7 @@ impl<'s> Keys<'s> {
                 let depth = self.depth + 1;
                 if depth > MAX_DEPTH {
                     return Err(Failure::scratch(std::io::Error::other(
-                        "more keys than any file can hold",
+                        "the number of keys is implausibly high",
                     )));
                 }
                 waiting.extend(spilled.into_partitions()?.map(|part| (depth, part)));

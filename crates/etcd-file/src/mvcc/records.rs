@@ -54,7 +54,7 @@ pub(crate) fn user_record(
     KeyValue::decode(value).map_err(|error| match error {
         DecodeError::Failed(failure) => failure.into(),
         malformed @ DecodeError::Malformed { .. } => {
-            RecordsError::Record(format!("record of revision {}: {malformed}", key.revision))
+            RecordsError::Record(format!("record at revision {}: {malformed}", key.revision))
         }
     })
 }

@@ -47,19 +47,19 @@ pub struct RecordKey {
 #[non_exhaustive]
 pub enum RevisionError {
     /// Neither a revision nor a revision with its tombstone mark.
-    #[error("a revision of {found} bytes, expected {REVISION_BYTES}, or one more for a deletion")]
+    #[error("revision is {found} bytes, expected {REVISION_BYTES} (or one more for a tombstone)")]
     Length {
         /// Number of bytes that were found.
         found: usize,
     },
     /// No underscore between the two numbers.
-    #[error("byte {SEPARATOR_AT} of a revision is {found:#04x}, expected {SEPARATOR:#04x}")]
+    #[error("revision separator (byte {SEPARATOR_AT}) is {found:#04x}, expected {SEPARATOR:#04x}")]
     Separator {
         /// The byte that was found.
         found: u8,
     },
     /// The 18th byte is not the tombstone mark.
-    #[error("the last byte of a revision is {found:#04x}, expected {TOMBSTONE:#04x}")]
+    #[error("tombstone marker of a revision is {found:#04x}, expected {TOMBSTONE:#04x}")]
     Mark {
         /// The byte that was found.
         found: u8,

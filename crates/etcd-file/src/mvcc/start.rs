@@ -36,23 +36,26 @@ fn error(problem: impl Into<String>) -> Result<(), Problem> {
 }
 
 fn undecodable(what: &str, problem: &str) -> Problem {
-    Problem::Error(format!("{what} that etcd cannot decode: {problem}"))
+    Problem::Error(format!("etcd cannot decode {what}: {problem}"))
 }
 
 /// An entry of bucket `lease`: ID, TTL and RemainingTTL (etcd-io/etcd: `server/lease/leasepb/lease.proto`).
 pub(super) fn lease(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     let Ok(id) = <[u8; 8]>::try_from(key).map(i64::from_be_bytes) else {
-        return error(format!("a lease id of {} bytes, expected 8", key.len()));
+        return error(format!("lease ID is {} bytes, expected 8", key.len()));
     };
-    let numbers = wire::numbers(value).map_err(|problem| undecodable("a lease", problem))?;
+    let numbers = wire::numbers(value).map_err(|problem| undecodable("this lease", problem))?;
     let [own_id, ttl_s, remaining_s] = numbers.map(u64::cast_signed);
     if own_id != id || id == 0 {
-        return error(format!("lease {id:x}: its own id is {own_id:x}"));
+        return error(format!(
+            "lease {id:x}: the entry has an invalid ID ({own_id:x})"
+        ));
     }
     if ttl_s > MAX_TTL_S || remaining_s > MAX_TTL_S {
         let longest = ttl_s.max(remaining_s);
         return error(format!(
-            "lease {id:x}: it lasts {longest} s, expected at most {MAX_TTL_S} s: etcd would delete its keys at its start"
+            "lease {id:x}: TTL is {longest} s, expected at most {MAX_TTL_S} s; etcd would \
+             delete the attached keys on startup"
         ));
     }
     Ok(())
@@ -60,7 +63,8 @@ pub(super) fn lease(key: &[u8], value: &[u8]) -> Result<(), Problem> {
 
 /// A key of bucket `alarm`: the member and the alarm (`AlarmMember` of `api/etcdserverpb/rpc.proto`).
 pub(crate) fn alarm(key: &[u8]) -> Result<(u64, u64), Problem> {
-    let [member, alarm] = wire::numbers(key).map_err(|problem| undecodable("an alarm", problem))?;
+    let [member, alarm] =
+        wire::numbers(key).map_err(|problem| undecodable("this alarm", problem))?;
     Ok((member, alarm))
 }
 
@@ -72,14 +76,11 @@ pub(super) fn auth(key: &[u8], value: &[u8]) -> Result<(), Problem> {
             Ok(revision) => error(format!(
                 "authRevision is {revision}, which is not a valid revision"
             )),
-            Err(_) => error(format!(
-                "authRevision has {} bytes, expected 8",
-                value.len()
-            )),
+            Err(_) => error(format!("authRevision is {} bytes, expected 8", value.len())),
         },
         // With any other value than 1, etcd starts with authentication off and does not report it.
         b"authEnabled" if !matches!(value, [0 | 1]) => {
-            error("authEnabled is neither 0 nor 1: etcd would start with authentication off")
+            error("authEnabled is neither 0 nor 1: etcd would start with authentication disabled")
         }
         _ => Ok(()),
     }
@@ -94,11 +95,11 @@ pub(super) fn user(key: &[u8], value: &[u8]) -> Result<(), Problem> {
         (3, Content::Bytes(bytes)) => is_text &= std::str::from_utf8(bytes).is_ok(),
         _ => {}
     })
-    .map_err(|problem| undecodable("a user", problem))?;
+    .map_err(|problem| undecodable("this user", problem))?;
     check_name(key, name, "user")?;
     if !is_text {
         return Err(Problem::Warning(
-            "a user has a role whose name is not UTF-8: etcd 3.7 does not start with it".into(),
+            "a user has a role whose name is not valid UTF-8: etcd 3.7 would fail to start".into(),
         ));
     }
     Ok(())
@@ -112,7 +113,7 @@ pub(super) fn role(key: &[u8], value: &[u8]) -> Result<(), Problem> {
             name = bytes;
         }
     })
-    .map_err(|problem| undecodable("a role", problem))?;
+    .map_err(|problem| undecodable("this role", problem))?;
     check_name(key, name, "role")
 }
 
@@ -124,7 +125,9 @@ fn check_name(key: &[u8], name: &[u8], what: &str) -> Result<(), Problem> {
         crate::finding::printable(key),
         crate::finding::printable(name),
     );
-    error(format!("{what} \"{key}\": its own name is \"{name}\""))
+    error(format!(
+        "{what} \"{key}\": the entry has a different name (\"{name}\")"
+    ))
 }
 
 /// A key of bucket `members` or `members_removed`: an id, as hex digits.
@@ -134,7 +137,7 @@ pub(super) fn member_id(key: &[u8]) -> Result<(), Problem> {
         return Ok(());
     }
     let key = crate::finding::printable(key);
-    error(format!("\"{key}\" is not a member's id in hex digits"))
+    error(format!("\"{key}\" is not a hexadecimal member ID"))
 }
 
 /// An entry of bucket `cluster`.
@@ -143,7 +146,7 @@ pub(super) fn cluster(key: &[u8], value: &[u8]) -> Result<(), Problem> {
         b"clusterVersion" if !is_version(value, true) => {
             let value = crate::finding::printable(value);
             error(format!(
-                "the cluster version is \"{value}\", expected one such as 3.6.0"
+                "cluster version is \"{value}\", expected a version such as 3.6.0"
             ))
         }
         b"downgrade" => downgrade(value),
@@ -156,7 +159,7 @@ fn downgrade(value: &[u8]) -> Result<(), Problem> {
     let fields = match serde_json::from_slice(value) {
         Ok(Json::Null) => return Ok(()),
         Ok(Json::Object(fields)) => fields,
-        _ => return error("the downgrade state is not the expected JSON"),
+        _ => return error("downgrade state: invalid JSON"),
     };
     let (mut target, mut enabled) = (String::new(), false);
     for (name, value) in fields {
@@ -165,14 +168,14 @@ fn downgrade(value: &[u8]) -> Result<(), Problem> {
             ("enabled", Json::Bool(is)) => enabled = is,
             ("target-version" | "enabled", Json::Null) => {}
             ("target-version" | "enabled", _) => {
-                return error(format!("the downgrade state: {name} has the wrong type"));
+                return error(format!("downgrade state: {name} has the wrong type"));
             }
             _ => {}
         }
     }
     if enabled && !is_version(target.as_bytes(), false) {
         return error(format!(
-            "a downgrade to \"{}\" is in progress, but this is not a version",
+            "a downgrade is in progress, but its target \"{}\" is not a valid version",
             crate::finding::printable(target.as_bytes())
         ));
     }
@@ -184,7 +187,8 @@ pub(super) fn storage_version(value: &[u8]) -> Result<(), Problem> {
     if !is_version(value, false) {
         let value = crate::finding::printable(value);
         return Err(Problem::Warning(format!(
-            "the storage version is \"{value}\", expected one such as 3.6.0: etcd treats it as missing"
+            "storage version is \"{value}\", expected a version such as 3.6.0; etcd treats \
+             it as missing"
         )));
     }
     let mut numbers = value.split(|byte| *byte == b'.');
@@ -193,7 +197,7 @@ pub(super) fn storage_version(value: &[u8]) -> Result<(), Problem> {
     if major != Some(b"3") || old {
         let value = crate::finding::printable(value);
         return error(format!(
-            "the storage version is {value}, expected 3.5.0 or a newer version of etcd 3"
+            "storage version is {value}, expected 3.5.0 or a later 3.x version"
         ));
     }
     Ok(())

@@ -87,7 +87,7 @@ pub enum WalError {
         failure: Failure,
     },
     /// The bytes are wrong.
-    #[error("{segment}: at offset {offset_bytes}: {problem}")]
+    #[error("{segment}, offset {offset_bytes}: {problem}")]
     Damaged {
         /// The name of the segment.
         segment: String,
@@ -97,7 +97,7 @@ pub enum WalError {
         problem: String,
     },
     /// A segment is missing.
-    #[error("the segment {number} of the log is missing: the next one is {found}")]
+    #[error("WAL segment {number} is missing; the next segment found is {found}")]
     Missing {
         /// The number of the segment.
         number: u64,
@@ -217,7 +217,8 @@ impl Reader<'_> {
             let whole = len.saturating_add(padding);
             let rest = size_bytes - at - FRAME_BYTES;
             if whole > rest || len > MAX_RECORD_BYTES {
-                let problem = format!("a record of {len} bytes, but {rest} bytes are left");
+                let problem =
+                    format!("record length is {len} bytes, with {rest} bytes left in the segment");
                 return match is_last && whole > rest {
                     true => Ok(end(true)),
                     false => Err(damaged(problem)),
@@ -255,7 +256,7 @@ impl Reader<'_> {
             // The first record of each segment.
             if self.crc != 0 && self.crc != crc {
                 return Err(format!(
-                    "the checksum so far is {:08x}, expected {crc:08x}",
+                    "running checksum is {:08x}, expected {crc:08x}",
                     self.crc
                 ));
             }
@@ -264,9 +265,7 @@ impl Reader<'_> {
         }
         let computed = crc32c::crc32c_append(self.crc, data);
         if computed != crc {
-            return Err(format!(
-                "the checksum is {computed:08x}, expected {crc:08x}"
-            ));
+            return Err(format!("checksum is {computed:08x}, expected {crc:08x}"));
         }
         self.crc = computed;
         let record = match kind {
@@ -283,7 +282,7 @@ impl Reader<'_> {
                 WalRecord::State { term, vote, commit }
             }
             SNAPSHOT => snapshot(data)?,
-            _ => return Err(format!("a record of the unknown type {kind}")),
+            _ => return Err(format!("unknown record type {kind}")),
         };
         (self.on_record)(record)
     }
@@ -303,7 +302,7 @@ fn numbers<const N: usize>(bytes: &[u8]) -> Result<[u64; N], String> {
 }
 
 fn in_record(problem: &str) -> String {
-    format!("a record with {problem}")
+    format!("malformed record: {problem}")
 }
 
 fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, String> {

@@ -14,7 +14,7 @@ pub enum TailProblem {
     #[error(transparent)]
     Unreadable(#[from] WalError),
     /// Entries are missing.
-    #[error("the WAL continues with entry {next} after entry {last}, so part of it is missing")]
+    #[error("the WAL has a gap: entry {last} is followed by entry {next}")]
     Gap {
         /// The index before the gap.
         last: u64,
@@ -23,7 +23,8 @@ pub enum TailProblem {
     },
     /// The database is ahead of the WAL.
     #[error(
-        "the WAL ends with entry {last}, but the database has applied entry {applied}, so the WAL is truncated or belongs to another database"
+        "the WAL ends at entry {last}, but the database has applied entry {applied}: the \
+         WAL is truncated or belongs to another database"
     )]
     EndsEarly {
         /// The last index in the WAL.
@@ -32,7 +33,7 @@ pub enum TailProblem {
         applied: u64,
     },
     /// A crash during a write leaves this, and so does a zeroed block.
-    #[error("{segment}: there is unreadable data after offset {offset_bytes}")]
+    #[error("{segment}: unreadable data after offset {offset_bytes}")]
     DataAfterEnd {
         /// The name of the segment.
         segment: String,

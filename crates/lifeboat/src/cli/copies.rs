@@ -75,7 +75,8 @@ fn newest_whole<'c>(
         let brought = bring(copy);
         if brought.is_ok() {
             output::note(&format!(
-                "warning: {}, the newest copy, cannot come back, so this is {} of {}: {error}",
+                "warning: the newest off-site backup, {}, is not restorable; using {} from \
+                 {} instead: {error}",
                 newest.backup, copy.backup, copy.key.holder.node
             ));
         }
@@ -157,11 +158,12 @@ impl WantedCopy<'_> {
         let names = backups.iter().filter_map(|backup| {
             let Copy { key, revision, .. } = backup.first()?;
             let node = &key.holder.node;
-            Some(format!("{name}-r{revision} of {node}"))
+            Some(format!("{name}-r{revision} from {node}"))
         });
         let names: Vec<_> = names.collect();
         anyhow::bail!(
-            "{} has different backups with this name: add the revision of the one that you mean: {}",
+            "{} contains several different backups with this name; specify one by including \
+             its revision: {}",
             store.name(),
             names.join(", ")
         );
@@ -180,7 +182,7 @@ impl WantedCopy<'_> {
                 let nodes: BTreeSet<_> = copies().map(|copy| &*copy.key.holder.node).collect();
                 let nodes: Vec<_> = nodes.into_iter().take(MOST_NAMED).collect();
                 let newest = copies().next().map_or("", |copy| &copy.made);
-                format!("{id:x} ({}, last {newest})", nodes.join(", "))
+                format!("{id:x} ({}; newest backup {newest})", nodes.join(", "))
             });
             described.collect::<Vec<_>>().join(", ")
         };
@@ -189,7 +191,7 @@ impl WantedCopy<'_> {
         if clusters.len() > 1 && !is_one_line {
             let wanted = self.name.unwrap_or("latest");
             anyhow::bail!(
-                "{store} has copies of several clusters: choose one with `{}`: {}",
+                "{store} contains backups from several clusters; select one with `{}`. Clusters: {}",
                 ShellCommand::new("etcd-lifeboat offsite fetch")
                     .arg(store)
                     .arg(wanted)
@@ -199,7 +201,8 @@ impl WantedCopy<'_> {
         }
         if clusters.len() > 1 {
             output::note(&format!(
-                "{store} has copies of several clusters, one after the other: {}. `offsite fetch --cluster ID` chooses one",
+                "{store} contains backups from several successive clusters: {}. To select \
+                 one, use `offsite fetch --cluster ID`",
                 described(&clusters)
             ));
         }
@@ -219,7 +222,7 @@ impl WantedCopy<'_> {
         };
         fitting.or_else(of_node).ok_or_else(|| {
             anyhow::anyhow!(
-                "{store} has no such copy: `{}` shows all that there are",
+                "no matching backup found in {store}; run `{}` to see the available backups",
                 ShellCommand::new("etcd-lifeboat offsite list").arg(store)
             )
         })
@@ -247,7 +250,7 @@ impl WantedCopy<'_> {
         };
         for problem in found.left_out {
             output::note(&format!(
-                "an older copy is not considered as the latest one: {problem}"
+                "skipped an older off-site backup while resolving `latest`: {problem}"
             ));
         }
         if found.possible.is_empty() {
@@ -271,7 +274,8 @@ impl WantedCopy<'_> {
             .collect();
         let question = match found.are_beside {
             true => {
-                "This place has copies of two clusters that are side by side. Which data do you mean?"
+                "This destination contains backups from two clusters that were running at \
+                 the same time. Which backup do you want?"
             }
             false => QUESTION,
         };
@@ -295,7 +299,10 @@ impl WantedCopy<'_> {
             .filter(|copy| copy.key.holder == newest.key.holder && copy.made <= newest.made);
         earlier.find(|copy| copy.revision <= most).ok_or_else(|| {
             anyhow::anyhow!(
-                "the copies that lead to {} are all above revision {most}: choose another one from `{}`, and give it as URL#NAME", newest.backup, ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
+                "{} and the off-site backups leading up to it are all later than revision \
+                 {most}; choose another backup from `{}` and pass it as URL#NAME",
+                newest.backup,
+                ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
             )
         })
     }
@@ -325,7 +332,7 @@ impl WantedCopy<'_> {
         let copy = self.before_revision(&all, meant.as_ref().unwrap_or(copy), store)?;
         if !self.has_name(copy) {
             output::note(&format!(
-                "the copy that {} made at about that time is {}, at revision {}",
+                "the backup that {} took at about that time is {} (revision {})",
                 copy.key.holder.node, copy.backup, copy.revision
             ));
         }
@@ -356,7 +363,9 @@ impl WantedCopy<'_> {
             );
             if let (Some(seen), Err(FetchError::Brought { place })) = (seen, &fetched) {
                 output::note(&format!(
-                    "warning: clients have seen revision {seen}, as other copies show. If the plan of a restore begins below it, move {} away, and fetch it again",
+                    "warning: other off-site backups show that clients have seen revision \
+                     {seen}. If the restore plan starts at a lower revision, move {} aside \
+                     and download the backup again",
                     place.display()
                 ));
             }
@@ -392,7 +401,9 @@ impl WantedCopy<'_> {
         fetched.map_err(|error| match needs_other_key && self.name.is_none() {
             // After a cluster was lost, the next one can have another key.
             true => anyhow::anyhow!(
-                "{error}. Older copies can be for this key: choose one from `{}`, and fetch it by its name", ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
+                "{error}. This key may match older backups: choose one from `{}` and \
+                 download it by name",
+                ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
             ),
             false => error.into(),
         })

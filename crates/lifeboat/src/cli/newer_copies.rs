@@ -58,7 +58,10 @@ pub(crate) fn related(
     }
     if let Some(error) = failure.or(clusters.err()) {
         output::note(&format!(
-            "warning: other copies cannot be listed: {error}. If this cluster was restored after this copy, the next restore can begin at too low a revision. Move the fetched directory away and fetch it again, or use `restore --bump-to-revision`"
+            "warning: cannot list the other off-site backups: {error}. If the cluster was \
+             restored after this backup was taken, the next restore may start at too low a \
+             revision. Move the downloaded directory aside and download the backup again, \
+             or use `restore --bump-to-revision`"
         ));
     }
     all
@@ -75,7 +78,8 @@ pub(crate) fn of_other_node(
     let newer = newer_than(chosen, &all)?;
     let (node, other) = (&chosen.key.holder.node, &newer.copy.key.holder.node);
     Some(format!(
-        "warning: {other} has a newer copy, {}. {node} has nothing newer than {}: `{}` takes the newer one",
+        "warning: {other} has a newer off-site backup, {}, while {node} has no data newer \
+         than {}; to use the newer backup, pass `{}`",
         newer.copy.backup,
         newer.unchanged_since.backup,
         ShellCommand::fragment().option("--node", other)
@@ -96,7 +100,9 @@ pub(crate) fn without_manifest(chosen: &Copy, missing: &BTreeSet<Key>) -> Option
     });
     let (revision, backup, node) = later.max()?;
     Some(format!(
-        "warning: {node} began a later copy, {backup} at revision {revision}, whose manifest is missing: it was not finished, or it was removed. A bucket with versions may still have it"
+        "warning: {node} started uploading a later backup, {backup} (revision {revision}), \
+         but its manifest is missing: either the upload did not finish or the manifest was \
+         deleted. If the bucket is versioned, it may still be recoverable"
     ))
 }
 
@@ -130,16 +136,18 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
     let life = brought.record.life.as_ref();
     let advice = match life.and_then(|since| with_more(copy, &all, since)) {
         Some(more) => format!(
-            "{} of {} has more, up to revision {}: to take it, give only its name",
+            "Backup {} from {} contains more data, up to revision {}; to use it, specify \
+             its name without a node",
             more.backup, more.key.holder.node, more.revision
         ),
         None => format!(
-            "If other members went on without it, `{}` shows their copies",
+            "If the other members kept running without it, run `{}` to find their backups",
             ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
         ),
     };
     Some(format!(
-        "warning: {} had no quorum when it made {}, so changes after revision {} can be missing. {advice}",
+        "warning: {} had no quorum when it took {}, so changes after revision {} may be \
+         missing. {advice}",
         copy.key.holder.node, copy.backup, copy.revision
     ))
 }

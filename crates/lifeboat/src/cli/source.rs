@@ -24,8 +24,9 @@ use {
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Off-site backups")]
 pub(crate) struct SourceArgs {
-    /// File with the private key, if the backup is a copy off the node: s3://BUCKET/PREFIX is the newest one, and s3://BUCKET/PREFIX#NAME that of a
-    /// backup, or the newest one of a node
+    /// Private key file for decrypting an off-site backup. s3://BUCKET/PREFIX selects the newest
+    /// backup; s3://BUCKET/PREFIX#NAME selects the named backup, or the newest backup from the
+    /// named node
     #[cfg(feature = "offsite")]
     #[arg(long, value_name = "FILE")]
     offsite_key: Option<PathBuf>,
@@ -81,7 +82,9 @@ impl SourceArgs {
                 let path = copy.bring(self.offsite_key.as_deref(), &fetched.0.path);
                 let path = path.map_err(|error| match error.downcast_ref() {
                     Some(FetchError::Write { .. }) => anyhow::anyhow!(
-                        "{error}. The copy comes to {} first: bring it to another disk with `etcd-lifeboat offsite fetch --to`, and give its path",
+                        "{error}. The backup is first downloaded to {}; download it to \
+                         another disk with `etcd-lifeboat offsite fetch --to` and pass its \
+                         path instead",
                         dir.display()
                     ),
                     _ => error,
@@ -150,7 +153,9 @@ impl SourceArgs {
                 FetchError::Brought { place } => place,
                 // Another node can have backed up in the same second.
                 FetchError::Transfer(TransferError::There { place }) => anyhow::bail!(
-                    "{} already exists, and is another backup: bring the copy to another directory with `etcd-lifeboat offsite fetch`, and give its path",
+                    "{} already exists and contains a different backup; download this one \
+                     to another directory with `etcd-lifeboat offsite fetch` and pass its \
+                     path instead",
                     place.display()
                 ),
                 other => return Err(other.into()),
@@ -160,7 +165,7 @@ impl SourceArgs {
         let path = path.into_os_string().into_string();
         path.map_err(|path| {
             anyhow::anyhow!(
-                "the path {} is not UTF-8: use a directory with another name",
+                "the path {} is not valid UTF-8; use a different directory",
                 path.display()
             )
         })
@@ -287,7 +292,7 @@ impl<'n> NamedCopy<'n> {
         let (path, report) = wanted.bring(&*store, &how)?;
         anyhow::ensure!(
             report.ok,
-            "the copy is damaged: take another one, which `{}` shows",
+            "the off-site backup is corrupt; choose another one from `{}`",
             shell_command::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.place)
         );
         Ok(path)

@@ -81,31 +81,33 @@ pub(super) fn read(
 ) -> Result<Vec<Extent>, &'static str> {
     // Each row has at least four bytes, so a wrong count cannot take much memory.
     if count > map.len() as u64 / 4 {
-        return Err("the map ends too early");
+        return Err("the extent map is truncated");
     }
     let mut extents = Vec::with_capacity(usize::try_from(count).unwrap_or_default());
     let mut end = 0_u64;
     for _ in 0..count {
         let mut next = || -> Result<u64, &'static str> {
-            let (number, rest) = varint(map).ok_or("the map has a number that is not valid")?;
+            let (number, rest) = varint(map).ok_or("the extent map contains an invalid number")?;
             *map = rest;
             Ok(number)
         };
         let (gap, length, pack, place) = (next()?, next()?, next()?, next()?);
-        let start = end.checked_add(gap).ok_or("the map goes beyond the file")?;
+        let start = end
+            .checked_add(gap)
+            .ok_or("an extent lies outside the file")?;
         end = start
             .checked_add(length)
             .filter(|end| *end <= units && length > 0)
-            .ok_or("the map goes beyond the file")?;
+            .ok_or("an extent lies outside the file")?;
         let pack_units = usize::try_from(pack)
             .ok()
             .and_then(|pack| packs.get(pack))
-            .ok_or("the map names a pack that the manifest does not have")?;
+            .ok_or("an extent refers to a pack that is not in the manifest")?;
         let is_in_pack = place
             .checked_add(length)
             .is_some_and(|end| end <= *pack_units);
         if !is_in_pack {
-            return Err("the map goes beyond a pack");
+            return Err("an extent lies outside its pack");
         }
         extents.push(Extent {
             start,

@@ -88,7 +88,10 @@ impl Default for Keep {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not valid: write for example h=48,d=14,w=8,m=12, each at most {MAX_PERIODS}")]
+#[error(
+    "invalid retention {0:?}: expected a value such as h=48,d=14,w=8,m=12, with each count at \
+ most {MAX_PERIODS}"
+)]
 pub struct KeepError(String);
 
 const MAX_PERIODS: u32 = 1000;

@@ -23,8 +23,8 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Loss::Missing => "is missing",
-            Loss::Damaged => "is damaged",
-            Loss::Archived => "is in an archive of the store",
+            Loss::Damaged => "is corrupt",
+            Loss::Archived => "is in archive storage",
         })
     }
 }

@@ -67,15 +67,18 @@ pub struct Manifest {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ManifestError {
-    #[error("it is damaged: {0}")]
+    #[error("corrupt manifest: {0}")]
     Damaged(String),
     #[error(
-        "it has the format version {0}, and this program reads up to {VERSION}: use a newer etcd-lifeboat"
+        "the manifest has format version {0}, but this binary only supports up to version \
+         {VERSION}; upgrade etcd-lifeboat"
     )]
     TooNew(u32),
-    #[error("its signature is not valid: it was changed after its node had signed it")]
+    #[error("invalid signature: the manifest was modified after the node signed it")]
     Signature,
-    #[error("it was written as {written:?}: somebody has copied an object to another name")]
+    #[error(
+        "the manifest was originally written as {written:?} and has been copied to a different name"
+    )]
     Replayed { written: String },
 }
 
@@ -108,7 +111,7 @@ impl Manifest {
         let end = bytes.iter().position(|byte| *byte == b'\n');
         let (line, rest) = end
             .and_then(|end| bytes.split_at_checked(end))
-            .ok_or_else(|| damaged("it has no head"))?;
+            .ok_or_else(|| damaged("missing header"))?;
         /// What every version has.
         #[derive(Deserialize)]
         struct Any {
@@ -123,7 +126,7 @@ impl Manifest {
         let map_bytes = rest
             .len()
             .checked_sub(SIGNATURE_BYTES)
-            .ok_or_else(|| damaged("it has no signature"))?;
+            .ok_or_else(|| damaged("missing signature"))?;
         let (_, signature) = rest.split_at(map_bytes);
         let signed = bytes
             .get(..bytes.len() - SIGNATURE_BYTES)
@@ -139,7 +142,7 @@ impl Manifest {
             let place = Key::parse_short(&pack.key);
             let is_pack = place.is_some_and(|place| matches!(place.kind, Kind::Pack { .. }));
             if !is_pack || from_hex::<32>(&pack.sha256).is_none() {
-                return Err(damaged("it names a pack that cannot exist"));
+                return Err(damaged("invalid pack reference"));
             }
         }
         let units: Vec<u64> = head.packs.iter().map(|pack| pack.units).collect();

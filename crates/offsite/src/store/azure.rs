@@ -104,7 +104,9 @@ impl Account {
         };
         let incomplete = |missing: &str| {
             // Its text has a secret.
-            Unusable::Setting(format!("AZURE_STORAGE_CONNECTION_STRING has no {missing}"))
+            Unusable::Setting(format!(
+                "AZURE_STORAGE_CONNECTION_STRING is missing {missing}"
+            ))
         };
         let endpoint = get("BlobEndpoint");
         let host = endpoint.as_deref().and_then(|url| url.split_once("://"));
@@ -123,7 +125,7 @@ impl Account {
         };
         let endpoint = endpoint.or_else(usual);
         if let Some(endpoint) = &endpoint {
-            check_url("the address in AZURE_STORAGE_CONNECTION_STRING", endpoint)
+            check_url("the endpoint in AZURE_STORAGE_CONNECTION_STRING", endpoint)
                 .map_err(Unusable::Setting)?;
         }
         Ok(Account {

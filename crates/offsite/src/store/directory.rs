@@ -42,21 +42,20 @@ impl Directory {
                 return Err(StoreError::Failed {
                     store: self.name(),
                     what,
-                    name: "copies".into(),
-                    problem:
-                        "the directory does not exist; mount the disk, or create the directory"
-                            .into(),
+                    name: "backups".into(),
+                    problem: "the directory does not exist; mount the disk or create the directory"
+                        .into(),
                 });
             }
-            listed => listed.map(drop).map_err(self.failed(what, "copies"))?,
+            listed => listed.map(drop).map_err(self.failed(what, "backups"))?,
         }
-        let device = self.root.metadata().map_err(self.failed(what, "copies"))?;
+        let device = self.root.metadata().map_err(self.failed(what, "backups"))?;
         if *self.device.get_or_init(|| device.dev()) != device.dev() {
             return Err(StoreError::Failed {
                 store: self.name(),
                 what,
-                name: "copies".into(),
-                problem: "another disk is mounted there than a moment ago, or none".into(),
+                name: "backups".into(),
+                problem: "the disk was unmounted or replaced during the operation".into(),
             });
         }
         Ok(())
@@ -276,7 +275,7 @@ impl Store for Directory {
         let place = self.root.join(name);
         match durable_file::remove_file(&place) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            removed => removed.map_err(self.failed("remove", name))?,
+            removed => removed.map_err(self.failed("delete", name))?,
         }
         // Directories whose files have all expired.
         let mut dir = place.parent();

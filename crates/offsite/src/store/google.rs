@@ -80,7 +80,7 @@ fn service_account(variables: &Variables) -> Result<Option<String>, Unusable> {
     // An error of the library would show a part of the text.
     match serde_json::from_str::<KeyFile>(&text) {
         Ok(file) if file.r#type == "service_account" => Ok(Some(text)),
-        _ => Err(wrong("expected the key file of a service account".into())),
+        _ => Err(wrong("expected a service account key file".into())),
     }
 }
 
@@ -106,7 +106,7 @@ impl CredentialProvider for OfMachine {
         }
         let asked = self.ask().await.map_err(|problem| Error::Generic {
             store: "GCS",
-            source: format!("no credentials from {}: {problem}", self.url).into(),
+            source: format!("cannot get credentials from {}: {problem}", self.url).into(),
         });
         let (token, lasts) = asked?;
         let until = Instant::now() + lasts.saturating_sub(SPARE);
@@ -135,7 +135,7 @@ impl OfMachine {
         let body = Limited::new(answer.into_body(), MAX_TOKEN_BYTES);
         let body = body.collect().await.map_err(|error| error.to_string())?;
         let token: Token = serde_json::from_slice(&body.to_bytes())
-            .map_err(|_| "the answer has no token".to_string())?;
+            .map_err(|_| "the response contains no token".to_string())?;
         let lasts = Duration::from_secs(token.expires_in.min(24 * 3600));
         let bearer = token.access_token;
         Ok((Arc::new(GcpCredential { bearer }), lasts))

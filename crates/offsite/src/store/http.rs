@@ -278,7 +278,7 @@ fn is_list<B>(request: &http::Request<B>) -> bool {
 }
 
 fn late(within: Duration) -> HttpError {
-    let problem = format!("no answer within {} s", within.as_secs());
+    let problem = format!("no response within {} s", within.as_secs());
     HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(problem))
 }
 
@@ -412,7 +412,7 @@ fn tls(more: Option<&str>) -> Result<rustls::ClientConfig, String> {
         given.extend(CertificateDer::pem_slice_iter(&bundle).filter_map(Result::ok));
         let mut usable = rustls::RootCertStore::empty();
         if usable.add_parsable_certificates(given.iter().cloned()).0 == 0 {
-            return Err("AWS_CA_BUNDLE has no certificate".into());
+            return Err("no valid certificate found in AWS_CA_BUNDLE".into());
         }
     }
     // That of a store of one's own has often signed itself.

@@ -45,13 +45,18 @@ pub struct Expiration {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    #[error("{store} has no object {name}")]
+    #[error("object {name} not found in {store}")]
     Missing { store: String, name: String },
     #[error(
-        "{store} has moved {name} to an archive: restore it with the tools of the store, which takes hours, or take another copy. So that this does not happen again, change the lifecycle rule"
+        "{name} in {store} has been moved to archive storage; restore it with your \
+         provider's tools, which can take hours, or use another backup. Change the \
+         lifecycle rule to prevent this from happening again"
     )]
     Archived { store: String, name: String },
-    #[error("{store} refuses to {what} {name}: {problem}; check the credentials and their rights")]
+    #[error(
+        "{store} denied the request to {what} {name}: {problem}; check the credentials and \
+         their permissions"
+    )]
     Refused {
         store: String,
         what: &'static str,
@@ -66,11 +71,12 @@ pub enum StoreError {
         problem: String,
     },
     #[error(
-        "{store} is full: {problem}; remove expired copies with `{}`, keep copies for a shorter time, or add space",
+        "{store} is full: {problem}; delete expired backups with `{}`, shorten the \
+         retention, or add space",
         ShellCommand::new("etcd-lifeboat offsite prune").arg(store)
     )]
     Full { store: String, problem: String },
-    #[error("{name} in {store} has {bytes} bytes, expected at most {max_bytes}")]
+    #[error("{name} in {store} is {bytes} bytes, expected at most {max_bytes}")]
     TooLarge {
         store: String,
         name: String,
@@ -78,7 +84,8 @@ pub enum StoreError {
         max_bytes: u64,
     },
     #[error(
-        "{store} has more than {max} objects below {name}: choose a node or a cluster with --node or --cluster, and remove old copies with `etcd-lifeboat offsite prune`"
+        "{store} has more than {max} objects under {name}; narrow the selection with --node \
+         or --cluster, and delete old backups with `etcd-lifeboat offsite prune`"
     )]
     TooMany {
         store: String,

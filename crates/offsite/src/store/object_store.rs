@@ -135,14 +135,19 @@ impl Objects {
         };
         // The library panics over some answers and credentials, which no check of the settings can know.
         let limited = async { tokio::time::timeout(ALL_WITHIN, all).await };
-        match self.runtime.block_on(AssertUnwindSafe(limited).catch_unwind()) {
+        match self
+            .runtime
+            .block_on(AssertUnwindSafe(limited).catch_unwind())
+        {
             Ok(Ok(done)) => done.map_err(|error| self.failed(what, name, &error)),
             Ok(Err(_)) => Err(failed(format!(
-                "no answer within {} minutes",
+                "no response within {} minutes",
                 ALL_WITHIN.as_secs() / 60
             ))),
             Err(_) => Err(failed(
-                "the library for object stores has ended with the error above: check the address and the credentials".into(),
+                "the object storage client crashed with the error above; check the endpoint \
+                 and the credentials"
+                    .into(),
             )),
         }
     }
@@ -239,7 +244,7 @@ impl Objects {
         let cause = first_cause(error);
         let problem = match self.answer.get().other_region {
             Some(region) => {
-                format!("the bucket is in the region {region}: set AWS_REGION to it")
+                format!("the bucket is in region {region}; set AWS_REGION accordingly")
             }
             None => problem_of(&cause),
         };
@@ -252,20 +257,20 @@ impl Objects {
         // https://docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
         let is_late = problem.starts_with("RequestTimeTooSkewed");
         let problem = match is_late {
-            true => format!("{problem} Correct the clock of this machine"),
+            true => format!("{problem} Correct this machine's clock"),
             // rustls says so of an answer that is no message of TLS.
             false if problem.contains("InvalidContentType") => {
-                "the server does not use TLS at this port: its URL begins with http://".into()
+                "the server does not use TLS on this port; use an http:// URL".into()
             }
             false if problem.contains("UnknownIssuer") => {
-                format!("{problem}: name the certificate of its CA with AWS_CA_BUNDLE")
+                format!("{problem}; set AWS_CA_BUNDLE to the server's CA certificate")
             }
             false => problem,
         };
         let mut refusals = ["403", "401"].iter();
         let is_forbidden = refusals.any(|status| has_status(&cause, status))
             // Azure says it so if a policy protects an object.
-            || what == "remove" && has_status(&cause, "409");
+            || what == "delete" && has_status(&cause, "409");
         if is_forbidden && !is_late {
             return StoreError::Refused {
                 store,
@@ -451,7 +456,7 @@ impl Store for Objects {
                 removed => removed,
             }
         };
-        self.wait("remove", name, remove)
+        self.wait("delete", name, remove)
     }
 
     fn clock(&self) -> Option<(Timestamp, Timestamp)> {
@@ -477,7 +482,7 @@ impl Store for Objects {
         overrules: bool,
     ) -> Option<Result<(), StoreError>> {
         let removing = self.clients.removing.as_ref()?;
-        Some(self.wait("remove a version of", name, |_| {
+        Some(self.wait("delete a version of", name, |_| {
             removing(self.path(name), version.into(), overrules)
         }))
     }

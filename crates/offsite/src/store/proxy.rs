@@ -53,7 +53,7 @@ impl Proxies {
         match found {
             Some(proxy) if proxy.uri().scheme_str() != Some("http") => {
                 let problem = format!(
-                    "the proxy {} cannot be used: only proxies with http:// can",
+                    "cannot use proxy {}: only http:// proxies are supported",
                     proxy.uri()
                 );
                 Err(io::Error::other(problem))

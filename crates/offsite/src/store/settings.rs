@@ -77,7 +77,7 @@ impl fmt::Display for Lock {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a lock: write none, governance or compliance")]
+#[error("invalid lock mode {0:?}: expected none, governance or compliance")]
 pub struct LockError(String);
 
 impl FromStr for Lock {
@@ -157,7 +157,7 @@ fn files(dir: &Path) -> std::io::Result<BTreeMap<String, String>> {
         };
         let value = read_small(&path, MAX_VALUE_BYTES)?;
         let value = String::from_utf8(value)
-            .map_err(|_| std::io::Error::other(format!("{name} is not text")))?;
+            .map_err(|_| std::io::Error::other(format!("{name} is not valid UTF-8")))?;
         files.insert(name.into(), value);
     }
     Ok(files)

@@ -52,22 +52,25 @@ impl Protocol {
 #[non_exhaustive]
 pub enum UrlError {
     #[error(
-        "{0:?} is not a place for copies: write s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY"
+        "{0:?} is not a valid destination: expected s3://BUCKET/PREFIX, \
+         az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY"
     )]
     Unknown(String),
     #[error(
-        "{0:?} contains a password, which everybody sees who lists processes: set environment variables such as AWS_SECRET_ACCESS_KEY instead"
+        "{0:?} contains a password, which would be visible in the process list; use \
+         environment variables such as AWS_SECRET_ACCESS_KEY instead"
     )]
     Secret(String),
     #[error(
-        "no credentials for {place}: set {}, or name the directory that has them with --credentials", .protocol.usual_settings()
+        "no credentials found for {place}; set {}, or pass a credentials directory with \
+         --credentials", .protocol.usual_settings()
     )]
     NoCredentials { place: String, protocol: Protocol },
     #[error("cannot read the credentials in {}: {problem}", .dir.display())]
     Credentials { dir: PathBuf, problem: String },
-    #[error("{0} cannot lock single copies: only stores with the protocol of S3 can")]
+    #[error("{0} does not support locking individual backups; only S3-compatible storage does")]
     NoLock(String),
-    #[error("the settings for {place} are not valid: {problem}")]
+    #[error("invalid settings for {place}: {problem}")]
     Settings { place: String, problem: String },
 }
 

@@ -91,15 +91,15 @@ pub(super) fn check_url(name: &str, value: &str) -> Result<(), String> {
     }
     // What is before an @ can be a password.
     let shown: String = match value.contains('@') {
-        true => "not a URL".into(),
-        false => format!("{value:.100?}, which is not a URL"),
+        true => "not a valid URL".into(),
+        false => format!("{value:.100?}, which is not a valid URL"),
     };
     let host = value.split("://").last().unwrap_or_default();
     let example = match is_url(&format!("https://{host}")) && !host.contains('@') {
-        true => format!("https://{host}, or http://{host} if it has no TLS"),
-        false => "for example https://minio.example:9000".into(),
+        true => format!("https://{host}, or http://{host} if the server does not use TLS"),
+        false => "a URL such as https://minio.example:9000".into(),
     };
-    Err(format!("{name} is {shown}: write {example}"))
+    Err(format!("{name} is {shown}; use {example}"))
 }
 
 /// Checks a setting, if the protocol has it.
@@ -113,15 +113,18 @@ pub(super) fn check(protocol: Protocol, name: &str, value: &str) -> Result<(), S
     match form(name) {
         Form::Url => check_url(name, value),
         Form::Word if !value.chars().all(is_in_word) => Err(format!(
-            "{name} is {value:.100?}: expected only letters, digits, and the characters . - _"
+            "{name} is {value:.100?}, but may only contain letters, digits, dots, hyphens \
+             and underscores"
         )),
         Form::Line if !value.chars().all(|char| (' '..='~').contains(&char)) => Err(format!(
-            "{name} contains a line break, or another character that it cannot have: copy it again, in one line"
+            "{name} contains a line break or another invalid character; paste it again as a \
+             single line"
         )),
         // As curl takes it: http:// can be missing. A password in it is not shown.
         Form::Proxy if !is_host_of_url(value.split("://").last().unwrap_or_default()) => {
             Err(format!(
-                "{name} is not the address of a proxy: write for example http://proxy.example:3128"
+                "{name} is not a valid proxy address: expected a URL such as \
+                 http://proxy.example:3128"
             ))
         }
         Form::Word | Form::Line | Form::Proxy | Form::Any => Ok(()),

@@ -35,7 +35,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
             read_bytes += item.key.len() as u64 + item.value.len();
             if read_bytes > MAX_BYTES {
                 return Err(RewriteError::TooLarge {
-                    what: "the list of buckets".into(),
+                    what: "the bucket list".into(),
                 });
             }
             let mut value = Vec::new();

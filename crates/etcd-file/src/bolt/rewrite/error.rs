@@ -17,27 +17,29 @@ pub enum RewriteError {
     #[error(transparent)]
     Damaged(CursorError),
     /// More data than etcd ever has in such a place.
-    #[error("{what} has more than {MAX_BYTES} bytes: this is not a database of etcd")]
+    #[error("not an etcd database: {what} is larger than {MAX_BYTES} bytes")]
     TooLarge {
         /// The bucket, or the list of buckets.
         what: String,
     },
     /// A key that is not after all others.
-    #[error("bucket {bucket:?} already has a key that is not before the new one")]
+    #[error(
+        "cannot append to bucket {bucket:?}: the new key does not sort after the existing keys"
+    )]
     NotLast {
         /// The bucket.
         bucket: String,
     },
     /// A number that cannot grow any more.
-    #[error("the {what} of the database is too high: {found}")]
+    #[error("the database's {what} is too high: {found}")]
     Overflow {
-        /// `transaction id` or `number of pages`.
+        /// `transaction ID` or `page count`.
         what: &'static str,
         /// The number in the file.
         found: u64,
     },
     /// A key that bbolt refuses.
-    #[error("a key of {found} bytes, expected 1 to {MAX_KEY_BYTES}")]
+    #[error("key is {found} bytes, expected 1 to {MAX_KEY_BYTES}")]
     KeyLength {
         /// Its length, in bytes.
         found: usize,

@@ -213,7 +213,7 @@ impl NewPages {
         let found = self.next_page();
         if found > MAX_PAGES {
             return Err(RewriteError::Overflow {
-                what: "number of pages",
+                what: "page count",
                 found,
             });
         }
@@ -224,7 +224,7 @@ impl NewPages {
     /// it, that is an even number.
     pub(super) fn finish(self, root: u64, before: &Meta) -> Result<Rewritten, RewriteError> {
         let overflow = RewriteError::Overflow {
-            what: "transaction id",
+            what: "transaction ID",
             found: before.txid,
         };
         // The id is even and at least two higher, so that both metas are later than any that is in the file.

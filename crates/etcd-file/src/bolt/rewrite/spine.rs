@@ -89,10 +89,10 @@ fn right_edge(bolt: &Bolt<'_>, root: u64) -> Result<(Vec<Vec<Child>>, Page), Rew
 
 fn load(bolt: &Bolt<'_>, page: &mut Page, id: u64, depth: usize) -> Result<(), RewriteError> {
     let problem = if depth >= MAX_DEPTH {
-        format!("the tree is deeper than {MAX_DEPTH} pages")
+        format!("tree is more than {MAX_DEPTH} levels deep")
     } else if !(2..bolt.meta.high_water_mark).contains(&id) {
         format!(
-            "a tree refers to this page, expected a page from 2 to below the high-water mark {}",
+            "page reference is out of range: must be at least 2 and below the high-water mark {}",
             bolt.meta.high_water_mark
         )
     } else {

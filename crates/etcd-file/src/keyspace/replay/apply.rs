@@ -65,19 +65,20 @@ impl<'s, 'f> Applier<'s, 'f> {
     }
 
     fn apply_request(&mut self, data: &[u8]) -> Result<(), Halt> {
-        let request = request(data).map_err(|problem| {
-            Halt::Stop(format!(
-                "a request that this program does not know: {problem}"
-            ))
-        })?;
+        let request = request(data)
+            .map_err(|problem| Halt::Stop(format!("unsupported request: {problem}")))?;
         if self.has_auth && request.depends_on_user() {
             return Err(Halt::Stop(
-                "authentication is on, and whether its user has the right is not known".into(),
+                "authentication is enabled, and it is unknown whether the user had \
+                 permission for this request"
+                    .into(),
             ));
         }
         if self.alarms_differ && request.depends_on_user() {
             return Err(Halt::Stop(
-                "an alarm beside others that were raised or cleared: versions of etcd differ in what they do then".into(),
+                "an alarm was raised or cleared while another was active, which etcd \
+                 versions handle differently"
+                    .into(),
             ));
         }
         if self.has_alarm(CORRUPT) && request.depends_on_user() {
@@ -111,7 +112,7 @@ impl<'s, 'f> Applier<'s, 'f> {
                 self.alarms_differ = !self.alarms.is_empty();
             }
             Request::EnableAuth => {
-                return Err(Halt::Stop("it enables authentication".into()));
+                return Err(Halt::Stop("the request enables authentication".into()));
             }
         }
         self.store.end_transaction();
@@ -170,7 +171,9 @@ impl<'s, 'f> Applier<'s, 'f> {
             }
             if transaction.has_put() {
                 return Err(Halt::Stop(
-                    "a transaction within a transaction while there is a NOSPACE alarm: versions of etcd differ in what they do".into(),
+                    "nested transaction during a NOSPACE alarm, which etcd versions handle \
+                     differently"
+                        .into(),
                 ));
             }
         }
@@ -188,7 +191,8 @@ impl<'s, 'f> Applier<'s, 'f> {
                     let keeps = put.keeps_value || put.keeps_lease;
                     if keeps && deleted.iter().any(|range| range.contains(put.key)) {
                         return Err(Halt::Stop(
-                            "a transaction that keeps the value of a key that it deletes".into(),
+                            "the transaction deletes a key and then reuses its value or lease"
+                                .into(),
                         ));
                     }
                     needed.insert(put.key.into());

@@ -194,7 +194,7 @@ fn range(bytes: &[u8]) -> Result<Range<'_>, &'static str> {
 
 fn transaction(bytes: &[u8], depth: usize) -> Result<Transaction<'_>, &'static str> {
     if depth > MAX_DEPTH {
-        return Err("a transaction within too many transactions");
+        return Err("transactions are nested too deeply");
     }
     let mut parts = Vec::new();
     wire::read(bytes, &[Field::Bytes; 3], &mut |field, content| {
@@ -224,7 +224,7 @@ fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, &'static str> 
     match last {
         // A member that starts leaves reads out, but not those in a transaction within another.
         Some((1, part)) if depth > 0 && revision_of_read(part)? != 0 => {
-            Err("a read of an earlier revision in a transaction within a transaction")
+            Err("a nested transaction reads an earlier revision")
         }
         Some((2, part)) => put(part).map(Operation::Put),
         Some((3, part)) => range(part).map(Operation::Delete),

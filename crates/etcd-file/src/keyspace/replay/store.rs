@@ -103,7 +103,7 @@ impl<'s, 'f> Store<'s, 'f> {
             bytes += state.key.len() + OVERHEAD_BYTES;
             if bytes > MAX_CHANGED_BYTES {
                 return Err(KeyspaceError::TooMuch {
-                    what: "bytes of the keys of leases",
+                    what: "bytes of leased keys",
                     limit: MAX_CHANGED_BYTES,
                 });
             }
@@ -206,7 +206,7 @@ impl<'s, 'f> Store<'s, 'f> {
                 Ok(value.as_slice().cmp(other))
             }
             ValuePlace::Record(revision) => {
-                let gone = || Halt::Stop(format!("the record of revision {revision} is missing"));
+                let gone = || Halt::Stop(format!("the record for revision {revision} is missing"));
                 let mut records = self.bolt.cursor(KEY_BUCKET)?.ok_or_else(gone)?;
                 records.seek(&revision.to_key())?;
                 let mut item = records.next()?.ok_or_else(gone)?;
@@ -372,5 +372,5 @@ fn needed_bytes(key: &[u8]) -> usize {
 }
 
 fn too_many() -> Halt {
-    Halt::Stop("the log changes more keys than fit in memory".into())
+    Halt::Stop("the replay changes more keys than fit in memory".into())
 }

@@ -11,13 +11,15 @@ use std::sync::Arc;
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Off-site backups")]
 pub(crate) struct OffsiteArgs {
-    /// Also copy backups to this place: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY
+    /// Also upload backups to this destination: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX,
+    /// gs://BUCKET/PREFIX or file:///DIRECTORY
     #[arg(long, value_name = "URL")]
     offsite: Option<StoreUrl>,
-    /// File with the public keys that can decrypt the copies, one in each line; `offsite keygen` makes one
+    /// File of public keys to encrypt off-site backups with, one per line; generate one with
+    /// `offsite keygen`
     #[arg(long, value_name = "FILE", requires = "offsite")]
     offsite_recipients: Option<PathBuf>,
-    /// When to copy the newest backup, in the time zone of the backups
+    /// Schedule for uploading the newest backup, in the same time zone as the backup schedule
     #[arg(
         long,
         value_name = "SCHEDULE",
@@ -25,20 +27,21 @@ pub(crate) struct OffsiteArgs {
         requires = "offsite"
     )]
     offsite_schedule: String,
-    /// For how many hours, days, weeks and months one copy of each stays
+    /// Number of hourly, daily, weekly and monthly off-site backups to retain
     #[arg(long, value_name = "PERIODS", default_value_t, requires = "offsite")]
     offsite_keep: Keep,
-    /// Let the store refuse to remove a copy before its time: governance, which some people can undo, or compliance, which nobody can
+    /// Object lock mode that prevents deletion before a backup expires: privileged users can bypass
+    /// governance, but no one can bypass compliance
     #[arg(long, value_name = "LOCK", default_value_t, requires = "offsite", value_parser = PossibleValuesParser::new(Lock::ALL.map(Lock::name)).try_map(|name| name.parse::<Lock>()))]
     offsite_lock: Lock,
-    /// Limit for sending copies, in MiB per second
+    /// Upload bandwidth limit, in MiB per second
     #[arg(long, value_name = "MIB", requires = "offsite", value_parser = clap::value_parser!(u64).range(1..))]
     offsite_max_bandwidth: Option<u64>,
-    /// Directory with one file for each setting of the store, named as its environment variable, such as a mounted Secret; it wins over the
-    /// environment
+    /// Directory of off-site credentials and settings, such as a mounted Secret, with one file per
+    /// environment variable; takes precedence over the environment
     #[arg(long, value_name = "DIR")]
     pub(crate) offsite_credentials: Option<PathBuf>,
-    /// Copy backups as the OffsiteTarget of the cluster says it
+    /// Upload backups as configured by the cluster's OffsiteTarget
     #[cfg(feature = "kubernetes")]
     #[arg(long, conflicts_with = "offsite")]
     pub(crate) follow_offsite_target: bool,
@@ -51,7 +54,12 @@ impl OffsiteArgs {
             return Ok(Wanted::Nothing);
         };
         let Some(recipients) = &self.offsite_recipients else {
-            return Err("a copy contains the keys of the cluster, so --offsite needs --offsite-recipients with the public keys for which it is encrypted; `etcd-lifeboat offsite keygen` makes one".into());
+            return Err(
+                "--offsite requires --offsite-recipients: backups contain the cluster's private \
+             keys and must be encrypted; generate a key pair with `etcd-lifeboat offsite \
+             keygen`"
+                    .into(),
+            );
         };
         let keys = PublicKeys::File(recipients.clone());
         keys.recipients().map_err(|error| error.to_string())?;

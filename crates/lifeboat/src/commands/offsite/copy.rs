@@ -5,6 +5,7 @@ use crate::cli::exit_code;
 use crate::cli::logged_copy::log_copy;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::Bar;
+use backup_plan::printable::counted;
 use backup_store::repository::{DEFAULT_ROOT, time_of_name};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::{SignedDuration, Timestamp};
@@ -18,14 +19,18 @@ use std::path::PathBuf;
 /// The next backup is due long before.
 const OLD: SignedDuration = SignedDuration::from_hours(48);
 
-/// Copy the newest proven backup of this node
+/// Upload this node's newest verified backup
 ///
 /// Backups that were downloaded, exported or copied into the backup directory are skipped.
 ///
-/// Only pages that changed since the last copy are sent. The name of a copy says until when it stays: `prune` removes it after that.
+/// Uploads are incremental: only pages that have changed since the last upload are sent. Each
+/// off-site backup's expiry time is part of its object name, and `prune` deletes it after that
+/// time.
 ///
-/// Object stores take their credentials and settings from the usual variables: for S3, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and,
-/// for other stores, AWS_ENDPOINT_URL; for Azure, AZURE_STORAGE_CONNECTION_STRING; for Google, GOOGLE_APPLICATION_CREDENTIALS.
+/// Credentials and settings are read from the standard environment variables. For S3, set
+/// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, plus AWS_ENDPOINT_URL for S3-compatible
+/// storage. For Azure, set AZURE_STORAGE_CONNECTION_STRING. For Google Cloud Storage, set
+/// GOOGLE_APPLICATION_CREDENTIALS.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -34,22 +39,24 @@ Examples:
 pub(super) struct Args {
     #[command(flatten)]
     place: PlaceArgs,
-    /// File with the public keys that can decrypt the copies, one in each line; `keygen` makes one
+    /// File of public keys to encrypt the backup with, one per line; generate one with `keygen`
     #[arg(long, value_name = "FILE")]
     recipients: Option<PathBuf>,
-    /// Do not encrypt: anyone who can read the directory becomes administrator of the cluster
+    /// Disable encryption (file:// only). Anyone who can read the directory can then gain
+    /// administrator access to the cluster
     #[arg(long, conflicts_with = "recipients")]
     unencrypted: bool,
-    /// For how many hours, days, weeks and months one copy of each stays
+    /// Number of hourly, daily, weekly and monthly off-site backups to retain
     #[arg(long, value_name = "PERIODS", default_value_t)]
     keep: Keep,
-    /// Let the store refuse to remove the copy before its time: governance, which some people can undo, or compliance, which nobody can
+    /// Object lock mode that prevents deletion before a backup expires: privileged users can bypass
+    /// governance, but no one can bypass compliance
     #[arg(long, value_name = "LOCK", default_value_t, value_parser = PossibleValuesParser::new(Lock::ALL.map(Lock::name)).try_map(|name| name.parse::<Lock>()))]
     lock: Lock,
-    /// Limit for sending, in MiB per second
+    /// Upload bandwidth limit, in MiB per second
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
     max_bandwidth: Option<u64>,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Output format
@@ -77,13 +84,16 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         (None, true, StoreUrl::Directory(_)) => None,
         (None, true, _) => {
             output::error(
-                "copies in an object store are always encrypted: give the public key with --recipients",
+                "backups in object storage must be encrypted; pass a public key file with \
+                 --recipients",
             );
             return Ok(exit_code::USAGE);
         }
         (None, false, _) => {
             output::error(
-                "a copy contains the keys of the cluster: give the public key for which it is encrypted with --recipients; `etcd-lifeboat offsite keygen` makes one",
+                "backups contain the cluster's private keys and must be encrypted; generate \
+                 a key pair with `etcd-lifeboat offsite keygen` and pass the public key \
+                 file with --recipients",
             );
             return Ok(exit_code::USAGE);
         }
@@ -132,14 +142,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     output::print(&match args.output {
         Format::Json => output::json(&result)?,
         Format::Table if result.existed => {
-            format!("{} has a copy in {} already\n", result.name, result.place)
+            format!(
+                "{} has already been uploaded to {}\n",
+                result.name, result.place
+            )
         }
         Format::Table => format!(
-            "copied {} to {}: {} in {} objects, kept until {} UTC\n",
+            "uploaded {} to {}: {} in {}, kept until {} UTC\n",
             result.name,
             result.place,
             output::bytes(result.sent_bytes),
-            result.sent_objects,
+            counted(result.sent_objects, "object"),
             shown(result.expires)
         ),
     });
@@ -152,7 +165,8 @@ fn too_old(backup: &str) -> Option<String> {
     let age = Timestamp::now().duration_since(time_of_name(backup)?);
     (age > OLD).then(|| {
         format!(
-            "the newest backup of this node is {} days old: run `etcd-lifeboat list`, and look at the log of its backups",
+            "the newest backup on this node is {} days old; run `etcd-lifeboat list` and \
+             check the backup logs",
             age.as_hours() / 24
         )
     })
@@ -165,7 +179,8 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
     bar.finish();
     let warn = |problem: String| {
         output::note(&format!(
-            "warning: the last backup of a former cluster has no copy that stays; the next `offsite copy` tries again: {problem}"
+            "warning: cannot upload the last backup of a previous cluster for long-term \
+             retention (the next `offsite copy` will retry): {problem}"
         ));
     };
     match former {
@@ -174,12 +189,14 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
             for (name, copied) in former {
                 match copied {
                     Ok(copied) if copied.copy.backup != name => output::note(&format!(
-                        "warning: the disk has damaged {name}, the last backup of a former cluster. {} was copied in its place, and is kept until {} UTC",
+                        "warning: {name}, the last backup of a previous cluster, is corrupt \
+                         on disk; uploaded {} instead, kept until {} UTC",
                         copied.copy.backup,
                         shown(copied.expires)
                     )),
                     Ok(copied) => output::note(&format!(
-                        "also copied {name}, the last backup of a former cluster: {}, kept until {} UTC",
+                        "also uploaded {name}, the last backup of a previous cluster: {}, \
+                         kept until {} UTC",
                         output::bytes(copied.sent_bytes),
                         shown(copied.expires)
                     )),

@@ -15,14 +15,15 @@ use offsite::sealed::Identities;
 use shell_command::ShellCommand;
 use std::path::{Path, PathBuf};
 
-/// Bring a copy back, as a proven backup
+/// Download and verify an off-site backup
 ///
-/// NAME is a name from `list`, or `latest`. All other commands accept the directory that it makes: `restore`, `cluster-restore`, `verify`, `diff`.
+/// NAME is a backup name shown by `list`, or `latest`. You can pass the downloaded directory to
+/// other commands, such as `restore`, `cluster-restore`, `verify` and `diff`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  etcd-lifeboat offsite fetch s3://backups/etcd latest --key backup.key
-  etcd-lifeboat offsite fetch s3://backups/etcd latest --key backup.key --node node-1 --not-after 2026-11-22T03:15:00Z")]
+  etcd-lifeboat offsite fetch s3://backups/etcd latest --offsite-key backup.key
+  etcd-lifeboat offsite fetch s3://backups/etcd latest --offsite-key backup.key --node node-1 --not-after 2026-11-22T03:15:00Z")]
 pub(super) struct Args {
     #[command(flatten)]
     place: PlaceArgs,
@@ -30,16 +31,17 @@ pub(super) struct Args {
     name: String,
     #[command(flatten)]
     which: Which,
-    /// The newest copy from before this time: 1h (ago), "yesterday 22:00", 2026-11-22T03:15:00Z
+    /// Select the newest backup taken at or before this time: 1h (ago), "yesterday 22:00",
+    /// 2026-11-22T03:15:00Z
     #[arg(long, value_name = "TIME", value_parser = |text: &str| moment(text, &Zoned::now()))]
     not_after: Option<Timestamp>,
-    /// File with the private key
+    /// Private key file for decrypting the backup
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Public key of the node that must have signed the copy, as `copy --output json` prints it
+    /// Require the backup to be signed by this node key, as printed by `copy --output json`
     #[arg(long, value_name = "KEY")]
     signer: Option<String>,
-    /// Directory in which the backup gets a directory of its own. It is created if it does not exist
+    /// Directory to download into, created if needed. The backup is saved in its own subdirectory
     #[arg(long, value_name = "DIR", default_value = ".")]
     to: PathBuf,
 }
@@ -53,10 +55,11 @@ fn hold(to: &Path, place: &Path) {
     });
     if let Some(name) = held {
         output::note(&format!(
-            "it is held: retention does not remove it. When you do not need it any more: {}",
+            "the backup is now held, so retention will not delete it. When you no longer \
+             need it, run: {}",
             ShellCommand::new("etcd-lifeboat hold --release")
                 .arg(name)
-                .option("--backup-path", to.display())
+                .option("--backup-dir", to.display())
         ));
     }
 }

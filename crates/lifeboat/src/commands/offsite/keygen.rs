@@ -6,16 +6,19 @@ use backup_store::disk::durable_file;
 use offsite::sealed::{new_key, public_keys};
 use std::path::PathBuf;
 
-/// Make a key for encrypted copies
+/// Generate a key pair for encrypting off-site backups
 ///
-/// Writes the private key into FILE, and prints the public key, which belongs on the nodes. Without the private key, nobody can ever read the
-/// copies: store it where it survives the cluster, and make a second one that is stored elsewhere. `age-keygen` makes the same keys.
+/// Writes the private key to FILE and prints the public key, which you install on the nodes. The
+/// backups cannot be decrypted without the private key, so store it outside the cluster, and
+/// generate a second key to keep in a different location. The keys are compatible with
+/// `age-keygen`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat offsite keygen backup.key > backup.pub")]
 pub(super) struct Args {
-    /// File for the private key. If it exists, it stays, and its public key is printed
+    /// File to write the private key to. If it already exists, it is left unchanged and its public
+    /// key is printed
     file: PathBuf,
 }
 
@@ -25,11 +28,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         let keys = public_keys(&args.file)?;
         anyhow::ensure!(
             !keys.is_empty(),
-            "{} has no private key",
+            "{} does not contain a private key",
             args.file.display()
         );
         output::note(&format!(
-            "{} exists, so no new key was made: this is its public key",
+            "{} already exists; printing its public key instead of generating a new key",
             args.file.display()
         ));
         output::print(&format!("{}\n", keys.join("\n")));

@@ -6,30 +6,37 @@ use offsite::format::Keep;
 use offsite::lifecycle::lifecycle;
 use offsite::store::StoreUrl;
 
-/// Print rules with which an object store removes old copies itself, in the place of `prune`
+/// Print bucket lifecycle rules that expire old backups without `prune`
 ///
-/// The store removes the last copies of a lost cluster, too. `prune` keeps them.
+/// Unlike `prune`, lifecycle rules also delete the last remaining backups of a lost cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat offsite lifecycle s3://backups/etcd > lifecycle.json")]
 pub(super) struct Args {
-    /// Where the copies are: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
+    /// Off-site destination: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
     #[arg(value_name = "URL")]
     place: StoreUrl,
-    /// How long copies stay, as the nodes have it
+    /// Off-site retention; must match the setting on the nodes
     #[arg(long, value_name = "KEEP", default_value_t)]
     keep: Keep,
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let Some(lifecycle) = lifecycle(&args.place, args.keep) else {
-        output::error("a directory has no such rules: run `etcd-lifeboat offsite prune` each day");
+        output::error(
+            "directories do not support lifecycle rules; run `etcd-lifeboat offsite prune` \
+         daily instead",
+        );
         return Ok(exit_code::USAGE);
     };
     output::print(&format!("{:#}\n", lifecycle.rules));
     output::note(&format!(
-        "If you have made --keep shorter, do not use these rules yet: they would remove old objects that copies still need. Wait for the highest number of days in them.\nTo use these rules, store them in lifecycle.json, and run this. It replaces all rules that are there, so add the others to the file first:\n  {}",
+        "If you have shortened --keep, do not apply these rules yet: they would delete \
+         older objects that existing backups still need. First wait as many days as the \
+         longest rule specifies.\nTo apply the rules, save them as lifecycle.json and run \
+         the command below. It replaces all existing rules, so first add any that you want \
+         to keep to the file:\n  {}",
         lifecycle.command
     ));
     Ok(exit_code::DONE)

@@ -16,12 +16,14 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// List the backups in a place, newest first, with the nodes that have copied them
+/// List off-site backups and the nodes that uploaded them, newest first
 ///
-/// LAST READ says when the node last proved that the store still has this data. It reads a part of it each day, if its credentials can read.
+/// LAST READ shows when the node last confirmed that the destination still has the backup's data.
+/// Each node reads back part of its data every day, provided that its credentials have read access.
 ///
-/// Each node copies a backup of its own. `fetch NAME --node NODE` brings back that of a node. If a cluster was built again, the list says which copies
-/// are of the former one, and with the private key also when that was created.
+/// Each node uploads its own backup; use `fetch NAME --node NODE` to download the one from a
+/// specific node. If the cluster was rebuilt, backups of the previous cluster are marked as such.
+/// With the private key, the list also shows when that cluster was created.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -32,7 +34,7 @@ pub(super) struct Args {
     place: PlaceArgs,
     #[command(flatten)]
     which: Which,
-    /// File with the private key
+    /// Private key file, used to show when previous clusters were created
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
     /// Output format
@@ -89,8 +91,8 @@ impl Former {
         let day = |at: Timestamp| at.strftime("%-d %B %Y");
         let ended = day(self.ended_at);
         match self.created_at {
-            Some(at) => format!("cluster of {}, ended {ended}", day(at)),
-            None => format!("former cluster, ended {ended}"),
+            Some(at) => format!("previous cluster, created {}, ended {ended}", day(at)),
+            None => format!("previous cluster, ended {ended}"),
         }
     }
 }
@@ -139,9 +141,11 @@ impl Listed {
                     let condition = conditions.get(&copy.key).copied();
                     let (whole, problem, read_at) = match condition {
                         Some(Condition::Whole { read_at }) => (Some(true), None, read_at),
-                        Some(Condition::Lost(loss)) => {
-                            (Some(false), Some(format!("a part of it {loss}")), None)
-                        }
+                        Some(Condition::Lost(loss)) => (
+                            Some(false),
+                            Some(format!("part of the backup {loss}")),
+                            None,
+                        ),
                         Some(Condition::Unknown) | None => (None, None, None),
                     };
                     ListedCopy {
@@ -170,7 +174,7 @@ impl Listed {
             Some(None) => "never".into(),
             Some(Some(at)) => match now.duration_since(at).as_hours() / 24 {
                 ..=0 => "today".into(),
-                days => format!("{days} d ago"),
+                days => format!("{days}d ago"),
             },
         }
     }
@@ -179,7 +183,7 @@ impl Listed {
     fn note(&self) -> String {
         let lost = self.copies.iter().filter_map(|copy| {
             let problem = copy.problem.as_ref()?;
-            Some((copy.node.as_str(), format!("CANNOT COME BACK, {problem}")))
+            Some((copy.node.as_str(), format!("NOT RESTORABLE: {problem}")))
         });
         let former = self.copies.iter().filter_map(|copy| {
             let former = copy.former_cluster.as_ref()?;
@@ -187,7 +191,7 @@ impl Listed {
         });
         let ahead = self.copies.iter().filter_map(|copy| {
             let arrived = shown(copy.arrived_at?);
-            let words = format!("clock was wrong, came at {arrived}");
+            let words = format!("node clock was wrong, uploaded at {arrived}");
             Some((copy.node.as_str(), words))
         });
         let mut by_words: BTreeMap<String, Vec<&str>> = BTreeMap::new();
@@ -210,7 +214,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let mut copies = copies(&*store, &args.which.whose())?;
     if copies.is_empty() {
         output::note(&format!(
-            "{} has no such copies. If there should be some: is this the right prefix, and is the disk mounted?",
+            "no matching backups found in {}; if you expected some, check that the prefix \
+             is correct and the disk is mounted",
             store.name()
         ));
     }
@@ -218,11 +223,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let lineages: BTreeSet<_> = copies.iter().map(|copy| &copy.key.holder).collect();
     if lineages.len() > MOST_LINEAGES {
         output::note(
-            "whether these copies can come back was not checked, because more than 100 nodes have some here: choose one with --node or --cluster",
+            "did not check whether these backups are restorable because they come from more \
+             than 100 nodes; narrow the list with --node or --cluster",
         );
     } else if found.contains(&Condition::Unknown) {
         output::note(
-            "whether the copies with `-` in LAST READ can come back is unknown: these credentials cannot read, or an older program has made them. `etcd-lifeboat offsite verify` tries it",
+            "cannot tell whether the backups with `-` under LAST READ are restorable: \
+             either these credentials lack read access or an older version uploaded them. \
+             Run `etcd-lifeboat offsite verify` to check",
         );
     }
     let keys = copies.iter().map(|copy| copy.key.clone());

@@ -10,7 +10,7 @@ mod probe;
 mod prune;
 mod verify;
 
-/// Copy backups to an object store or another disk, and bring them back
+/// Manage off-site backups in object storage or on another disk
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]

@@ -8,10 +8,12 @@ use std::path::PathBuf;
 /// Where copies are.
 #[derive(Debug, clap::Args)]
 pub(super) struct PlaceArgs {
-    /// Where the copies are: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY
+    /// Off-site destination: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or
+    /// file:///DIRECTORY
     #[arg(value_name = "URL")]
     pub(super) place: StoreUrl,
-    /// Directory with one file for each setting, named as its environment variable, such as a mounted Secret; it wins over the environment
+    /// Directory of credentials and settings, such as a mounted Secret, with one file per
+    /// environment variable; takes precedence over the environment
     #[arg(long, value_name = "DIR")]
     credentials: Option<PathBuf>,
 }
@@ -35,10 +37,10 @@ impl PlaceArgs {
 /// Which copies are meant.
 #[derive(Debug, clap::Args)]
 pub(super) struct Which {
-    /// Only copies of this node
+    /// Only include backups from this node
     #[arg(long, value_name = "NAME")]
     pub(super) node: Option<String>,
-    /// Only copies of this cluster
+    /// Only include backups from this cluster
     #[arg(long, value_name = "ID", value_parser = |text: &str| u64::from_str_radix(text, 16))]
     pub(super) cluster: Option<u64>,
 }

@@ -10,10 +10,11 @@ use offsite::protection::protection;
 use offsite::store::StoreUrl;
 use offsite::theft::Harm;
 
-/// Check whether a place can store copies, and whether stolen credentials could destroy them
+/// Test a destination and check whether stolen credentials can destroy backups
 ///
-/// Writes small objects, reads them, and tries to overwrite and to remove them. Run it with the credentials of a node. It prints the commands that
-/// protect the copies.
+/// Writes small test objects, reads them back, and tries to overwrite and delete them. Run this
+/// command with a node's credentials. If the backups are at risk, it prints the commands that
+/// protect them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -37,19 +38,26 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             StoreUrl::Bucket { .. } => "An attacker with these credentials",
         };
         let mut lines = match theft.harm() {
-            Harm::None => vec![format!("{who} can neither overwrite nor remove an object.")],
+            Harm::None => vec![format!("{who} cannot overwrite or delete objects.")],
             Harm::Hidden => vec![format!(
-                "{who} can hide copies, but not destroy them: the store keeps the older versions. Bring them back soon: the rules that `etcd-lifeboat offsite lifecycle` prints remove hidden versions after 32 days."
+                "{who} can hide backups but cannot destroy them, because the bucket keeps \
+                 previous versions. If that happens, recover them promptly: the rules from \
+                 `etcd-lifeboat offsite lifecycle` delete noncurrent versions after 32 days."
             )],
             Harm::Destroyed => {
                 let software = store.software();
                 let steps = protection(place, software.as_deref(), &theft, Timestamp::now());
-                let first = format!("{who} can destroy all copies in {place}. To prevent that:");
+                let first = format!("{who} can destroy all backups in {place}. To prevent this:");
                 [vec![first], numbered(&steps)].concat()
             }
         };
         if theft.harm() != Harm::Destroyed && matches!(place, StoreUrl::Bucket { .. }) {
-            lines.push("`probe` has not tried to change the bucket itself: its versions, its rules or its policy. Who can do that can destroy all copies. So allow a node to write and to list, and nothing else: it is not enough to deny it to delete.".into());
+            lines.push(
+                "`probe` did not try to change the bucket's versioning, lifecycle rules or \
+             policy. Anyone who can change them can destroy all backups, so denying deletes \
+             is not enough: grant the nodes only write and list permissions."
+                    .into(),
+            );
         }
         output::print(&format!("\n{}\n", lines.join("\n")));
     }

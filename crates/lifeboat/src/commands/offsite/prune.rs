@@ -3,15 +3,17 @@
 use super::place::{PlaceArgs, Which};
 use crate::cli::exit_code;
 use crate::cli::output;
+use backup_plan::printable::counted;
 use offsite::fetch::{Copy, copies};
 use offsite::prune::prune;
 use shell_command::ShellCommand;
 use std::collections::BTreeSet;
 
-/// Remove copies whose time has ended
+/// Delete expired off-site backups
 ///
-/// Nodes never remove a copy. So run this elsewhere, with credentials that can delete. If a node makes no new copies, its newest ones stay; to remove
-/// them too, name it with --forget.
+/// Nodes never delete off-site backups, so run this command on another machine, using credentials
+/// with delete permission. If a node stops uploading, its newest backups are retained even after
+/// they expire; use --forget with --node or --cluster to delete those too.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -23,10 +25,10 @@ pub(super) struct Args {
     place: PlaceArgs,
     #[command(flatten)]
     which: Which,
-    /// Remove all expired copies, also the last ones of a node
+    /// Delete all expired backups, including a node's last remaining ones
     #[arg(long)]
     forget: bool,
-    /// Only show what would be removed
+    /// Show what would be deleted without deleting anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -40,7 +42,10 @@ fn clusters_of(copies: &[Copy]) -> Vec<String> {
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     if args.forget && args.which.node.is_none() && args.which.cluster.is_none() {
-        output::error("--forget needs --node or --cluster: it removes the last copies of a node");
+        output::error(
+            "--forget requires --node or --cluster, because it deletes a node's last remaining \
+         backups",
+        );
         return Ok(exit_code::USAGE);
     }
     let store = args.place.open()?;
@@ -48,7 +53,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         let clusters = clusters_of(&copies(&*store, &args.which.whose())?);
         if clusters.len() > 1 {
             output::error(&format!(
-                "several clusters have a node of this name here: {}. Choose one with --cluster, so that the last copies of the others stay",
+                "several clusters at this destination have a node with this name: {}. \
+                 Select one with --cluster so that the other clusters keep their last \
+                 backups",
                 clusters.join(", ")
             ));
             return Ok(exit_code::USAGE);
@@ -56,24 +63,26 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     }
     let pruned = prune(&*store, &args.which.whose(), args.forget, args.dry_run)?;
     let verb = if args.dry_run {
-        "would remove"
+        "would delete"
     } else {
-        "removed"
+        "deleted"
     };
     output::print(&format!(
-        "{verb} {} objects with {}, {} stay\n",
-        pruned.removed,
+        "{verb} {} ({}), {} retained\n",
+        counted(pruned.removed, "object"),
         output::bytes(pruned.removed_bytes),
         pruned.kept
     ));
     if pruned.keeps_versions {
         output::note(
-            "the bucket keeps them as older versions. Their space is free when a rule has removed these: NoncurrentVersionExpiration, as `etcd-lifeboat offsite lifecycle` prints it",
+            "the bucket keeps deleted objects as noncurrent versions; their space is freed \
+             only when a NoncurrentVersionExpiration rule deletes them (see `etcd-lifeboat \
+             offsite lifecycle`)",
         );
     }
     if pruned.removed + pruned.kept + pruned.refused == 0 {
         output::note(&format!(
-            "warning: there is no such copy: `{}` shows all nodes and clusters",
+            "warning: no matching backups found; run `{}` to see all nodes and clusters",
             ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
         ));
     }
@@ -84,8 +93,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         output::error(&refusal.to_string());
     }
     output::error(&format!(
-        "{} expired objects stay, for the reasons above: a policy or a lock may protect them for a while, or the store has failed. The next run tries again",
-        pruned.refused
+        "could not delete {} (see the errors above): a policy or object lock may still \
+         apply, or the destination may have failed. The next run will retry",
+        counted(pruned.refused, "expired object")
     ));
     Ok(exit_code::FAILED)
 }

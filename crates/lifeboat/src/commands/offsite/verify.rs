@@ -4,6 +4,7 @@ use super::place::{PlaceArgs, Which};
 use crate::cli::exit_code;
 use crate::cli::output;
 use crate::cli::progress_bar::Bar;
+use backup_plan::printable::counted;
 use jiff::Timestamp;
 use offsite::fetch::{Copy, copies};
 use offsite::format::last_of_lost;
@@ -13,27 +14,28 @@ use offsite::verify::verify;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// Prove that copies can be decrypted and are whole
+/// Verify that off-site backups are intact and can be decrypted
 ///
-/// Reads the newest copy of each node, and writes nothing to a disk. Then it notes in the store that the private key works: `kubectl lifeboat status`
-/// reminds you when nobody has done that for 180 days.
+/// Reads each node's newest off-site backup without writing anything to disk, then records at the
+/// destination that the private key works. `kubectl lifeboat status` reminds you if the key has not
+/// been verified for 180 days.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  etcd-lifeboat offsite verify s3://backups/etcd --key backup.key
-  etcd-lifeboat offsite verify s3://backups/etcd --key backup.key --all --node node-1")]
+  etcd-lifeboat offsite verify s3://backups/etcd --offsite-key backup.key
+  etcd-lifeboat offsite verify s3://backups/etcd --offsite-key backup.key --all --node node-1")]
 pub(super) struct Args {
     #[command(flatten)]
     place: PlaceArgs,
     #[command(flatten)]
     which: Which,
-    /// File with the private key
+    /// Private key file for decrypting the backups
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Public key of the node that must have signed the copies, as `copy --output json` prints it
+    /// Require the backups to be signed by this node key, as printed by `copy --output json`
     #[arg(long, value_name = "KEY")]
     signer: Option<String>,
-    /// Read all copies
+    /// Verify all unexpired backups, not just each node's newest
     #[arg(long)]
     all: bool,
 }
@@ -59,7 +61,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let copies: Vec<_> = copies.into_iter().filter(wanted).collect();
     if copies.is_empty() {
-        output::error(&format!("{} has no such copy", store.name()));
+        output::error(&format!("no matching backups found in {}", store.name()));
         return Ok(exit_code::FAILED);
     }
     let mut decrypted = BTreeSet::new();
@@ -76,8 +78,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
                         decrypted.insert(copy.key.holder.cluster);
                     }
                     format!(
-                        "whole: {} objects, {}",
-                        read.objects,
+                        "intact: {}, {}",
+                        counted(read.objects, "object"),
                         output::bytes(read.bytes)
                     )
                 }
@@ -92,19 +94,22 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     bar.finish();
     if expired > 0 {
         output::note(&format!(
-            "{expired} copies were not read: their time is over, and the store may have removed parts of them"
+            "skipped {} whose data may already be partly deleted",
+            counted(expired, "expired backup")
         ));
     }
     output::print(&output::table(["NAME", "NODE", "RESULT"], rows));
     for cluster in decrypted {
         if let Some(newest) = proven_key::not_opened(&*store, cluster, identities.as_ref()) {
             output::note(&format!(
-                "this key does not open {} of {}, the newest copy of the cluster, so it does not count as proven",
+                "this key cannot decrypt the cluster's newest off-site backup ({} from {}), \
+                 so it was not recorded as verified",
                 newest.backup, newest.key.holder.node
             ));
         } else if let Err(error) = proven_key::note(&*store, cluster, Timestamp::now()) {
             output::note(&format!(
-                "the key works, but `kubectl lifeboat status` does not learn that: {error}"
+                "the key works, but the result could not be recorded for `kubectl lifeboat \
+                 status`: {error}"
             ));
         }
     }
