@@ -55,31 +55,42 @@ impl Reason {
     fn text(self) -> &'static str {
         match self {
             Reason::NewNodes => {
-                "Nodes that joined after the backup. The cluster does not know them, and they may still run pods with volumes: switch each one off, or stop its kubelet and its pods, before --continue"
+                "Nodes that joined after the backup. The restored cluster has no record of \
+                 them, but they may still be running pods with volumes: power each one off, \
+                 or stop its kubelet and pods, before using --continue"
             }
             Reason::NewMachines => {
-                "Machines that were made after the backup. They go on and cost money, and nothing removes them"
+                "Machines created after the backup. They keep running and incurring costs, \
+                 and will not be cleaned up automatically"
             }
             Reason::NewVolumes => {
-                "PersistentVolumes that were made after the backup. Their data stays at the storage provider, and nothing removes it"
+                "PersistentVolumes created after the backup. Their data remains with the \
+                 storage provider and will not be cleaned up automatically"
             }
             Reason::DeletedVolumes => {
-                "PersistentVolumes that were deleted after the backup. They return, but their data may be gone"
+                "PersistentVolumes deleted after the backup. The objects are restored, but \
+                 their data may be gone"
             }
             Reason::NewPods => {
-                "Pods that were started after the backup. They run until the kubelet of their node ends them"
+                "Pods started after the backup. They keep running until their kubelet \
+                 terminates them"
             }
-            Reason::DeletedPods => "Pods that were deleted after the backup. They may start again",
+            Reason::DeletedPods => "Pods deleted after the backup. They may start again",
             Reason::OldRights => {
-                "Rights and accounts as they were at the time of the backup: what was taken away since is valid again"
+                "Permissions and accounts reverted to the backup. Any access revoked since \
+                 then is valid again"
             }
             Reason::OldSecrets => {
-                "Secrets as they were at the time of the backup: passwords and tokens that were replaced since return"
+                "Secrets reverted to the backup. Passwords and tokens rotated since then \
+                 have their old values again"
             }
             Reason::Webhooks => {
-                "Admission webhooks. One with failurePolicy: Fail, whose service does not run, refuses writes"
+                "Admission webhooks. A webhook with failurePolicy: Fail blocks writes while \
+                 its service is down"
             }
-            Reason::Leases => "Leases: controllers with a leader may wait until the old lease ends",
+            Reason::Leases => {
+                "Leases. Controllers that use leader election may wait for the old lease to expire"
+            }
         }
     }
 

@@ -64,8 +64,8 @@ struct Key {
 pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, String> {
     let configuration: Configuration =
         serde_saphyr::from_str(text).map_err(|error| match error.location() {
-            Some(location) => format!("line {} is not the expected YAML", location.line()),
-            None => "it is not the expected YAML".into(),
+            Some(location) => format!("unexpected YAML at line {}", location.line()),
+            None => "unexpected YAML".into(),
         })?;
     let groups: Vec<_> = configuration.resources.into_iter().map(group).collect();
     let names = groups.iter().flat_map(|group| {
@@ -76,16 +76,16 @@ pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, String> {
         group.resources.iter().chain(of_providers)
     });
     if groups.len() > MAX_NAMES {
-        return Err(format!("it has more than {MAX_NAMES} groups of resources"));
+        return Err(format!("more than {MAX_NAMES} resource groups"));
     }
     let mut count = 0;
     for name in names {
         count += 1;
         if count > MAX_NAMES {
-            return Err(format!("it has more than {MAX_NAMES} names"));
+            return Err(format!("more than {MAX_NAMES} names"));
         }
         if name.len() > MAX_NAME_BYTES {
-            return Err(format!("a name has more than {MAX_NAME_BYTES} bytes"));
+            return Err(format!("a name is longer than {MAX_NAME_BYTES} bytes"));
         }
     }
     Ok(groups)

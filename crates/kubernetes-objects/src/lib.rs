@@ -25,7 +25,7 @@ pub use key::{Object, cluster_namespace_key, cluster_namespace_keys, object_of};
 pub use kind::{label_of, type_of};
 pub use lease::{NODE_LEASES, renewed_at_s};
 pub use loss::{is_changed_by_people, loss_rank, loss_text};
-pub use resource::{Resource, built_in};
+pub use resource::{Resource, built_in, kubectl_name};
 pub use selector::{NotASelector, Selector};
 pub use values::{
     created_at, is_terminating, node_addresses, uid_of, volume_handle, written_at, written_by,

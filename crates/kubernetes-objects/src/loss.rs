@@ -67,9 +67,9 @@ pub fn is_changed_by_people(from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
 #[must_use]
 pub fn loss_text(change: ChangeType) -> &'static str {
     match change {
-        ChangeType::Vanishes => "made since then, and gone after the restore",
-        ChangeType::Returns => "deleted since then, and comes back",
-        ChangeType::Differs => "changed since then, and gets its old content",
+        ChangeType::Vanishes => "created since then; the restore removes it",
+        ChangeType::Returns => "deleted since then; the restore recreates it",
+        ChangeType::Differs => "modified since then; the restore reverts it",
     }
 }
 

@@ -118,6 +118,22 @@ pub fn built_in() -> impl Iterator<Item = Resource> {
     })
 }
 
+/// The name that kubectl uses for a resource, given its name in etcd keys: `nodes` for `minions`,
+/// and `widgets.example.com` for `example.com/widgets`. Unknown names are returned unchanged.
+///
+/// For display only: JSON, metric labels and the output of pods use the storage name.
+#[must_use]
+pub fn kubectl_name(stored_as: &str) -> String {
+    static PLURALS: LazyLock<HashMap<String, String>> =
+        LazyLock::new(|| built_in().map(|one| (one.stored_as, one.plural)).collect());
+    let stored_as = stored_as.strip_prefix("services/").unwrap_or(stored_as);
+    match (PLURALS.get(stored_as), stored_as.split_once('/')) {
+        (Some(plural), _) => plural.clone(),
+        (None, Some((group, plural))) => format!("{plural}.{group}"),
+        (None, None) => stored_as.into(),
+    }
+}
+
 impl Resource {
     /// The custom resource that a CRD defines.
     #[must_use]
@@ -191,6 +207,24 @@ mod tests {
             assert_eq!(find(name).as_deref(), stored_as, "{name}");
         }
         assert_eq!(built_in().count(), BUILT_IN.trim().lines().count());
+    }
+
+    #[test]
+    fn storage_names_are_shown_as_kubectl_names() {
+        for (stored_as, name) in [
+            ("minions", "nodes"),
+            ("specs", "services"),
+            ("services/specs", "services"),
+            ("services/endpoints", "endpoints"),
+            ("ingress", "ingresses"),
+            ("controllers", "replicationcontrollers"),
+            ("apiregistration.k8s.io/apiservices", "apiservices"),
+            ("example.com/widgets", "widgets.example.com"),
+            ("pods", "pods"),
+            ("masterleases", "masterleases"),
+        ] {
+            assert_eq!(kubectl_name(stored_as), name);
+        }
     }
 
     #[test]

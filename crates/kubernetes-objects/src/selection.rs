@@ -28,7 +28,7 @@ pub fn named(arguments: &[String]) -> Result<Vec<Named>, String> {
         name: name.map(str::to_string),
     };
     let Some((first, rest)) = arguments.split_first() else {
-        return Err("a kind is missing: write for example deployments, or configmap/web".into());
+        return Err("specify a resource type, such as deployments or configmap/web".into());
     };
     if arguments.iter().any(|argument| argument.contains('/')) {
         let split = |argument: &String| match argument.split_once('/') {
@@ -37,7 +37,7 @@ pub fn named(arguments: &[String]) -> Result<Vec<Named>, String> {
             }
             None if argument == ALL || argument == VOLUMES => Ok(with_name(argument, None)),
             _ => Err(format!(
-                "{argument:?} is not KIND/NAME: write for example configmap/web"
+                "{argument:?} is not in KIND/NAME form, such as configmap/web"
             )),
         };
         return arguments.iter().map(split).collect();
@@ -50,7 +50,7 @@ pub fn named(arguments: &[String]) -> Result<Vec<Named>, String> {
             .collect(),
     };
     match all.is_empty() {
-        true => Err(format!("{first:?} is not a kind")),
+        true => Err(format!("{first:?} is not a valid resource type")),
         false => Ok(all),
     }
 }
@@ -166,7 +166,8 @@ pub fn prefixes_of_kinds(kinds: &str) -> Result<Vec<String>, String> {
             (None, None) => {
                 let name: String = name.chars().take(64).collect();
                 Err(format!(
-                    "{name:?} is not a kind: write for example secrets, or widgets.example.com"
+                    "{name:?} is not a valid resource type; use a name such as secrets or \
+                     widgets.example.com"
                 ))
             }
         }

@@ -12,7 +12,7 @@ pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
         .id
         .is("apiextensions.k8s.io", "CustomResourceDefinition");
     names.filter(|_| is_crd)?;
-    let command = ShellCommand::new("kubectl lifeboat put-back")
+    let command = ShellCommand::new("kubectl lifeboat restore")
         .arg(&item.id.name)
         .flag("-A --yes");
     Some(format!("to restore its objects, run: {command}"))
@@ -21,7 +21,7 @@ pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
 /// A controller makes the token of such a Secret.
 pub(super) fn new_token(item: &Item) -> Option<String> {
     let is_token = item.object.get("type")? == "kubernetes.io/service-account-token";
-    is_token.then(|| "gets a NEW token: give it to the programs that had the old one".into())
+    is_token.then(|| "gets a NEW token; update any clients that used the old one".into())
 }
 
 /// Whoever names no namespace gets them empty.
@@ -29,17 +29,17 @@ pub(super) fn objects_of_namespace(item: &Item, ids: &BTreeSet<Id>) -> Option<St
     let name = &item.id.name;
     let is_empty = item.id.is("", "Namespace") && !ids.iter().any(|id| id.namespace == *name);
     is_empty.then(|| {
-        let command = ShellCommand::new("kubectl lifeboat put-back")
+        let command = ShellCommand::new("kubectl lifeboat restore")
             .arg(&item.id)
             .flag("--yes");
-        format!("to restore its objects, run: {command}")
+        format!("to restore its contents, run: {command}")
     })
 }
 
 /// The command that brings an object back although it stays out otherwise.
 pub(super) fn included(id: &Id) -> String {
     let namespace = Some(&id.namespace).filter(|namespace| !namespace.is_empty());
-    ShellCommand::new("kubectl lifeboat put-back")
+    ShellCommand::new("kubectl lifeboat restore")
         .arg(id)
         .options("-n", namespace)
         .option("--include", &id.kind)
@@ -49,6 +49,7 @@ pub(super) fn included(id: &Id) -> String {
 
 pub(super) fn paused(end: &str) -> String {
     format!(
-        "is paused, because it would start a workload that waits for its data. End this afterwards: {end}"
+        "paused so that it does not start a workload whose data is missing. Once the data \
+         is restored, resume it: {end}"
     )
 }

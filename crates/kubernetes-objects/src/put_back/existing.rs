@@ -8,9 +8,9 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Who decides about fewer pods.
-const PERSON: &str = "a person";
+const PERSON: &str = "an administrator";
 /// How the reason begins if only programs have changed an object.
-pub(super) const CHANGED_BY: &str = "it was changed only by ";
+pub(super) const CHANGED_BY: &str = "modified only by ";
 /// The type of the Secrets in which Helm keeps releases.
 const HELM_RELEASE: &str = "helm.sh/release.v1";
 
@@ -63,15 +63,14 @@ impl Overwriting {
             // Only those of Kubernetes make what they own again and again.
             return match owner.is_custom() {
                 true if self.is_whole => None,
-                true => Some(
-                    "its owner decides what it has: --overwrite=all gives it its old content"
-                        .into(),
-                ),
-                false => Some("its owner decides what it has".into()),
+                true => {
+                    Some("managed by an owner object (use --overwrite=all to revert anyway)".into())
+                }
+                false => Some("managed by an owner object".into()),
             };
         }
         if live.get("type").and_then(Value::as_str) == Some(HELM_RELEASE) {
-            return Some("it is the history of Helm, which goes back with: helm rollback".into());
+            return Some("Helm release history (use helm rollback instead)".into());
         }
         let fields = old.pointer("/metadata/managedFields");
         let fields = fields.and_then(Value::as_array);
@@ -79,9 +78,9 @@ impl Overwriting {
         if merged.object == *live {
             let programs: BTreeSet<_> = merged.kept.iter().map(|kept| kept.by.as_str()).collect();
             return Some(match programs.is_empty() {
-                true => "it is the same".into(),
+                true => "unchanged".into(),
                 false if programs.iter().all(|by| *by == PERSON) => {
-                    "only its number of pods is different, which put-back does not lower here"
+                    "only the replica count differs, and scaling down automatically is unsafe"
                         .into()
                 }
                 false => {
@@ -90,7 +89,7 @@ impl Overwriting {
                 }
             });
         }
-        let stays = "it exists: add --overwrite to give it its old content";
+        let stays = "already in the cluster (use --overwrite to revert)";
         (!wishes.overwrite).then(|| stays.into())
     }
 }

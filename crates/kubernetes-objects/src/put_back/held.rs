@@ -83,20 +83,20 @@ impl Held {
         let (why, back) = match claims.as_slice() {
             [claim] => (
                 format!(
-                    "claim {} does not exist, and a new one would be empty",
+                    "PVC {} does not exist and would be recreated empty",
                     quote(claim)
                 ),
-                "Bring it back",
+                "Restore it",
             ),
             several => (
                 format!(
-                    "claims {} do not exist, and new ones would be empty",
+                    "PVCs {} do not exist and would be recreated empty",
                     Vec::from_iter(several.iter().map(quote)).join(", ")
                 ),
-                "Bring them back",
+                "Restore them",
             ),
         };
-        let command = ShellCommand::new("kubectl lifeboat put-back")
+        let command = ShellCommand::new("kubectl lifeboat restore")
             .args(claims.iter().map(|claim| format!("pvc/{claim}")))
             .option("-n", &id.namespace)
             .flag("--yes");
@@ -112,7 +112,7 @@ impl Held {
         }
         if let Some((why, first)) = self.absent_of(object, id) {
             return Some(format!(
-                "it had more pods, and {why}. {first}, and run this command again"
+                "not scaled back up because {why}. {first}, then run this command again"
             ));
         }
         let claim = used_claim(object, id, &self.replaced)?;
@@ -121,7 +121,8 @@ impl Held {
             .option("-n", &id.namespace)
             .flag("--replicas=N");
         Some(format!(
-            "it had more pods, and claim {claim} has another volume than then, which can be empty. Look at its data, and start the pods yourself: {scale}"
+            "not scaled back up because PVC {claim} is now bound to a different volume, \
+             which may be empty. Check its data, then scale up manually: {scale}"
         ))
     }
 
@@ -130,13 +131,13 @@ impl Held {
         let find = |claims| used_claim(object, id, claims).map(str::to_string);
         let (why, first) = if let Some(claim) = find(&self.empty) {
             (
-                format!("the volume of {claim} is empty"),
-                "Bring its data back".into(),
+                format!("the volume of PVC {claim} is empty"),
+                "Restore its data".into(),
             )
         } else if let Some(claim) = find(&self.waiting) {
             (
-                format!("claim {claim} does not have its data yet"),
-                "Do what is said at the claim".into(),
+                format!("the data of PVC {claim} has not been restored yet"),
+                "Follow the note for that PVC".into(),
             )
         } else if let Some((why, first)) = self.absent_of(object, id) {
             (why, first)
@@ -145,7 +146,7 @@ impl Held {
         };
         match kinds::stop(object, id) {
             kinds::Stopped::By(start) => Start::Later(Some(format!(
-                "does not run yet, because {why}. {first}, and start it: {start}"
+                "not started because {why}. {first}, then start the workload: {start}"
             ))),
             kinds::Stopped::Before => Start::Later(None),
             kinds::Stopped::Cannot if wishes.includes(id) => Start::Now,

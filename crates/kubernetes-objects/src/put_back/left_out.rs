@@ -51,12 +51,12 @@ pub(super) fn reason(
 ) -> Option<&'static str> {
     let is_one_of = |all: &[(&str, &str)]| all.iter().any(|(group, kind)| id.is(group, kind));
     if is_one_of(&OF_THE_MOMENT) {
-        return Some("it describes only that moment");
+        return Some("transient cluster state");
     }
     let is_in = |group: &str| id.group == *group || id.group.ends_with(&format!(".{group}"));
     if WITH_THINGS_BEHIND.iter().any(|group| is_in(group)) && !wishes.includes(id) {
         return Some(
-            "its controller would create machines or cloud resources for it: add --include with its kind",
+            "would provision machines or cloud resources (use --include KIND to restore anyway)",
         );
     }
     let annotation = |name: &str| {
@@ -64,29 +64,29 @@ pub(super) fn reason(
         annotations.and_then(|all| all.get(name)).is_some()
     };
     if annotation("kubernetes.io/config.mirror") {
-        return Some("its kubelet makes it");
+        return Some("recreated by the kubelet");
     }
     let manager = object
         .pointer("/metadata/labels")
         .and_then(|labels| labels.get("endpointslice.kubernetes.io/managed-by"))
         .and_then(Value::as_str);
     if id.kind == "EndpointSlice" && manager.is_some_and(|by| by.ends_with("-controller.k8s.io")) {
-        return Some("a controller makes it");
+        return Some("recreated by a controller");
     }
     if id.is("", "Endpoints") && (others.has_service_selector)(id) {
-        return Some("a controller makes it");
+        return Some("recreated by a controller");
     }
     let is_root_certificate =
         ["kube-root-ca.crt", "openshift-service-ca.crt"].contains(&id.name.as_str());
     if id.is("", "ConfigMap") && is_root_certificate {
-        return Some("a controller makes it");
+        return Some("recreated by a controller");
     }
     if id.is("", "Secret")
         && (annotation("openshift.io/token-secret.name")
             || annotation("service.beta.openshift.io/originating-service-name")
             || annotation("service.alpha.openshift.io/originating-service-name"))
     {
-        return Some("a controller makes it");
+        return Some("recreated by a controller");
     }
     let is_of = |is: &dyn Fn(&Id) -> bool| {
         let mut controllers = references_of(object)
@@ -97,18 +97,18 @@ pub(super) fn reason(
     let is_history = id.is("apps", "ReplicaSet") || id.is("apps", "ControllerRevision");
     let is_made = is_made_by_controllers(id) && !wishes.includes(id);
     if is_of(others.comes_back) && !is_history && is_made {
-        return Some("its owner makes it");
+        return Some("recreated by an owner object");
     }
     // One that exists has a history of its own, and may select other pods.
     if is_history && is_of(others.is_live) && !(others.is_live)(id) {
-        return Some("its owner makes it");
+        return Some("recreated by an owner object");
     }
     // Each pod with an ephemeral volume makes the claim of it, and accepts no other.
     let is_of_pod =
         |reference: &Value| id.owners(reference).iter().any(|owner| owner.is("", "Pod"));
     let mut references = references_of(object);
     if id.is("", "PersistentVolumeClaim") && references.any(is_of_pod) {
-        return Some("its pod makes it");
+        return Some("ephemeral storage, recreated with the pod");
     }
     None
 }

@@ -16,15 +16,17 @@ pub(super) fn named_volumes(wishes: &Wishes, volumes: &Volumes<'_>, planned: &[I
         let mut notes = Vec::new();
         let (action, object) = match volumes.live.get(name.as_str()) {
             Some(live) if is_being_deleted(live) && !is_kept(live) => {
-                notes.push("is being deleted, and its disk with it as soon as no claim uses it. So the disk is kept".into());
+                notes.push(
+                    "is being deleted; reclaim policy set to Retain to protect its disk".into(),
+                );
                 let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
                 (Action::Patch(patch), Value::Null)
             }
-            Some(_) => leave_out("it exists".into()),
+            Some(_) => leave_out("already in the cluster".into()),
             None => match volumes.of_lost(name) {
                 Volume::Back { volume } => (Action::Create, volume),
                 Volume::Waits { reason, .. } | Volume::Empty(reason) => leave_out(reason),
-                _ => leave_out("nothing is known of its disk".into()),
+                _ => leave_out("the state of the disk is unknown".into()),
             },
         };
         let mut item = item_of(Id::of_volume(name), action, object);

@@ -35,7 +35,7 @@ pub(super) fn waiting(
         let Some(resource) = resource.filter(|resource| !wishes.includes(resource)) else {
             continue;
         };
-        let waits = format!("waits for {resource}");
+        let waits = format!("waiting for {resource}");
         let claim_id = Id {
             group: String::new(),
             kind: "PersistentVolumeClaim".into(),
@@ -54,8 +54,8 @@ pub(super) fn waiting(
             .collect::<Vec<_>>()
             .join(", ");
         let (claims, create) = match claims_of_resource.len() {
-            1 => ("claim", "this claim with its data"),
-            _ => ("claims", "these claims with their data"),
+            1 => ("PVC", "this PVC with its data"),
+            _ => ("PVCs", "these PVCs with their data"),
         };
         let first = claims_of_resource.first().copied().unwrap_or_default();
         let show = ShellCommand::new("kubectl lifeboat get pvc")
@@ -64,7 +64,9 @@ pub(super) fn waiting(
             .flag("--at before-deletion --clean -o yaml");
         let include = ShellCommand::fragment().option("--include", &resource.kind);
         let reason = format!(
-            "{claims} {names} would be without data, and the operator of {resource} would begin with an empty volume. Create {create}, labels and annotations ({show} shows them), and run the command again. To begin without the data, add {include}"
+            "{claims} {names} would have no data, so the operator of {resource} would start \
+             from an empty volume. Create {create}, labels and annotations ({show} shows \
+             them), then rerun the command. To start without the data, add {include}"
         );
         waiting.insert(resource, reason);
     }
@@ -105,7 +107,7 @@ pub(super) fn pause(
         .arg(format!("{PAUSED}-"));
     Some((
         json!({"clusterId": cluster_id}),
-        format!("is paused until it has its old cluster ID. Start it afterwards: {start}"),
+        format!("paused until its original cluster ID is restored. Resume it afterward: {start}"),
     ))
 }
 

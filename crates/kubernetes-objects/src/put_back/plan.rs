@@ -78,23 +78,23 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
                 if is_request && !wishes.includes(&id) && (now.is_none() || wishes.overwrite) =>
             {
                 notes.push(format!(
-                    "asks for work, and would do it again. To want that: {}",
+                    "one-off task that would run again if restored. To restore it anyway: {}",
                     included(&id)
                 ));
-                Action::LeaveOut("it would do its work again".into())
+                Action::LeaveOut("would run again".into())
             }
             (None, now) => match (fates.get(&id), waiting.remove(&id), now) {
                 (Some(Volume::Waits { reason, .. }), _, _) => {
                     notes.push(reason.clone());
-                    Action::LeaveOut("a person has to do something for its data".into())
+                    Action::LeaveOut("data recovery needs manual action".into())
                 }
                 (_, Some(reason), _) => Action::LeaveOut(reason),
                 (_, None, None) => Action::Create,
                 (_, None, Some(found)) if is_being_deleted(found) => {
                     notes.push(
-                        "is still being deleted: run this command again when it is gone".into(),
+                        "still being deleted; once it is gone, run this command again".into(),
                     );
-                    Action::LeaveOut("it is still being deleted".into())
+                    Action::LeaveOut("still being deleted".into())
                 }
                 (_, None, Some(_))
                     if wishes.overwrite
@@ -103,31 +103,30 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
                 {
                     let claim = used_claim(&object, &id, &moved).unwrap_or_default();
                     notes.push(format!(
-                        "claim {claim} has another volume than then. Look at its data, and change the workload yourself, or use --overwrite=all"
+                        "PVC {claim} is now bound to a different volume. Check its data and \
+                         update the workload manually, or use --overwrite=all"
                     ));
-                    Action::LeaveOut("its data is on another volume than then".into())
+                    Action::LeaveOut("now uses a different volume".into())
                 }
                 (_, None, Some(found))
                     if wishes.overwrite && held.more_pods(&object, found, &id).is_some() =>
                 {
                     notes.extend(held.more_pods(&object, found, &id));
-                    Action::LeaveOut("the data of its pods is not there".into())
+                    Action::LeaveOut("pod data is missing".into())
                 }
                 (_, None, Some(account)) if id.is("", "ServiceAccount") && !wishes.overwrite => {
                     let patch = kinds::account_patch(&object);
                     match kinds::has(account, &patch) {
-                        true => Action::LeaveOut("it is the same".into()),
+                        true => Action::LeaveOut("unchanged".into()),
                         false => Action::Patch(patch),
                     }
                 }
                 (_, None, Some(found)) => {
                     let stays = plan.overwriting.reason_to_stay(&object, found, wishes);
                     let by_programs = stays.iter().filter(|why| why.starts_with(CHANGED_BY));
-                    notes.extend(
-                        by_programs
-                            .filter(|_| wishes.overwrite)
-                            .map(|why| format!("{why}. To take that back, too: --overwrite=all")),
-                    );
+                    notes.extend(by_programs.filter(|_| wishes.overwrite).map(|why| {
+                        format!("{why}. To revert those changes too, use --overwrite=all")
+                    }));
                     stays.map_or(Action::Overwrite, Action::LeaveOut)
                 }
             },
@@ -210,9 +209,9 @@ fn fates(
             // A disk that can still be saved is never given up.
             Volume::Waits {
                 endangered: None, ..
-            } if now.is_none() && wishes.includes(&id) => {
-                Volume::Empty("it begins without its old data, as --include says".into())
-            }
+            } if now.is_none() && wishes.includes(&id) => Volume::Empty(
+                "starts without its original data, as requested with --include".into(),
+            ),
             fate => fate,
         };
         (id, fate)
@@ -282,14 +281,14 @@ fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
     } = &volume
     {
         let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-        let note = "keeps its disk when it is released".to_string();
+        let note = "reclaim policy set to Retain to protect its disk".to_string();
         add(name, Action::Patch(patch), Value::Null, note);
     }
     if item.action != Action::Create {
         return;
     }
     prepare_claim(&mut item.object, &volume);
-    let of_claim = format!("has the data of claim {}", item.id.name);
+    let of_claim = format!("holds the data of PVC {}", item.id.name);
     match volume {
         Volume::New | Volume::Own | Volume::Waits { .. } => {}
         Volume::Empty(reason) => {
@@ -304,8 +303,9 @@ fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
         }
         Volume::Back { volume } => {
             let name = text(&volume, "/metadata/name").to_string();
-            item.notes
-                .push(format!("has its data: the disk of volume {name} was kept"));
+            item.notes.push(format!(
+                "data preserved: the disk of volume {name} was retained"
+            ));
             add(&name, Action::Create, volume, of_claim);
         }
     }

@@ -110,10 +110,12 @@ impl Done {
     /// Why not.
     pub fn check(&self, live: &Value) -> Result<(), String> {
         let Some(after) = self.after else {
-            return Err("the API server did not say what became of it: look at it yourself".into());
+            return Err(
+                "the API server did not confirm the write; check the object manually".into(),
+            );
         };
         if text(live, "/metadata/uid") != self.uid {
-            return Err("was deleted and made again since".into());
+            return Err("deleted and recreated since the restore".into());
         }
         let now = writers(live);
         // Without these entries, nobody knows who has written.
@@ -123,8 +125,8 @@ impl Done {
         }
         let new = now.iter().find(|entry| !self.writers.contains(entry));
         Err(match new.map_or("", |entry| text(entry, "/manager")) {
-            "" => "was changed since".into(),
-            by => format!("was changed since by {by}"),
+            "" => "modified since the restore".into(),
+            by => format!("modified by {by} since the restore"),
         })
     }
 
@@ -134,14 +136,14 @@ impl Done {
         let id = self.id();
         Some(match (id.group.as_str(), id.kind.as_str()) {
             ("", "PersistentVolumeClaim" | "PersistentVolume") | ("snapshot.storage.k8s.io", _) => {
-                "data would go with it"
+                "deleting it could destroy data"
             }
-            ("", "Namespace") => "all that is in it would go with it",
-            ("", "ServiceAccount") if id.name == "default" => "each namespace has it",
+            ("", "Namespace") => "deleting it would delete everything in it",
+            ("", "ServiceAccount") if id.name == "default" => "exists in every namespace",
             ("apiextensions.k8s.io", "CustomResourceDefinition") => {
-                "all objects of this kind would go with it"
+                "deleting it would delete all objects of this kind"
             }
-            _ if id.is_custom() => "its operator could delete data with it",
+            _ if id.is_custom() => "deleting it could cause its operator to delete data",
             _ => return None,
         })
     }

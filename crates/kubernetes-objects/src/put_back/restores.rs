@@ -33,7 +33,8 @@ pub(super) fn without_restore(object: &mut Value, id: &Id) -> Option<String> {
     let removed: Vec<_> = removed.map(|place| place.replace("~1", "/")).collect();
     (!removed.is_empty()).then(|| {
         format!(
-            "comes back without {}: its operator would restore the old backup over the data",
+            "restored without {}; otherwise its operator would overwrite the data with an \
+             old backup",
             removed.join(", ")
         )
     })

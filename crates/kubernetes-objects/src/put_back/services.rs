@@ -23,14 +23,17 @@ pub fn without_taken(
                 remove(&mut other, "/spec", field);
             }
             if other != *service {
-                let says = format!("its address {address} is taken: it gets another one");
+                let says = format!("cluster IP {address} is already in use; a new one is assigned");
                 return Some((other, says));
             }
         }
         if field == "spec.healthCheckNodePort" {
             remove(&mut other, "/spec", "healthCheckNodePort");
             if other != *service {
-                return Some((other, "its port for health checks is taken".into()));
+                return Some((
+                    other,
+                    "its health check node port is already in use; a new one is assigned".into(),
+                ));
             }
         }
         let number = field
@@ -49,15 +52,15 @@ pub fn without_taken(
         let own = live.and_then(|live| node_port(live, other.pointer(&place)?));
         let gets = match own.filter(|own| *own != taken) {
             Some(own) => {
-                let says = format!("it keeps {own}");
+                let says = format!("the Service keeps {own}");
                 if let Some(port) = other.pointer_mut(&place).and_then(Value::as_object_mut) {
                     port.insert("nodePort".into(), own);
                 }
                 says
             }
-            None => "it gets another one".into(),
+            None => "a new one is assigned".into(),
         };
-        return Some((other, format!("nodePort {taken} is taken: {gets}")));
+        return Some((other, format!("nodePort {taken} is already in use; {gets}")));
     }
     None
 }

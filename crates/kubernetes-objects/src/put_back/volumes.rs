@@ -86,17 +86,18 @@ impl<'v> Volumes<'v> {
         let new = text(now, "/spec/volumeName");
         let is_in_danger = |name: &str| self.live.get(name).is_some_and(|one| !is_kept(one));
         if is_being_deleted(now) {
-            let again = "When the claim is gone, run this command again";
+            let again = "Once the PVC is gone, run this command again";
             return match is_in_danger(new) {
                 true => Volume::Waits {
                     reason: format!(
-                        "it is being deleted, and the disk of volume {new} goes with it when the last pod stops. Keep the disk at once: {}. {again}",
+                        "is being deleted, and the disk of volume {new} will be deleted \
+                         when the last pod stops. Protect the disk now: {}. {again}",
                         keep(new)
                     ),
                     endangered: Some(new.into()),
                 },
                 false => Volume::Waits {
-                    reason: format!("it is being deleted, and its disk is kept. {again}"),
+                    reason: format!("is being deleted, but its disk is retained. {again}"),
                     endangered: None,
                 },
             };
@@ -111,13 +112,13 @@ impl<'v> Volumes<'v> {
                 ..
             } if is_in_danger(name) => (
                 Some(name.into()),
-                format!("Keep it at once: {}. Then stop", keep(name)),
+                format!("Protect that volume now: {}. Then stop", keep(name)),
             ),
             Volume::Kept { .. } | Volume::Back { .. } => (None, "Stop".into()),
             _ => return Volume::Own,
         };
         let lost = match is_in_danger(new) {
-            true => format!(" (what volume {new} has now is deleted with it)"),
+            true => format!(" (this destroys the current data on volume {new})"),
             false => String::new(),
         };
         let delete = ShellCommand::new("kubectl delete pvc")
@@ -125,7 +126,9 @@ impl<'v> Volumes<'v> {
             .option("-n", text(claim, "/metadata/namespace"));
         Volume::Waits {
             reason: format!(
-                "it was made again, and its old data is still on volume {name}. {first} what uses the claim, delete the new one: {delete}{lost}, and run this command again"
+                "was recreated, but its original data is still on volume {name}. {first} \
+                 the workloads that use the PVC, delete the new PVC: {delete}{lost}, and \
+                 run this command again"
             ),
             endangered,
         }
@@ -142,7 +145,7 @@ impl<'v> Volumes<'v> {
         }
         match self.of_missing(claim) {
             Volume::Empty(reason) => Some(format!(
-                "was made again, and does NOT have its old data: {reason}"
+                "was recreated and does NOT have its original data: {reason}"
             )),
             _ => None,
         }
@@ -167,7 +170,9 @@ impl<'v> Volumes<'v> {
         let holder = disk::holder(volume, self.live.values().copied(), &then)?;
         Some(Volume::Waits {
             reason: format!(
-                "volume {holder} has the disk of volume {name} now. Create a claim with volumeName: {holder}, or add --include PersistentVolumeClaim to begin with an empty one"
+                "the disk of volume {name} now belongs to volume {holder}. Create a PVC \
+                 with volumeName: {holder}, or add --include PersistentVolumeClaim to start \
+                 with an empty volume"
             ),
             endangered: None,
         })
@@ -178,7 +183,10 @@ impl<'v> Volumes<'v> {
         let Some(volume) = self.past.get(name) else {
             return Volume::Waits {
                 reason: format!(
-                    "nobody knows yet whether the disk of volume {name} was kept. If it was deleted a moment ago, run kubectl lifeboat backup, and this command again after a minute. To begin with an empty volume, add --include PersistentVolumeClaim"
+                    "cannot tell yet whether the disk of volume {name} was retained. If the \
+                     volume was just deleted, run kubectl lifeboat backup, wait a minute \
+                     and try again. To start with an empty volume, add --include \
+                     PersistentVolumeClaim"
                 ),
                 endangered: None,
             };
@@ -187,7 +195,7 @@ impl<'v> Volumes<'v> {
             return waits;
         }
         if !is_kept(volume) {
-            return Volume::Empty("its disk was deleted with it".into());
+            return Volume::Empty("the disk was deleted along with the volume".into());
         }
         let mut volume = (*volume).clone();
         clean(&mut volume);
@@ -209,19 +217,22 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
         let other = text(volume, "/spec/claimRef/name");
         let namespace = text(volume, "/spec/claimRef/namespace");
         return Volume::Empty(format!(
-            "volume {name} now belongs to the claim {other} in {namespace}"
+            "volume {name} is now bound to PVC {other} in namespace {namespace}"
         ));
     }
     if is_being_deleted(volume) {
-        let again = "When the volume is gone, run this command again";
+        let again = "Once the volume is gone, run this command again";
         return match is_kept(volume) {
             true => Volume::Waits {
-                reason: format!("volume {name} is being deleted, and its disk is kept. {again}"),
+                reason: format!(
+                    "volume {name} is being deleted, but its disk is retained. {again}"
+                ),
                 endangered: None,
             },
             false => Volume::Waits {
                 reason: format!(
-                    "volume {name} is being deleted, and its disk with it. Keep the disk at once: {}. {again}",
+                    "volume {name} is being deleted along with its disk. Protect the disk \
+                     now: {}. {again}",
                     keep(name)
                 ),
                 endangered: Some(name.into()),
@@ -230,19 +241,17 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
     }
     let free = json!({"uid": null, "resourceVersion": null});
     let (patch, note) = match (has_owner, is_kept(volume)) {
-        (false, _) => (
-            None,
-            format!("volume {name} still exists, and is bound again"),
-        ),
+        (false, _) => (None, format!("volume {name} still exists and is rebound")),
         (true, true) => (
             Some(json!({"spec": {"claimRef": free}})),
-            format!("has its data: volume {name} still exists, and is bound again"),
+            format!("data preserved: volume {name} still exists and is rebound"),
         ),
         // Its driver has not deleted the disk yet, and does not if the policy changes.
         (true, false) => (
             Some(json!({"spec": {"claimRef": free, "persistentVolumeReclaimPolicy": "Retain"}})),
             format!(
-                "volume {name} still exists, and its disk is to be deleted. Keep the disk at once: {}",
+                "volume {name} still exists, but its disk is about to be deleted. Protect \
+                 the disk now: {}",
                 keep(name)
             ),
         ),

@@ -48,7 +48,7 @@ impl<'t> Decoder<'t> {
         out: &mut Object,
     ) -> Result<(), String> {
         if self.path.len() > MAX_DEPTH {
-            return Err(format!("it has more than {MAX_DEPTH} levels"));
+            return Err(format!("nested more than {MAX_DEPTH} levels deep"));
         }
         let mut contents: Vec<Vec<Content<'_>>> = vec![Vec::new(); of.fields.len()];
         while !bytes.is_empty() {
@@ -162,7 +162,7 @@ impl<'t> Decoder<'t> {
     ) -> Result<(), String> {
         if let ("int", Content::Bytes(mut packed)) = (shape.0, content) {
             while !packed.is_empty() {
-                let (number, rest) = varint(packed).ok_or("a truncated number")?;
+                let (number, rest) = varint(packed).ok_or("truncated number")?;
                 all.push(number.cast_signed().into());
                 packed = rest;
             }
@@ -202,7 +202,7 @@ impl<'t> Decoder<'t> {
         let mut all = Map::new();
         for entry in entries {
             let Content::Bytes(mut entry) = *entry else {
-                return Err("an entry of a map has the wrong type".into());
+                return Err("a map entry has the wrong type".into());
             };
             let (mut key, mut value) = (String::new(), Vec::new());
             while !entry.is_empty() {
@@ -220,7 +220,7 @@ impl<'t> Decoder<'t> {
                 Some((Around::ListInMessage, inner)) => {
                     self.list_in_message(inner, of, &joined(&value))?
                 }
-                Some(_) => return Err("a map has values of a type that is not expected".into()),
+                Some(_) => return Err("unexpected type of map value".into()),
             };
             self.path.pop();
             all.insert(key, value);
@@ -252,7 +252,10 @@ impl<'t> Decoder<'t> {
             name => match special(name, bytes) {
                 Some(value) => value?,
                 None => {
-                    let inner = self.types.named(name, of).ok_or("a type is missing")?;
+                    let inner = self
+                        .types
+                        .named(name, of)
+                        .ok_or("missing type definition")?;
                     let mut object = Map::new();
                     self.message(inner, &joined(contents), &mut object)?;
                     object.into()

@@ -26,11 +26,11 @@ pub struct Stored {
 /// Why a value is not shown as an object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
-    #[error("it is encrypted by {0}")]
+    #[error("the value is encrypted with {0}")]
     Encrypted(Encryption),
-    #[error("it is not an object of Kubernetes")]
+    #[error("the value is not a Kubernetes object")]
     Foreign,
-    #[error("it is damaged: {0}")]
+    #[error("the value is corrupt: {0}")]
     Damaged(String),
 }
 
@@ -47,7 +47,7 @@ pub struct Encryption {
 
 impl std::fmt::Display for Encryption {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} with the key {}", self.provider, self.key)
+        write!(f, "{} key {}", self.provider, self.key)
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) fn special(name: &str, message: &[u8]) -> Option<Result<Value, String
         "Json" => match first_field(message, 1) {
             None | Some([]) => Ok(Value::Null),
             Some(raw) => serde_json::from_slice(raw)
-                .map_err(|error| format!("a part is not the expected JSON: {error}")),
+                .map_err(|error| format!("invalid embedded JSON: {error}")),
         },
         _ => return None,
     })
@@ -55,7 +55,7 @@ fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, String> {
     let (seconds, nanoseconds) = (number(message, 1), number(message, 2));
     let nanoseconds = i32::try_from(nanoseconds - nanoseconds % precision).unwrap_or_default();
     let time = Timestamp::new(seconds, nanoseconds);
-    let time = time.map_err(|_| format!("{seconds} s after 1970 is not a time"))?;
+    let time = time.map_err(|_| format!("Unix timestamp {seconds} is out of range"))?;
     Ok(time.strftime(format).to_string().into())
 }
 

@@ -144,7 +144,7 @@ pub(super) fn before_deletion(
         return Ok(when.into());
     }
     let since = changes.reach().map(|(since, _)| format!(" since {since}"));
-    let since = since.unwrap_or_else(|| ", as far as is known".into());
+    let since = since.unwrap_or_else(|| " in the recorded history".into());
     let place = which
         .namespace()
         .map(|name| format!(" in namespace {name}"));
@@ -154,6 +154,7 @@ pub(super) fn before_deletion(
         .replace(&format!(",{VOLUMES}"), "")
         .replace(&format!(" {VOLUMES}"), "");
     bail!(
-        "{what}: nothing was deleted{place}{since}. Give a time instead of {BEFORE_DELETION}, for example --at 1h"
+        "{what}: no deletions found{place}{since}; specify a time instead of \
+         {BEFORE_DELETION}, such as --at 1h"
     )
 }

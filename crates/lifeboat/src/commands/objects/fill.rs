@@ -75,7 +75,7 @@ impl Fill {
             text += &match growth.bytes_per_day {
                 0 => format!(". It has not grown since {since}"),
                 bytes => format!(
-                    ". It has grown by {} a day since {since}",
+                    ". It has grown by {} per day since {since}",
                     output::bytes(bytes)
                 ),
             };

@@ -22,7 +22,7 @@ const MAX_COMPLAINT_BYTES: usize = 4096;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodesArgs {
-    /// Ask only this node [default: all, until one knows everything]
+    /// Query only this node [default: try each node until one has a complete answer]
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
     #[command(flatten)]
@@ -38,13 +38,13 @@ impl NodesArgs {
                 let asking = server_pods::nodes(client);
                 let found = tokio::time::timeout(ANSWER_WITHIN, asking).await;
                 found
-                    .context("the API server does not answer")?
+                    .context("the API server is not responding")?
                     .map_err(anyhow::Error::msg)?
             }
         };
         ensure!(
             !nodes.is_empty(),
-            "no node has backups: run `kubectl lifeboat status`"
+            "no node has any backups; check `kubectl lifeboat status`"
         );
         Ok(nodes)
     }
@@ -119,10 +119,10 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
     let mut process = server_pod::start(client, &pod, REPOSITORY, &command).await?;
     let mut stdout = process
         .stdout()
-        .context("the API server opened no output stream")?;
+        .context("the API server did not open a stdout stream")?;
     let mut stderr = process
         .stderr()
-        .context("the API server opened no error stream")?;
+        .context("the API server did not open a stderr stream")?;
     let ending = server_pod::ending(&mut process);
     let mut status = None;
     let (mut lines, mut rest) = (Vec::new(), Vec::new());
@@ -131,9 +131,9 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
     let (mut has_output, mut has_messages) = (true, true);
     while has_output || has_messages {
         let count = tokio::select! {
-            count = stdout.read(&mut chunk), if has_output => count.context("the connection was lost")?,
+            count = stdout.read(&mut chunk), if has_output => count.context("connection lost")?,
             count = stderr.read(&mut words), if has_messages => {
-                let count = count.context("the connection was lost")?;
+                let count = count.context("connection lost")?;
                 has_messages = count > 0;
                 for progress in messages.take(words.get(..count).unwrap_or_default()) {
                     output::note(&format!("{node}: {progress}"));
@@ -141,24 +141,25 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
                 continue;
             }
             ended = ending.clone(), if status.is_none() => {
-                ensure!(ended.is_some(), "the connection to the API server was lost");
+                ensure!(ended.is_some(), "lost the connection to the API server");
                 status = ended;
                 continue;
             }
-            () = tokio::time::sleep(SILENT_AT_MOST) => bail!("the node does not answer"),
+            () = tokio::time::sleep(SILENT_AT_MOST) => bail!("the node is not responding"),
         };
         has_output = count > 0;
         rest.extend_from_slice(chunk.get(..count).unwrap_or_default());
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<_> = rest.drain(..=end).collect();
             lines.push(
-                serde_json::from_slice(&line)
-                    .context("the node runs another version: update it")?,
+                serde_json::from_slice(&line).context(
+                    "the node runs an incompatible version of etcd-lifeboat; upgrade it",
+                )?,
             );
         }
         ensure!(
             rest.len() <= MAX_LINE_BYTES,
-            "the node's answer is not valid: update etcd-lifeboat on it, and look at the log of its pod"
+            "invalid response from the node; upgrade etcd-lifeboat there and check its pod logs"
         );
     }
     if status.is_none() {
@@ -167,7 +168,7 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
             .ok()
             .flatten();
     }
-    let status = status.context("the connection to the API server was lost")?;
+    let status = status.context("lost the connection to the API server")?;
     let complaint = messages.complaint();
     let is_answer = is_negative_answer(&lines, complaint.as_deref().unwrap_or_default());
     if status.status.as_deref() == Some("Success") || is_answer {
@@ -175,7 +176,7 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
     }
     match complaint {
         Some(complaint) if complaint.contains("unrecognized subcommand") => {
-            bail!("its backup server is an older version, which cannot do this: update it")
+            bail!("the backup server is too old to support this command; upgrade it")
         }
         Some(complaint) => bail!(complaint),
         None => bail!(status.message.unwrap_or_default()),
@@ -223,7 +224,11 @@ impl Messages {
         let text = self.complaint + &String::from_utf8_lossy(&self.unfinished_line);
         // Rust's runtime writes this when the limit on allocations refuses one.
         if text.contains("memory allocation of") {
-            return Some("the command ran out of memory in the pod of the backup server; select fewer objects, or run it on the node".into());
+            return Some(
+                "the command ran out of memory in the backup server's pod; select fewer \
+                 objects, or run it directly on the node"
+                    .into(),
+            );
         }
         let text = text.trim();
         let text = text.strip_prefix("error: ").unwrap_or(text);

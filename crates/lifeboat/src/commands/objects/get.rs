@@ -7,9 +7,9 @@ use crate::commands::raw;
 use crate::commands::raw::select::{Keys, RawArgs};
 use std::ops::ControlFlow;
 
-/// Show objects of Kubernetes as they were at any moment
+/// Show Kubernetes objects as they were at a point in time
 ///
-/// Reads the backups on this node and the change log beside them. It needs no API server and no etcd.
+/// Reads the backups and change log on this node. Works without an API server or etcd.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -19,7 +19,7 @@ Examples:
   etcd-lifeboat get secrets -n shop --from snapshot.db -o yaml
   etcd-lifeboat get --raw /gateway/ --prefix --at 1h
 
-Exit codes: 0 shown, 1 does not exist, or some objects are unreadable or unknown, 2 wrong usage.")]
+Exit codes: 0 success, 1 not found or results incomplete, 2 usage error.")]
 #[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "clean"])))]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -32,7 +32,7 @@ pub(crate) struct Args {
     place: PlaceArgs,
     #[command(flatten)]
     raw: RawArgs,
-    /// With --raw: write only the bytes of the value
+    /// With --raw, print only the value, byte for byte
     #[arg(long, requires = "raw", conflicts_with_all = ["prefix", "output"], help_heading = "Raw keys")]
     print_value_only: bool,
 }

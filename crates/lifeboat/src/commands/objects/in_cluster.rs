@@ -16,10 +16,10 @@ use backup_plan::moment::moment;
 use jiff::Zoned;
 use kube::Client;
 
-/// Show objects as they were at any moment
+/// Show objects as they were at a point in time
 ///
-/// Asks the backup servers of the control-plane nodes. In their namespace, you need permission to run commands in pods (get and create pods/exec) and to list
-/// pods and DaemonSets.
+/// Queries the backup servers on the control-plane nodes. Requires permission to exec into pods
+/// (get and create on pods/exec) and to list pods and DaemonSets in the backup servers' namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +27,7 @@ Examples:
   kubectl lifeboat get all -n shop --at before-deletion
   kubectl lifeboat get deployments -A --at \"2026-12-20 22:00\"
 
-Exit codes: 0 shown, 1 does not exist, or some objects are unreadable or unknown, 2 wrong usage.")]
+Exit codes: 0 success, 1 not found or results incomplete, 2 usage error.")]
 pub(crate) struct GetArgs {
     #[command(flatten)]
     which: WhichArgs,
@@ -39,15 +39,16 @@ pub(crate) struct GetArgs {
     nodes: NodesArgs,
 }
 
-/// Show who has changed objects, when, and which fields
+/// Show who changed objects, when, and which fields
 ///
-/// Asks the backup servers of the control-plane nodes, which have every change of the last days. Changes of the status alone are left out.
+/// Queries the backup servers on the control-plane nodes, which record every change from the last
+/// few days. Status-only changes are omitted unless you pass --status.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kubectl lifeboat log deployment/web -n shop
-  kubectl lifeboat log deployment/web -n shop --since 2d -p
-  kubectl lifeboat log all -n shop --since 1h")]
+  kubectl lifeboat history deployment/web -n shop
+  kubectl lifeboat history deployment/web -n shop --since 2d -p
+  kubectl lifeboat history all -n shop --since 1h")]
 pub(crate) struct LogInClusterArgs {
     #[command(flatten)]
     which: WhichArgs,
@@ -57,21 +58,21 @@ pub(crate) struct LogInClusterArgs {
     nodes: NodesArgs,
 }
 
-/// Show what has changed between two moments, object by object
+/// Compare objects between two points in time
 ///
-/// Asks the backup servers of the control-plane nodes. Changes of the status alone are left out.
+/// Queries the backup servers on the control-plane nodes. Status-only changes are omitted.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kubectl lifeboat diff all -n shop --at \"yesterday 22:00\"
-  kubectl lifeboat diff deployments -A --at 2d --to yesterday")]
+  kubectl lifeboat diff all -n shop --since \"yesterday 22:00\"
+  kubectl lifeboat diff deployments -A --since 2d --until yesterday")]
 pub(crate) struct DiffArgs {
     #[command(flatten)]
     which: WhichArgs,
-    /// The first moment: 1h (ago), yesterday, "2026-12-20 22:00"
+    /// Start time: 1h (ago), yesterday, "2026-12-20 22:00"
     #[arg(long, alias = "at", value_name = "WHEN")]
     since: String,
-    /// The second moment [default: the newest known state]
+    /// End time [default: the latest known state]
     #[arg(long, alias = "to", value_name = "WHEN")]
     until: Option<String>,
     /// Output format
@@ -81,9 +82,10 @@ pub(crate) struct DiffArgs {
     nodes: NodesArgs,
 }
 
-/// Show what fills etcd, and which programs write most
+/// Show which resources use the most space in etcd and who writes them
 ///
-/// Asks a backup server, which reads its newest backup and the changes of the last day. So it costs etcd nothing.
+/// Queries a backup server, which reads its latest backup and the last 24 hours of changes. This
+/// puts no load on etcd.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -97,17 +99,18 @@ pub(crate) struct TopArgs {
     nodes: NodesArgs,
 }
 
-/// Show what in this cluster breaks its next upgrade
+/// Check the cluster for problems that would break its next upgrade
 ///
-/// Asks the backup servers of all control-plane nodes, which read their newest backups, the control-plane files in them, and the changes since. It changes nothing.
-/// In their namespace, you need permission to run commands in pods (get and create pods/exec) and to list pods and DaemonSets.
+/// Queries the backup servers on all control-plane nodes, which read their latest backups,
+/// control-plane archives and change logs. Makes no changes. Requires permission to exec into pods
+/// (get and create on pods/exec) and to list pods and DaemonSets in the backup servers' namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   kubectl lifeboat upgrade-check
   kubectl lifeboat upgrade-check --to 1.37 --output json
 
-Exit codes: 0 nothing blocks the upgrade; 1 something does, or it is unknown; 2 wrong usage.")]
+Exit codes: 0 no blockers, 1 blockers found or result unknown, 2 usage error.")]
 pub(crate) struct UpgradeCheckArgs {
     #[command(flatten)]
     to: ToArgs,
@@ -222,7 +225,7 @@ pub(crate) fn log(args: LogInClusterArgs) -> anyhow::Result<u8> {
         let (histories, problems) = args.nodes.ask_all(&client, &command).await?;
         for problem in problems {
             output::note(&format!(
-                "{problem}. Changes that only this node knows are missing here"
+                "{problem}. Changes recorded only on that node are not shown"
             ));
         }
         Ok(combined(histories, usize::from(how.limit)))
@@ -261,7 +264,7 @@ pub(crate) fn top(args: TopArgs) -> anyhow::Result<u8> {
         Line::Top(top) => Some(top),
         _ => None,
     });
-    top::print(found.context("the node has sent nothing")?, args.output)
+    top::print(found.context("the node returned no data")?, args.output)
 }
 
 pub(crate) fn upgrade_check(args: UpgradeCheckArgs) -> anyhow::Result<u8> {
@@ -276,9 +279,10 @@ pub(crate) fn upgrade_check(args: UpgradeCheckArgs) -> anyhow::Result<u8> {
         _ => None,
     });
     let answer = ::upgrade_check::merged(answers.collect());
-    let mut answer = answer.context("the nodes have sent nothing")?;
+    let mut answer = answer.context("the nodes returned no data")?;
     let files = problems.iter();
-    let files = files.map(|problem| format!("the files and the etcd of a node: {problem}"));
+    let files =
+        files.map(|problem| format!("control-plane files and etcd member on node {problem}"));
     answer.not_checked.extend(files);
     upgrade_check::print(answer, args.output)
 }

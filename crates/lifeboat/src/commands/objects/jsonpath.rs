@@ -43,20 +43,22 @@ impl Template {
 
 fn parts(rest: &mut &str, depth: usize) -> Result<Vec<Part>, String> {
     if depth > MAX_DEPTH {
-        return Err(format!("{{range}} can be nested {MAX_DEPTH} times at most"));
+        return Err(format!(
+            "{{range}} cannot be nested more than {MAX_DEPTH} levels deep"
+        ));
     }
     let mut parts = Vec::new();
     while let Some((text, after)) = rest.split_once('{') {
         if !text.is_empty() {
             parts.push(Part::Text(text.into()));
         }
-        let end = end_of(after, '}').ok_or_else(|| format!("a }} is missing after {{{after}"))?;
+        let end = end_of(after, '}').ok_or_else(|| format!("missing }} after {{{after}"))?;
         let (inside, after) = after.split_at(end);
         *rest = after.strip_prefix('}').unwrap_or_default();
         let inside = inside.trim();
         if inside == "end" {
             return match depth {
-                0 => Err("{end} has no {range …} before it".into()),
+                0 => Err("{end} without a matching {range …}".into()),
                 _ => Ok(parts),
             };
         }
@@ -67,7 +69,7 @@ fn parts(rest: &mut &str, depth: usize) -> Result<Vec<Part>, String> {
         });
     }
     if depth > 0 {
-        return Err("{range …} needs an {end}".into());
+        return Err("{range …} without a matching {end}".into());
     }
     if !rest.is_empty() {
         parts.push(Part::Text(std::mem::take(rest).into()));
@@ -95,7 +97,7 @@ fn end_of(text: &str, wanted: char) -> Option<usize> {
 
 /// Text such as `"\n"`.
 fn unquoted(text: &str) -> Result<String, String> {
-    let wrong = || format!("{text} is not a text in quotes");
+    let wrong = || format!("{text} is not a valid quoted string");
     let quote = text.chars().next().unwrap_or('"');
     let inside = text
         .strip_prefix(quote)
@@ -115,7 +117,7 @@ fn path_of(text: &str) -> Result<String, String> {
     let mut query = String::from("$");
     while !rest.is_empty() {
         if rest.starts_with('[') {
-            let end = end_of(rest, ']').ok_or_else(|| format!("a ] is missing in {text}"))?;
+            let end = end_of(rest, ']').ok_or_else(|| format!("missing ] in {text}"))?;
             let (selector, after) = rest.split_at(end + 1);
             query += selector;
             rest = after;
@@ -156,7 +158,8 @@ fn path_of(text: &str) -> Result<String, String> {
     // Whether it is one does not depend on the value.
     if Value::Null.query(&query).is_err() {
         return Err(format!(
-            "{text:?} is not a path: write for example {{.metadata.name}} or {{.items[*].metadata.name}}"
+            "{text:?} is not a valid path; use a path such as {{.metadata.name}} or \
+             {{.items[*].metadata.name}}"
         ));
     }
     Ok(query)

@@ -74,7 +74,7 @@ impl Archives {
                 }
             }
             Err(error) => output::note(&format!(
-                "the keys in the archive of {} cannot be read: {error}",
+                "cannot read the encryption keys from the control-plane archive of {}: {error}",
                 backup.display()
             )),
         }
@@ -121,7 +121,8 @@ impl Reader {
     fn decrypted(&self, key: &[u8], value: &[u8], by: &Encryption) -> Result<Vec<u8>, String> {
         if by.provider == KMS {
             return Err(format!(
-                "it is encrypted by {by}, which only the KMS has: read it with an API server that uses this KMS"
+                "the value is encrypted with {by}, which never leaves the KMS; read it \
+                 through an API server that uses this KMS"
             ));
         }
         let (keys, archives) = &mut *self.known.borrow_mut();
@@ -131,7 +132,9 @@ impl Reader {
             }
             if !archives.read_next(keys) {
                 return Err(format!(
-                    "it is encrypted by {by}, which is not in the archives of the backups here ({} were read): run the command on a node, with --encryption-config and a file that has this key",
+                    "the value is encrypted with {by}, which was not found in any \
+                     control-plane archive ({} searched); run the command on a node and \
+                     pass a file that contains the key to --encryption-config",
                     archives.read
                 ));
             }

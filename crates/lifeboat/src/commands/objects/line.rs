@@ -1,9 +1,10 @@
 //! What a command finds, piece by piece. Between a node and `kubectl lifeboat`, each piece is a line of JSON.
 
+use backup_plan::printable::counted;
 use backup_plan::record::SpaceRecord;
 use jiff::Timestamp;
-use kubernetes_objects::FieldChange;
 use kubernetes_objects::stored::UnknownField;
+use kubernetes_objects::{FieldChange, kubectl_name};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -76,20 +77,41 @@ pub(crate) fn earlier_state(why: &str) -> String {
     format!("warning: this is the last known state before the requested time, because {why}")
 }
 
+/// An object name from a [`Line`], such as `minions node1`, with the resource as kubectl names it.
+pub(crate) fn display_name(name: &str) -> String {
+    match name.split_once(' ') {
+        Some((resource, rest)) => format!("{} {rest}", kubectl_name(resource)),
+        None => name.into(),
+    }
+}
+
+/// The message for a [`Line::Unsure`].
+pub(crate) fn unknown_state(names: &[String], count: u64) -> String {
+    let names: Vec<_> = names.iter().map(|name| display_name(name)).collect();
+    format!(
+        "cannot determine the state of {} at that time because of a gap in the change log: {}. \
+         Another node may have the missing changes",
+        counted(count, "object"),
+        names.join(", ")
+    )
+}
+
 /// Why objects can be missing.
 pub(crate) fn incomplete(of: &[String]) -> String {
     let kind = |prefix: &str| {
         let path = prefix.trim_end_matches('/');
-        path.rsplit('/').next().map(str::to_string)
+        path.rsplit('/').next().map(kubectl_name)
     };
     let kinds: BTreeSet<_> = of.iter().filter_map(|prefix| kind(prefix)).collect();
     // An empty prefix is that of all keys.
     let of = match kinds.contains("") {
         true => String::new(),
-        false => format!(" of {}", Vec::from_iter(kinds).join(", ")),
+        false => format!(" to {}", Vec::from_iter(kinds).join(", ")),
     };
     format!(
-        "changes{of} are missing from the change log near this moment. So objects can be missing here that were deleted soon after it, and others can be older than they were. Another node can know them"
+        "the change log is missing changes{of} around this time, so objects deleted shortly \
+         afterward may be missing and others may be outdated. Another node may have these \
+         changes"
     )
 }
 

@@ -13,17 +13,18 @@ use backup_plan::moment::moment;
 use jiff::{Timestamp, Zoned};
 use kubernetes_objects::stored::Stored;
 
-/// Show who has changed objects of Kubernetes, when, and which fields
+/// Show who changed Kubernetes objects, when, and which fields
 ///
-/// Reads the change log on this node, which has every change of the last days. Changes of the status alone are left out.
+/// Reads the change log on this node, which records every change from the last few days.
+/// Status-only changes are omitted unless you pass --status.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  etcd-lifeboat log deployment/web -n shop
-  etcd-lifeboat log deployment/web -n shop --since 2d -p
-  etcd-lifeboat log all -n shop --since 1h
-  etcd-lifeboat log all -n shop --since yesterday --sum
-  etcd-lifeboat log --raw /gateway/ --prefix --since 1h -p")]
+  etcd-lifeboat history deployment/web -n shop
+  etcd-lifeboat history deployment/web -n shop --since 2d -p
+  etcd-lifeboat history all -n shop --since 1h
+  etcd-lifeboat history all -n shop --since yesterday --sum
+  etcd-lifeboat history --raw /gateway/ --prefix --since 1h -p")]
 #[command(mut_arg("raw", |raw| raw.conflicts_with_all(["namespace", "all_namespaces", "selector", "sum", "status", "from"])))]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -38,22 +39,22 @@ pub(crate) struct Args {
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct LogArgs {
-    /// Only changes since this time: 1h (ago), yesterday, "2026-12-20 22:00"
+    /// Show only changes since this time: 1h (ago), yesterday, "2026-12-20 22:00"
     #[arg(long, value_name = "WHEN")]
     pub(crate) since: Option<String>,
-    /// Show for each object what has changed altogether since then
+    /// Show the net change to each object instead of individual changes
     #[arg(long)]
     pub(crate) sum: bool,
-    /// Only changes until this time, with --sum
+    /// With --sum, ignore changes after this time
     #[arg(long, value_name = "WHEN", requires = "sum")]
     pub(crate) until: Option<String>,
-    /// Show the old and the new values
+    /// Show old and new values
     #[arg(short, long)]
     pub(crate) patch: bool,
-    /// Also show changes of the status
+    /// Include status changes
     #[arg(long)]
     pub(crate) status: bool,
-    /// How many changes to show: the newest ones
+    /// Show at most this many of the latest changes
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) limit: u16,
     /// Output format

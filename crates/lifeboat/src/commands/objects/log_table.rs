@@ -1,6 +1,6 @@
 //! Shows changes to a person or a script.
 
-use super::line::{Event, Line};
+use super::line::{Event, Line, display_name};
 use super::print::local;
 use crate::cli::exit_code;
 use crate::cli::output;
@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum LogFormat {
-    /// A table for people.
+    /// Human-readable table
     Table,
-    /// JSON for scripts.
+    /// Machine-readable JSON
     Json,
     /// What `kubectl lifeboat` reads from a node.
     #[value(hide = true)]
@@ -90,7 +90,7 @@ impl LogPrinter {
 
     fn print_rows(&mut self) {
         let rows = std::mem::take(&mut self.rows);
-        output::print(&output::table(["TIME", "BY", "OBJECT", "WHAT"], rows));
+        output::print(&output::table(["TIME", "BY", "OBJECT", "CHANGE"], rows));
         self.has_printed = true;
     }
 
@@ -104,7 +104,7 @@ impl LogPrinter {
                 if !self.rows.is_empty() {
                     self.print_rows();
                 } else if !self.has_printed && !self.with_values {
-                    output::print("No change is known. Is the name right, and the namespace?\n");
+                    output::print("No changes found. Check the name and namespace.\n");
                 }
                 for reason in &self.reasons {
                     output::print(&format!("Unreadable: {}\n", output::one_line(reason)));
@@ -124,6 +124,15 @@ fn time_of(event: &Event) -> String {
     }
 }
 
+/// The display text of [`Event::what`], whose values are part of the JSON and `lines` formats.
+fn what_of(event: &Event) -> &str {
+    match event.what.as_str() {
+        "changed, and is unreadable" => "changed (unreadable)",
+        "changed, from an unknown state" => "changed (previous state unknown)",
+        what => what,
+    }
+}
+
 fn by(event: &Event) -> String {
     event
         .by
@@ -140,13 +149,13 @@ fn row(line: &Line) -> Option<[String; 4]> {
                 .map(|change| change.field.as_str())
                 .collect();
             let what = match fields.is_empty() {
-                true => event.what.clone(),
+                true => what_of(event).to_string(),
                 false => fields.join(", "),
             };
             Some([
                 time_of(event),
                 by(event),
-                output::one_line(&event.name),
+                output::one_line(&display_name(&event.name)),
                 output::one_line(&cut(&what)),
             ])
         }
@@ -166,7 +175,7 @@ fn row(line: &Line) -> Option<[String; 4]> {
 /// Why what follows has nothing to do with what was before.
 fn other_life(ended: &str) -> String {
     format!(
-        "etcd was restored or emptied. Before: {}",
+        "etcd was reset or restored (previously: {})",
         output::one_line(ended)
     )
 }
@@ -181,9 +190,10 @@ fn reach(line: &Line) -> String {
         } => {
             let (since, until) = (local(*since), local(*until));
             match left_out {
-                0 => format!("All changes from {since} to {until}\n"),
+                0 => format!("Showing all changes from {since} to {until}\n"),
                 more => format!(
-                    "Only the newest changes up to {until}: {more} older ones since {since} are not shown. Add --limit N, or --since\n"
+                    "Showing the latest changes up to {until}; omitted {more} more since \
+                     {since}. Raise --limit or narrow the range with --since\n"
                 ),
             }
         }
@@ -195,8 +205,8 @@ fn with_all_values(line: &Line) -> String {
     let mut text = String::new();
     match line {
         Line::Event(event) => {
-            let name = output::one_line(&event.name);
-            let what = output::one_line(&event.what);
+            let name = output::one_line(&display_name(&event.name));
+            let what = output::one_line(what_of(event));
             text += &format!("{}  {}  {name}  {what}\n", time_of(event), by(event));
             for change in &event.fields {
                 text += &format!("  {}\n", output::one_line(&change.field));

@@ -21,7 +21,8 @@ pub(crate) fn catch_up(repository: &Repository, until: Option<Timestamp>) -> Opt
         format!(" since {}", super::print::local(reach.until))
     });
     let warning = format!(
-        "changes{since} are not known yet, because the server could not read them: {problem}"
+        "changes{since} are not available yet because the backup server could not read \
+         them: {problem}"
     );
     output::note(&warning);
     Some(warning)

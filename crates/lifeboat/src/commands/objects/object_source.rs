@@ -102,7 +102,7 @@ impl ObjectSource {
         };
         if let ([root], true) = (roots.as_slice(), is_first) {
             let flag = ShellCommand::fragment().option("--etcd-prefix", name(root));
-            output::note(&format!("of the API server with {flag}"));
+            output::note(&format!("using the API server with {flag}"));
         }
         *self.roots.borrow_mut() = Some((when, roots.clone()));
         Ok(roots)
@@ -160,7 +160,11 @@ impl ObjectSource {
             }
         }
         found.ok_or_else(|| {
-            anyhow!("no resource had the name {name:?} then: write it as `kubectl api-resources` shows it. For a plain key of etcd, use `etcd-lifeboat get --raw KEY` on a node, and `etcd-lifeboat restore-keys` to write it back")
+            anyhow!(
+                "resource type {name:?} did not exist at that time; use a name from \
+                 `kubectl api-resources`. For a raw etcd key, run `etcd-lifeboat get --raw KEY` \
+                 on a node, and `etcd-lifeboat restore-keys` to restore it"
+            )
         })
     }
 

@@ -2,7 +2,7 @@
 
 #[cfg(feature = "kubernetes")]
 use super::jsonpath::Template;
-use super::line::{Line, earlier_state, incomplete};
+use super::line::{Line, display_name, earlier_state, incomplete, unknown_state};
 use crate::cli::exit_code;
 use crate::cli::output;
 use anyhow::Context;
@@ -24,23 +24,24 @@ use std::ops::ControlFlow;
 /// How objects are shown.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ShowArgs {
-    /// Output format. `jsonpath=TEMPLATE` is as in `kubectl get`
+    /// Output format. Also accepts `jsonpath=TEMPLATE`, as in `kubectl get`
     #[arg(short, long, value_parser = FormatParser, default_value = "table")]
     pub(super) output: ObjectFormat,
-    /// Leave out what belongs to the old object, such as its uid and status: for `kubectl create` and `kubectl diff`
+    /// Omit server-populated fields such as uid and status, for use with `kubectl create` or
+    /// `kubectl diff`
     #[arg(long)]
     clean: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, clap::ValueEnum)]
 pub(crate) enum ObjectFormat {
-    /// A table for people.
+    /// Human-readable table
     Table,
-    /// The same with revisions and who has written last.
+    /// Table that also shows the last writer and the revision
     Wide,
     Yaml,
     Json,
-    /// Only kinds and names.
+    /// Kinds and names only
     Name,
     /// What `kubectl lifeboat` reads from a node.
     #[value(hide = true)]
@@ -69,7 +70,7 @@ impl TypedValueParser for FormatParser {
             .and_then(|text| text.strip_prefix("jsonpath="))
         {
             let wrong = |problem| {
-                let text = format!("the template of --output cannot be used: {problem}\n");
+                let text = format!("invalid --output template: {problem}\n");
                 clap::Error::raw(clap::error::ErrorKind::ValueValidation, text).with_cmd(command)
             };
             let template = Template::parse(template).map_err(wrong)?;
@@ -190,7 +191,7 @@ impl Printer {
                 }
                 if let Some(life) = life {
                     output::note(&format!(
-                        "of an earlier life of the cluster, because etcd was restored or emptied since: {}",
+                        "showing a previous cluster, from before etcd was reset or restored: {}",
                         output::one_line(&life)
                     ));
                 }
@@ -208,7 +209,8 @@ impl Printer {
                 }
                 for field in unknown {
                     output::note(&format!(
-                        "{}: {:?} has the field {}, which this version of etcd-lifeboat does not know, with the value {}: use a newer version",
+                        "{}: {:?} contains field {}, which this version of etcd-lifeboat \
+                         does not recognize (value: {}); upgrade etcd-lifeboat",
                         full_name(&object),
                         field.within,
                         field.number,
@@ -219,14 +221,12 @@ impl Printer {
             }
             Line::Unreadable { name, reason } => {
                 self.exit_code = exit_code::FAILED;
+                let name = display_name(&name);
                 output::error(&format!("cannot show {name}: {reason}"));
             }
             Line::Unsure { names, count } => {
                 self.exit_code = exit_code::FAILED;
-                output::error(&format!(
-                    "the state of {count} objects at that moment is unknown, because changes are missing from the change log: {}. Another node can have them",
-                    names.join(", ")
-                ));
+                output::error(&unknown_state(&names, count));
             }
             Line::Incomplete { of } => {
                 self.exit_code = exit_code::FAILED;
@@ -250,7 +250,7 @@ impl Printer {
             self.item_bytes += object.to_string().len();
             if self.item_bytes > MAX_TEMPLATE_BYTES {
                 bail!(
-                    "these objects are too many for a template: name fewer, or use --output json"
+                    "too many objects for a JSONPath template; select fewer, or use --output json"
                 );
             }
             self.items.push(object);
@@ -352,7 +352,7 @@ impl Printer {
             && self.exit_code == exit_code::DONE
             && self.format != ObjectFormat::Lines
         {
-            output::note("no objects were found");
+            output::note("no objects found");
             if self.is_one {
                 return Ok(exit_code::FAILED);
             }

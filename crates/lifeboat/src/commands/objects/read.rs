@@ -25,7 +25,9 @@ fn moment_of(place: &ObjectSource, when: &WhenArgs, which: &WhichArgs) -> anyhow
     }
     match (place.repository(), when.at.as_deref()) {
         (_, None) => Ok(When::Newest.into()),
-        (None, Some(_)) => bail!("--from has only one moment: leave out --at, or --from"),
+        (None, Some(_)) => {
+            bail!("--from reads a single point in time and cannot be combined with --at")
+        }
         (Some(repository), Some(BEFORE_DELETION)) => before_deletion(repository, place, which),
         (Some(_), Some(text)) => Ok(When::Time(moment(text, &Zoned::now())?).into()),
     }

@@ -15,7 +15,8 @@ const NAMED: usize = 5;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct PrefixArgs {
-    /// Which API server is meant, if several use this etcd: the value of its own flag --etcd-prefix [default: the only one, or that of /registry]
+    /// Select an API server by its own --etcd-prefix value, if several share this etcd [default:
+    /// the only prefix in use, or /registry]
     #[arg(long, value_name = "PREFIX")]
     etcd_prefix: Option<String>,
 }
@@ -48,7 +49,8 @@ impl PrefixArgs {
         }
         let here = self.root().map(|root| format!(" under {}", name(&root)));
         bail!(
-            "nothing was found{}, but API servers store objects in this etcd under {}: run the command on a node, with --etcd-prefix and one of these",
+            "nothing found{}, but this etcd has Kubernetes objects under {}; run the \
+             command on a node and select a prefix with --etcd-prefix",
             here.unwrap_or_default(),
             names(&others)
         )
@@ -79,7 +81,8 @@ pub(super) fn of_one_server(
         several if several.iter().any(is_usual) => Ok(usual()),
         [_] => Ok(found),
         several => bail!(
-            "several API servers store their objects in this etcd, under {}: run the command on a node, with --etcd-prefix and one of these",
+            "multiple API servers share this etcd, under the prefixes {}; run the command \
+             on a node and select one with --etcd-prefix",
             names(several)
         ),
     }

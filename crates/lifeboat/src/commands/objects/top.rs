@@ -13,8 +13,8 @@ use anyhow::Context;
 use backup_store::past::{About, Changes, Past, ScratchDir, When};
 use backup_store::repository::{DEFAULT_ROOT, Repository};
 use jiff::{SignedDuration, Timestamp};
-use kubernetes_objects::object_of;
 use kubernetes_objects::selection::{Part, Selection, USUAL_ROOTS, root_of};
+use kubernetes_objects::{kubectl_name, object_of};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
@@ -22,16 +22,17 @@ const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// Rows of the table.
 const SHOWN: usize = 30;
 
-/// Show what fills etcd, and which programs write most
+/// Show which resources use the most space in etcd and who writes them
 ///
-/// Reads the newest backup and the change log of the last day on this node, so it costs etcd nothing.
+/// Reads the latest backup and the last 24 hours of the change log on this node. This puts no load
+/// on etcd.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat top
   etcd-lifeboat top --output json")]
 pub(crate) struct Args {
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Output format
@@ -148,7 +149,7 @@ fn table(top: &Top) -> String {
     let rows = top.all.iter().take(SHOWN).map(|used| {
         let row = [
             or_dash(&used.etcd_prefix),
-            output::one_line(&used.resource),
+            output::one_line(&kubectl_name(&used.resource)),
             or_dash(&used.namespace),
             used.objects.to_string(),
             output::bytes(used.bytes),
@@ -166,12 +167,12 @@ fn table(top: &Top) -> String {
         "SIZE",
         "CHANGES",
         "WRITTEN",
-        "MOSTLY BY",
+        "TOP WRITER",
     ];
     let mut text = output::table(header.into_iter().skip(skipped), rows);
     let sum = |bytes: fn(&Used) -> u64| output::bytes(top.all.iter().map(bytes).sum());
     text += &format!(
-        "All objects together: {}. Written from {} to {}: {}\n",
+        "Total size of all objects: {}. Written between {} and {}: {}\n",
         sum(|used| used.bytes),
         super::print::local(top.since),
         super::print::local(top.until),

@@ -1,7 +1,7 @@
 //! `etcd-lifeboat upgrade-check`: what in a cluster breaks its next upgrade.
 
 use super::keys::Reader;
-use super::line::Line;
+use super::line::{Line, display_name};
 use super::now::catch_up;
 use super::object_source::ObjectSource;
 use super::read::name_of;
@@ -31,9 +31,9 @@ const BOOTSTRAP: &[u8] = b"/bootstrap/";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum UpgradeFormat {
-    /// Text for people, and for a ticket.
+    /// Human-readable report, suitable for a ticket
     Text,
-    /// JSON for scripts.
+    /// Machine-readable JSON
     Json,
     /// What `kubectl lifeboat` reads from a node.
     #[value(hide = true)]
@@ -42,14 +42,16 @@ pub(crate) enum UpgradeFormat {
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ToArgs {
-    /// The version to upgrade to, as your distribution names it: 1.38, v1.33.11+rke2r1, or 4.21 for OpenShift [default: the next minor release]
+    /// Target version, in your distribution's format: 1.38, v1.33.11+rke2r1, or 4.21 for OpenShift
+    /// [default: the next minor release]
     #[arg(long, value_name = "VERSION")]
     pub(crate) to: Option<Version>,
 }
 
-/// Show what in this cluster breaks its next upgrade
+/// Check the cluster for problems that would break its next upgrade
 ///
-/// Reads the newest backup, its archive of control-plane files, and the change log on this node. It changes nothing and asks nothing of etcd.
+/// Reads the latest backup, its control-plane archive and the change log on this node. Makes no
+/// changes and does not query etcd.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -57,7 +59,7 @@ Examples:
   etcd-lifeboat upgrade-check --to 1.37 --output json
   etcd-lifeboat upgrade-check --from snapshot.db
 
-Exit codes: 0 nothing blocks the upgrade; 1 something does, or it is unknown; 2 wrong usage.")]
+Exit codes: 0 no blockers, 1 blockers found or result unknown, 2 usage error.")]
 pub(crate) struct Args {
     #[command(flatten)]
     to: ToArgs,
@@ -150,7 +152,7 @@ impl Pieces<'_> {
         }
         let Ok(read) = self.reader.read(one.key, one.value, one.revision) else {
             return match encryption_of(one.value) {
-                Some(_) => Err(name_of(&key)),
+                Some(_) => Err(display_name(&name_of(&key))),
                 None => Ok(None),
             };
         };
@@ -293,7 +295,7 @@ fn facts(past: &Past, source: &Source, files: &BTreeMap<String, String>) -> anyh
                 .is_some_and(|record| record.not_backed_up.iter().any(|what| what == V2_DATA)),
         },
         opens_bootstrap: opens_bootstrap(past, files)?,
-        no_files: (!has_archive).then(|| "there is no archive of them".into()),
+        no_files: (!has_archive).then(|| "there is no control-plane archive".into()),
     })
 }
 

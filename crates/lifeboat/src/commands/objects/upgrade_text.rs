@@ -8,17 +8,18 @@ use upgrade_check::{Answer, Breaks, Certainty, Finding};
 pub(super) fn text(answer: &Answer) -> String {
     let etcd = match (&answer.etcd, &answer.next_etcd) {
         (Some(from), Some(to)) if from.starts_with(&format!("{to}.")) => {
-            format!(", etcd stays at {}", one_line(to))
+            format!(", etcd remains at {}", one_line(to))
         }
         (Some(now), Some(next)) => format!(", etcd {} to {}", one_line(now), one_line(next)),
         _ => String::new(),
     };
     let through = match answer.through.as_slice() {
         [] => String::new(),
-        releases => format!(" through {}", one_line(&releases.join(", "))),
+        releases => format!(" via {}", one_line(&releases.join(", "))),
     };
     let mut text = format!(
-        "Upgrade from Kubernetes {} to {}{through}{etcd}\nBy the newest backups of {}, and what has changed since, until {}\n\n{}\n",
+        "Upgrade from Kubernetes {} to {}{through}{etcd}\nBased on the latest backups of {} \
+         and subsequent changes up to {}\n\n{}\n",
         one_line(&answer.from),
         one_line(&answer.to),
         one_line(&answer.nodes.join(", ")),
@@ -41,15 +42,16 @@ fn summary(answer: &Answer) -> String {
     let blocking = answer.blocking();
     let others = match answer.findings.len() - blocking {
         0 => String::new(),
-        1 => " Look at 1 more finding.".into(),
-        others => format!(" Look at {others} more findings."),
+        1 => " 1 other finding needs review.".into(),
+        others => format!(" {others} other findings need review."),
     };
     match blocking {
         0 if !answer.is_known => format!(
-            "Whether something blocks the upgrade is unknown: this program knows Kubernetes up to {}.{others}",
+            "Cannot determine whether anything blocks the upgrade: this \
+             version of etcd-lifeboat only covers Kubernetes up to {}.{others}",
             one_line(&answer.newest_known)
         ),
-        0 => format!("Nothing that is known blocks the upgrade.{others}"),
+        0 => format!("No known issues block the upgrade.{others}"),
         1 => format!("1 finding blocks the upgrade.{others}"),
         several => format!("{several} findings block the upgrade.{others}"),
     }
@@ -57,25 +59,25 @@ fn summary(answer: &Answer) -> String {
 
 fn add(text: &mut String, number: usize, finding: &Finding) {
     let when = match finding.breaks {
-        Breaks::Before => "now, or soon, also without an upgrade",
+        Breaks::Before => "now or soon, even without an upgrade",
         Breaks::During => "during the upgrade",
         Breaks::After => "after the upgrade",
-        Breaks::Unknown => "unknown",
+        Breaks::Unknown => "at an unknown time",
     };
     let certainty = match finding.certainty {
         Certainty::Certain => "certain",
         Certainty::Likely => "likely",
         Certainty::Possible => "possible",
-        Certainty::Unknown => "unknown",
+        Certainty::Unknown => "likelihood unknown",
     };
     let blocks = if finding.blocks {
-        "blocks"
+        "blocking"
     } else {
-        "look at it"
+        "needs review"
     };
     let _ = write!(
         text,
-        "\n{number}. {}: {} ({blocks})\n   Breaks: {when}, {certainty}\n   {}\n   To do: {}\n",
+        "\n{number}. {}: {} ({blocks})\n   Breaks: {when} ({certainty})\n   {}\n   Action: {}\n",
         one_line(&finding.check),
         one_line(&finding.subject),
         one_line(&finding.problem),

@@ -35,12 +35,12 @@ impl Versions {
     pub(super) fn open(which: &WhichArgs, args: &PlaceArgs) -> anyhow::Result<Self> {
         let place = ObjectSource::open(args)?;
         let Some(repository) = place.repository() else {
-            bail!("a snapshot knows only one moment: leave out --from");
+            bail!("a snapshot contains no change history; omit --from");
         };
         catch_up(repository, None);
         let changes = Changes::of(repository)?;
         let Some(reach) = changes.reach() else {
-            bail!("the change log is empty: it begins with the first backup of a backup server");
+            bail!("the change log is empty; it starts when a backup server takes its first backup");
         };
         Ok(Versions {
             selection: place.selection(which, When::Newest)?,

@@ -13,16 +13,17 @@ const DEFAULT_NAMESPACE: &str = "default";
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct WhichArgs {
-    /// Kinds and names, as for `kubectl get`: deployments,services or configmap web or configmap/web; `all` is everything
+    /// Objects to select, as in `kubectl get`: deployments,services or configmap web or
+    /// configmap/web; `all` selects every resource type
     #[arg(value_name = "KIND[/NAME]", required = true)]
     pub(crate) what: Vec<String>,
-    /// Namespace
+    /// Namespace of the objects
     #[arg(short, long, value_name = "NAME", conflicts_with = "all_namespaces")]
     pub(crate) namespace: Option<String>,
-    /// All namespaces
+    /// Select objects in all namespaces
     #[arg(short = 'A', long)]
     pub(crate) all_namespaces: bool,
-    /// Only objects with these labels, such as app=web
+    /// Label selector, such as app=web
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub(crate) selector: Option<Selector>,
 }
@@ -46,10 +47,11 @@ pub(crate) const BEFORE_DELETION: &str = "before-deletion";
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct WhenArgs {
-    /// The moment: 1h (ago), yesterday, "yesterday 22:00", "2026-12-20 22:00", 2026-12-20T22:00:00Z, or before-deletion [default: the newest known state]
+    /// Point in time: 1h (ago), yesterday, "yesterday 22:00", "2026-12-20 22:00",
+    /// 2026-12-20T22:00:00Z, or before-deletion [default: the latest known state]
     #[arg(long, value_name = "WHEN")]
     pub(crate) at: Option<String>,
-    /// The state at a revision of etcd
+    /// Use the state at this etcd revision
     #[arg(long, value_name = "N", conflicts_with = "at")]
     pub(crate) at_revision: Option<i64>,
 }
@@ -57,13 +59,15 @@ pub(crate) struct WhenArgs {
 /// Where a command on a node reads.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct PlaceArgs {
-    /// Read only this: the name of a backup, `latest`, a backup directory, a snapshot of any tool, or the URL of copies off the node
+    /// Read from this source only: a backup name, `latest`, the path to a backup, a snapshot file
+    /// from any tool, or an off-site URL
     #[arg(long, value_name = "SOURCE")]
     pub(crate) from: Option<OsString>,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     pub(crate) backup_path: PathBuf,
-    /// File with the keys of an API server that encrypts what it stores, if the archives of the backups do not have them
+    /// The API server's encryption configuration file, if the keys are not in the control-plane
+    /// archives
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_config: Option<PathBuf>,
     #[command(flatten)]

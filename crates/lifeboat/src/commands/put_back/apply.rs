@@ -158,7 +158,10 @@ pub(super) async fn apply(
                     let problem = api_error_message(&error);
                     outcome.failed.push((
                         item.id.clone(),
-                        format!("it is back, but not with its owners and status: {problem}"),
+                        format!(
+                            "restored, but its owner references and status could not be set: \
+                             {problem}"
+                        ),
                     ));
                 }
             }
@@ -200,7 +203,7 @@ async fn take(
         }
         _ => {
             outcome.changed += 1;
-            "changed"
+            "updated"
         }
     };
     report_step(&format!("{what} {}", item.id));

@@ -4,54 +4,62 @@ use crate::commands::objects::from_nodes::NodesArgs;
 use crate::commands::objects::which::{BEFORE_DELETION, WhichArgs};
 use std::path::PathBuf;
 
-/// Bring deleted objects back, or give them their old content
+/// Restore deleted objects, or revert objects to an earlier state
 ///
-/// Shows a plan first, and changes nothing without --yes. A namespace comes back with all that was in it. The objects are read from the backup servers of the
-/// control-plane nodes, and written with your own rights.
+/// Shows a plan and makes no changes without --yes. Restoring a namespace also restores its
+/// contents. Objects are read from the backup servers on the control-plane nodes and written with
+/// your own permissions.
 ///
-/// A volume comes back only if its disk still exists. A workload whose volume would be empty does not start by itself: the plan says how to start it.
-/// A custom resource whose operator would start a database on an empty volume stays out until its data is back.
+/// A volume can be restored only if its disk still exists. Workloads whose volumes would be empty
+/// are not started; the plan shows how to start them. Custom resources whose operator would
+/// initialize a database on an empty volume are skipped until their data is restored.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
 Examples:
-  kubectl lifeboat put-back namespace/shop
-  kubectl lifeboat put-back namespace/shop --yes
-  kubectl lifeboat put-back configmap/web -n shop --at \"yesterday 22:00\" --overwrite --yes
-  kubectl lifeboat put-back namespace/shop -o yaml
-  kubectl lifeboat put-back --undo
+  kubectl lifeboat restore namespace/shop
+  kubectl lifeboat restore namespace/shop --yes
+  kubectl lifeboat restore configmap/web -n shop --at \"yesterday 22:00\" --overwrite --yes
+  kubectl lifeboat restore namespace/shop -o yaml
+  kubectl lifeboat restore --undo
 
-Exit codes: 0 planned or done, 1 failed, or some objects did not come back, 2 wrong usage.",
+Exit codes: 0 success, 1 failure or some objects not restored, 2 usage error.",
     mut_arg("what", |what| what.required(false).required_unless_present("undo"))
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     pub(super) which: WhichArgs,
-    /// The moment from which the objects come: 1h (ago), "yesterday 22:00", 2026-12-20T22:00:00Z [default: before they were deleted]
+    /// Point in time to restore: 1h (ago), "yesterday 22:00", 2026-12-20T22:00:00Z [default: just
+    /// before the deletion]
     #[arg(long, value_name = "WHEN", default_value = BEFORE_DELETION, hide_default_value = true)]
     pub(super) at: String,
     /// Restore the objects as they were at this etcd revision
     #[arg(long, value_name = "REVISION", conflicts_with = "at", value_parser = clap::value_parser!(i64).range(1..))]
     pub(super) at_revision: Option<i64>,
-    /// Show the plan and change nothing. This is the default without --yes
+    /// Show the plan without making changes (the default without --yes)
     #[arg(long = "dry-run", conflicts_with = "yes")]
     _dry_run: bool,
-    /// Do what the plan says
+    /// Apply the plan
     #[arg(long)]
     pub(super) yes: bool,
-    /// Also give objects that exist their old content: what people and their tools have set. With `all`, also what controllers have written
+    /// Also revert existing objects. Only fields set by users and deployment tools are reverted;
+    /// `all` includes fields written by controllers
     #[arg(long, value_name = "WHAT", num_args = 0..=1, require_equals = true, default_missing_value = "changes")]
     pub(super) overwrite: Option<Overwrite>,
-    /// Kind or group of objects that come back although they do their work again, or get machines or cloud resources, or have lost their data
+    /// Restore this kind or API group even if its objects would run again, provision machines or
+    /// cloud resources, or start without their data
     #[arg(long, value_name = "KIND")]
     pub(super) include: Vec<String>,
-    /// Also give custom resources their old status. Some operators keep there what they know
+    /// Also restore the status of custom resources, where some operators keep their state
     #[arg(long)]
     pub(super) with_status: bool,
-    /// Print the objects for your Git repository, and change nothing. Secrets are left out
+    /// Print the objects as manifests for a Git repository instead of restoring them. Secrets are
+    /// omitted
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "yes")]
     pub(super) output: Option<Manifests>,
-    /// Undo the last run on this machine, by its receipt: delete what it has made, and change back what it has changed. Volumes, namespaces and custom resources stay
+    /// Undo the last restore run from this machine, or the one recorded in RECEIPT: delete the
+    /// objects it created and revert those it modified. Volumes, namespaces and custom resources
+    /// are not deleted
     #[arg(
         long, value_name = "RECEIPT", num_args = 0..=1, require_equals = true,
         conflicts_with_all = ["what", "namespace", "all_namespaces", "selector", "at", "at_revision", "overwrite", "include", "with_status", "output"]
@@ -68,8 +76,8 @@ pub(super) enum Manifests {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Overwrite {
-    /// What people and deployment tools have set.
+    /// Fields set by users and deployment tools
     Changes,
-    /// Whole objects.
+    /// Entire objects
     All,
 }

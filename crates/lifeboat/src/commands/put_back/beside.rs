@@ -8,6 +8,7 @@ use crate::commands::objects::from_nodes::NodesArgs;
 use crate::commands::objects::in_cluster::{get_command, log_command};
 use crate::commands::objects::line::{Event, Line};
 use crate::commands::objects::which::{BEFORE_DELETION, WhenArgs, WhichArgs};
+use backup_plan::printable::counted;
 use jiff::{SignedDuration, Timestamp};
 use kube::Client;
 use kubernetes_objects::put_back::{Id, uses_claim, volumes_in_question};
@@ -48,7 +49,8 @@ pub(super) async fn add_neighbours(
                 Ok(scalers) => found.extend(scalers),
                 // Many people may change workloads, and not these.
                 Err(error) => output::note(&format!(
-                    "whether a {kind} in {namespace} scales these workloads is unknown: {}",
+                    "cannot determine whether any {kind} in namespace {namespace} scales \
+                     these workloads: {}",
                     api_error_message(&error)
                 )),
             }
@@ -263,7 +265,7 @@ pub(super) async fn earlier_deletion(
     let mut earlier = marks.filter(|mark| at.duration_since(*mark) > SignedDuration::from_secs(2));
     let before = earlier.next()?;
     let before = before.checked_sub(SignedDuration::from_secs(1)).ok()?;
-    let command = ShellCommand::new("kubectl lifeboat put-back")
+    let command = ShellCommand::new("kubectl lifeboat restore")
         .arg(format!("namespace/{name}"))
         .option("--at", before);
     Some(format!(
@@ -303,13 +305,13 @@ pub(super) async fn emptied_before(
     let deleted: Vec<_> = deleted.collect();
     let kinds: BTreeSet<_> = deleted.iter().cloned().collect();
     let what = Vec::from_iter(kinds).join(",");
-    let command = ShellCommand::new("kubectl lifeboat put-back")
+    let command = ShellCommand::new("kubectl lifeboat restore")
         .arg(what)
         .option("-n", name);
     (!deleted.is_empty()).then(|| {
         format!(
-            "{} more were deleted in the hour before that. To restore them too, run: {command}",
-            deleted.len()
+            "found {} in the preceding hour. To restore those objects too, run: {command}",
+            counted(deleted.len(), "more deletion")
         )
     })
 }
@@ -323,7 +325,7 @@ pub(super) async fn applications(api: &mut Api) -> Vec<Value> {
         Err(error) => {
             if !is_missing(&error) {
                 output::note(&format!(
-                    "whether Argo CD manages these objects by their labels is unknown: {}",
+                    "cannot determine whether Argo CD tracks these objects by label: {}",
                     api_error_message(&error)
                 ));
             }

@@ -103,7 +103,7 @@ impl Changes {
         for change in self.shown_fields() {
             text += &format!("  {}\n", one_line(&change.field));
             text += &match self.is_secret(&change.field) {
-                true => "    (a secret value)\n".into(),
+                true => "    (secret value hidden)\n".into(),
                 false => both(change.from.as_ref(), change.to.as_ref()),
             };
         }
@@ -111,13 +111,13 @@ impl Changes {
             let value = match &kept.value {
                 _ if self.is_secret(&kept.field) => String::new(),
                 Some(value @ (Value::Object(_) | Value::Array(_))) => {
-                    format!(" {}", cut(&value.to_string(), MAX_KEPT_CHARS))
+                    format!(" at {}", cut(&value.to_string(), MAX_KEPT_CHARS))
                 }
-                Some(value) => format!(" {}", cut(&plain(value), MAX_KEPT_CHARS)),
-                None => " without a value".into(),
+                Some(value) => format!(" at {}", cut(&plain(value), MAX_KEPT_CHARS)),
+                None => " unset".into(),
             };
             let (field, by) = (one_line(&kept.field), one_line(&kept.by));
-            text += &format!("  {field} stays{value}, because {by} decides about it\n");
+            text += &format!("  {field}: kept{value} (managed by {by})\n");
         }
         text
     }

@@ -17,7 +17,7 @@ fn missed_run(changes: &Changes) -> Option<String> {
     };
     let is_cron_job = changes.id.group == "batch" && changes.id.kind == "CronJob";
     (is_cron_job && changes.fields.iter().any(goes_on))
-        .then(|| "RUNS AT ONCE, if it has missed a time while it was suspended".into())
+        .then(|| "RUNS IMMEDIATELY if it missed a scheduled run while suspended".into())
 }
 
 /// Lets the API server check the plan. Returns how many objects it cannot check, because their namespace does not exist yet, and what becomes of those that exist.
@@ -64,7 +64,7 @@ pub(super) async fn check(
                     item.notes.extend(written.notes);
                     match changes.fields.is_empty() {
                         true if item.notes.is_empty() => {
-                            item.action = Action::LeaveOut("it is the same".into());
+                            item.action = Action::LeaveOut("unchanged".into());
                         }
                         true => item.action = Action::LeaveOut(item.notes.join("; ")),
                         false => {
@@ -82,7 +82,7 @@ pub(super) async fn check(
             let message = api_error_message(&error);
             let message = message.lines().next().unwrap_or_default();
             item.notes
-                .push(format!("the API server refuses it: {message}"));
+                .push(format!("rejected by the API server: {message}"));
         }
     }
     name_missing(api, plan).await;
@@ -118,12 +118,12 @@ async fn name_missing(api: &mut Api, plan: &mut Plan) {
         if !missing.is_empty() {
             // The API server accepts any text as a name in a volume source.
             let names = Vec::from_iter(missing.iter().map(quote)).join(", ");
-            let command = ShellCommand::new("kubectl lifeboat put-back")
+            let command = ShellCommand::new("kubectl lifeboat restore")
                 .args(&missing)
                 .option("-n", &item.id.namespace)
                 .flag("--yes");
             item.notes.push(format!(
-                "its pods do NOT START without {names}. Restore it first: {command}"
+                "its pods will NOT START without {names}. Run this first: {command}"
             ));
         }
     }

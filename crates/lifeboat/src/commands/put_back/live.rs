@@ -2,6 +2,7 @@
 
 use super::api::Api;
 use super::beside;
+use super::shown::counted_kind;
 use super::write::status_of;
 use anyhow::bail;
 use kubernetes_objects::put_back::Id;
@@ -20,7 +21,10 @@ pub(super) async fn live_of(
     past: &mut Vec<Value>,
 ) -> anyhow::Result<(BTreeMap<Id, Value>, Vec<String>)> {
     let failed = |error: kube::Error| {
-        anyhow::anyhow!("cannot read what exists: {}", api_error_message(&error))
+        anyhow::anyhow!(
+            "cannot read the current objects: {}",
+            api_error_message(&error)
+        )
     };
     let mut live = BTreeMap::new();
     let mut namespaces = BTreeMap::new();
@@ -52,8 +56,8 @@ pub(super) async fn live_of(
     }
     past.retain(|object| !forbidden.values().any(|ids| ids.contains(&Id::of(object))));
     let forbidden = forbidden.iter().map(|(kind, ids)| {
-        let count = ids.len();
-        format!("{count} of kind {kind} stay out, because you may not read them")
+        let objects = counted_kind(ids.len(), kind);
+        format!("{objects} skipped: you do not have read permission")
     });
     let forbidden = forbidden.collect();
     // After the wait for a namespace: its volumes can be gone by then.
@@ -120,7 +124,7 @@ async fn namespace(api: &mut Api, name: &str) -> anyhow::Result<Option<Value>> {
                 .filter_map(|condition| condition["message"].as_str())
                 .collect();
             bail!(
-                "namespace {name} is still being deleted: {}. Try again when it is gone",
+                "namespace {name} is still terminating: {}. Try again once it is gone",
                 reasons.join("; ")
             );
         }

@@ -28,7 +28,7 @@ fn without_given(object: &mut Value) {
 
 fn left_out(id: &Id, why: &str) -> String {
     let name = format!("{id} {}", id.namespace);
-    format!("# left out: {}{why}\n", output::one_line(&name))
+    format!("# skipped: {}{why}\n", output::one_line(&name))
 }
 
 /// `was` are the objects as they were: the plan has changed some, such as the replicas of a database that waits for its data.
@@ -40,7 +40,8 @@ pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
         |item: &Item| item.id.kind == "PersistentVolumeClaim" && item.action == Action::Create;
     if plan.items.iter().any(is_claim) {
         output::note(
-            "these claims would get empty volumes. Run put-back with --yes first: it brings their data",
+            "applying these PVCs would create empty volumes; run `kubectl lifeboat restore` \
+             with --yes first to recover their data",
         );
     }
     for item in &plan.items {
@@ -54,7 +55,7 @@ pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
         let owners = object.pointer("/metadata/ownerReferences");
         let mut owners = owners.and_then(Value::as_array).into_iter().flatten();
         if owners.any(|owner| owner["controller"] == true) {
-            text += &left_out(&item.id, ": its owner makes it");
+            text += &left_out(&item.id, ": recreated by its owner");
             continue;
         }
         // Whoever can read a repository would know a Secret, also years later. And a volume belongs to one claim of one cluster.
@@ -65,7 +66,7 @@ pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
             continue;
         }
         if item.id.kind == "ServiceAccount" && item.id.name == "default" {
-            text += &left_out(&item.id, ": each namespace has it");
+            text += &left_out(&item.id, ": exists in every namespace");
             continue;
         }
         without_old_life(&mut object);

@@ -92,7 +92,7 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         match api.list_in(&here, "v1", "PersistentVolumeClaim").await {
             Ok(claims) => rescue::keep_disks(&mut api, &claims, args.yes).await?,
             Err(error) => output::note(&format!(
-                "which volumes of {here} are being deleted is unknown: {}",
+                "cannot determine which volumes in namespace {here} are being deleted: {}",
                 api_error_message(&error)
             )),
         }
@@ -100,7 +100,7 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
     let mut past = match read(args, &client, &namespace).await {
         // Nothing is known of a namespace whose name is mistyped.
         Err(problem) if !live::has_namespace(&mut api, &here).await => anyhow::bail!(
-            "{}\nThere is no namespace {here} now. Is its name right?",
+            "{}\nNamespace {here} does not currently exist. Check the spelling.",
             output::with_causes(&problem)
         ),
         read => read?,
@@ -108,7 +108,8 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
     let missing = missing(&args.which, &past.objects);
     if !missing.is_empty() && past.problems.is_empty() {
         let missing = missing.join(", ");
-        past.problems.push(format!("{missing} did not exist then"));
+        past.problems
+            .push(format!("{missing} did not exist at that time"));
     }
     rescue::keep_disks(&mut api, &past.objects, args.yes).await?;
     let (live, unreadable) = live_of(&mut api, &mut past.objects).await?;
@@ -135,7 +136,8 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
     }
     if unchecked > 0 {
         output::note(&format!(
-            "{unchecked} of these objects were not checked by the API server, because their namespace does not exist yet, or their type"
+            "the API server could not validate {unchecked} of these objects because their \
+             namespace or resource type does not exist yet"
         ));
     }
     for problem in past.warning.iter().chain(&past.problems) {
@@ -150,11 +152,11 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         output::note(&emptied);
     }
     if args.overwrite.is_some() && !is_named(&args.which) {
-        output::note("objects that were made since then stay as they are");
+        output::note("objects created since then are left untouched");
     }
     for managed in managers(&plan.items, &beside::applications(&mut api).await) {
         output::note(&format!(
-            "{} manages {} of these objects, and may change or delete them again. {}",
+            "{} manages {} of these objects and may revert or delete them. {}",
             output::one_line(&managed.manager),
             managed.objects,
             managed.advice
@@ -164,8 +166,8 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
     if plan.items.iter().all(|item| is_empty(&item.action)) {
         let is_for_a_person = plan.items.iter().any(|item| !item.notes.is_empty());
         output::note(match is_for_a_person {
-            true => "there is nothing to do, except what a person decides: see the notes",
-            false => "there is nothing to do",
+            true => "nothing to restore automatically; see the notes for manual steps",
+            false => "nothing to restore",
         });
         return Ok(match missing.is_empty() {
             true => exit_code::DONE,
@@ -182,14 +184,15 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         Ok(all) => {
             for id in all {
                 output::note(&format!(
-                    "{} cannot be changed back later: the change log does not have what it is now",
+                    "changes to {} cannot be undone, because its current state is not in \
+                     the change log",
                     undo::place(&id)
                 ));
             }
         }
         // Servers of an older version do not know this question.
         Err(problem) => output::note(&format!(
-            "--undo may not be able to change these objects back: {}",
+            "--undo may not be able to revert these objects: {}",
             output::with_causes(&problem)
         )),
     }
@@ -198,7 +201,7 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
     }
     output::note(&summary(&plan));
     if !args.yes {
-        output::note("Nothing was changed. Run it again with --yes.");
+        output::note("No changes were made. Run again with --yes to apply this plan.");
         return Ok(exit_code::DONE);
     }
     let mut receipt = Receipt::begin(Begun {
@@ -209,7 +212,7 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
     let outcome = apply(&mut api, &plan, Some(&mut receipt)).await;
     report(&outcome);
     if receipt.is_kept() && outcome.created + outcome.changed > 0 {
-        output::note("To undo this: kubectl lifeboat put-back --undo");
+        output::note("To undo this restore, run: kubectl lifeboat restore --undo");
     }
     Ok(
         match outcome.failed.is_empty() && past.problems.is_empty() {

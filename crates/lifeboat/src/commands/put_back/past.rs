@@ -1,6 +1,8 @@
 //! What the nodes answer, as objects.
 
-use crate::commands::objects::line::{Line, earlier_state, incomplete};
+use crate::commands::objects::line::{
+    Line, display_name, earlier_state, incomplete, unknown_state,
+};
 use jiff::Timestamp;
 use kubernetes_objects::put_back::Id;
 use serde_json::Value;
@@ -67,19 +69,18 @@ impl Past {
                     if !unknown.is_empty() {
                         let id = Id::of(&object);
                         past.problems.push(format!(
-                            "{id} has fields that this version of etcd-lifeboat does not know, and comes back without them"
+                            "{id} has fields that this version of etcd-lifeboat does not \
+                             recognize; it is restored without them"
                         ));
                     }
                     past.objects.push(object);
                 }
                 Line::Unreadable { name, reason } => {
+                    let name = display_name(&name);
                     past.problems
-                        .push(format!("{name} does not come back: {reason}"));
+                        .push(format!("cannot restore {name}: {reason}"));
                 }
-                Line::Unsure { names, count } => past.problems.push(format!(
-                    "the state of {count} objects at that moment is unknown: {}",
-                    names.join(", ")
-                )),
+                Line::Unsure { names, count } => past.problems.push(unknown_state(&names, count)),
                 Line::Incomplete { of } => past.problems.push(incomplete(&of)),
                 Line::Event(_)
                 | Line::Gap { .. }

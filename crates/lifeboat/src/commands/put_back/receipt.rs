@@ -90,7 +90,7 @@ impl Receipt {
 
 fn warn(problem: &anyhow::Error) {
     output::note(&format!(
-        "--undo will not know what this run does, because its receipt cannot be written: {}",
+        "cannot write the receipt, so --undo will not be able to revert this restore: {}",
         output::with_causes(problem)
     ));
 }
@@ -152,7 +152,7 @@ fn read(path: &Path) -> anyhow::Result<Content> {
     // A run that was killed can have left half a line.
     let mut lines = lines.filter_map(|line| serde_json::from_slice::<Line>(line).ok());
     let Some(Line::Begun(begun)) = lines.next() else {
-        bail!("{} is not a receipt of put-back", path.display());
+        bail!("{} is not a restore receipt", path.display());
     };
     let (mut all, mut undone) = (Vec::new(), None);
     for line in lines {
@@ -175,19 +175,21 @@ pub(super) fn find(
         Some(path) => Some((path.to_path_buf(), read(path)?)),
         None => newest_of(&dir()?, cluster)?,
     };
-    let (path, (begun, done, undone)) =
-        found.context("put-back has changed nothing in this cluster from this machine")?;
+    let (path, (begun, done, undone)) = found.context(
+        "nothing to undo: no restore has been run against this cluster from this machine",
+    )?;
     let shown = path.display();
     ensure!(
         begun.is_of(cluster),
-        "{shown} is of another cluster: choose it with --context"
+        "{shown} belongs to a different cluster; select that cluster with --context"
     );
     if let Some(at) = undone {
         let at = crate::commands::objects::print::local(at);
         match named {
-            Some(_) => bail!("this run was undone already at {at}"),
+            Some(_) => bail!("this restore was already undone at {at}"),
             None => bail!(
-                "the last run was undone already at {at}. To undo an older one, name its receipt, which is beside {shown}: --undo=FILE"
+                "the last restore was already undone at {at}. To undo an earlier one, pass \
+                 its receipt with --undo=FILE; receipts are in the same directory as {shown}"
             ),
         }
     }
@@ -198,7 +200,7 @@ pub(super) fn find(
 fn newest_of(dir: &Path, cluster: &str) -> anyhow::Result<Option<(PathBuf, Content)>> {
     for path in all(dir)? {
         let content = read(&path)
-            .context("choose a receipt yourself, with --undo=FILE, because one cannot be read")?;
+            .context("a receipt is unreadable, so select one explicitly with --undo=FILE")?;
         let (begun, done, undone) = &content;
         if begun.is_of(cluster) && (undone.is_some() || !done.is_empty()) {
             return Ok(Some((path, content)));

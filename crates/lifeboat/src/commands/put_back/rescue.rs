@@ -65,7 +65,7 @@ pub(super) async fn keep_disks(
 ) -> anyhow::Result<()> {
     let failed = |error: kube::Error| {
         anyhow::anyhow!(
-            "cannot read which volumes are about to be deleted: {}",
+            "cannot determine which volumes are about to be deleted: {}",
             api_error_message(&error)
         )
     };
@@ -78,16 +78,18 @@ pub(super) async fn keep_disks(
         let name = output::one_line(&name);
         if !is_allowed {
             output::note(&format!(
-                "the disk of volume {name} is about to be deleted. Run this at once, or add --yes: {command}"
+                "the disk of volume {name} is about to be deleted. To protect it, add --yes \
+                 or run this now: {command}"
             ));
             continue;
         }
         match api.patch(&volume, &patch).await {
             Ok(_) => output::note(&format!(
-                "volume {name} keeps its disk, which was about to be deleted"
+                "retained the disk of volume {name}, which was about to be deleted"
             )),
             Err(error) => output::error(&format!(
-                "the disk of volume {name} is about to be deleted, and cannot be kept: {}. Try this at once: {command}",
+                "the disk of volume {name} is about to be deleted and could not be \
+                 protected: {}. Try this now: {command}",
                 api_error_message(&error)
             )),
         }

@@ -27,7 +27,9 @@ pub(super) async fn too_large(nodes: &NodesArgs, client: &Client, plan: &Plan) -
     })?;
     (bytes > room).then(|| {
         format!(
-            "THESE OBJECTS FILL ETCD: they have {}, and there is room for {}. A full etcd refuses every write. Bring back only some of them, or make room first: kubectl lifeboat space",
+            "THESE OBJECTS WOULD FILL ETCD: they need {}, but only {} is available. A full \
+             etcd rejects all writes. Restore fewer objects, or free up space first: \
+             kubectl lifeboat space",
             output::bytes(bytes),
             output::bytes(room)
         )

@@ -12,19 +12,23 @@ use std::collections::BTreeMap;
 pub(super) fn shown(plan: &Plan, at: Option<Timestamp>) -> String {
     let mut text = String::new();
     if let Some(at) = at {
-        text += &format!("The objects as they were at {}:\n", local(at));
+        text += &format!("Restore plan for objects as of {}:\n", local(at));
     }
-    let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut reasons: BTreeMap<&str, BTreeMap<&str, usize>> = BTreeMap::new();
     let mut rows = Vec::new();
     for item in &plan.items {
         let what = match &item.action {
             Action::Create => "create",
             Action::Overwrite => "overwrite",
-            Action::Patch(_) => "change",
+            Action::Patch(_) => "patch",
             // Its notes say what a person can do.
-            Action::LeaveOut(_) if !item.notes.is_empty() => "leave out",
+            Action::LeaveOut(_) if !item.notes.is_empty() => "skip",
             Action::LeaveOut(reason) => {
-                *reasons.entry(reason).or_default() += 1;
+                let kind = item.id.kind.as_str();
+                // Nobody expects Events to be restored, so they need no explanation.
+                let is_event = kind == "Event" && !item.id.is_custom();
+                let reason = if is_event { "" } else { reason.as_str() };
+                *reasons.entry(reason).or_default().entry(kind).or_default() += 1;
                 continue;
             }
         };
@@ -51,17 +55,36 @@ pub(super) fn shown(plan: &Plan, at: Option<Timestamp>) -> String {
         ]);
     }
     if !rows.is_empty() {
-        text += &output::table(["DO", "NAMESPACE", "OBJECT", "NOTE"], rows);
+        text += &output::table(["ACTION", "NAMESPACE", "OBJECT", "NOTE"], rows);
     }
-    for (reason, count) in reasons {
-        text += &format!("leave out {count}: {reason}\n");
+    for (reason, kinds) in reasons {
+        let kinds = kinds.iter().map(|(kind, count)| counted_kind(*count, kind));
+        let kinds = output::one_line(&Vec::from_iter(kinds).join(", "));
+        text += &match reason {
+            "" => format!("{kinds} skipped\n"),
+            reason => format!("{kinds} skipped: {reason}\n"),
+        };
     }
     text
 }
 
+/// Such as `1 Event`, `2 Ingresses` or `3 NetworkPolicies`.
+pub(super) fn counted_kind(count: usize, kind: &str) -> String {
+    let ends_with = |endings: &[&str]| endings.iter().any(|ending| kind.ends_with(ending));
+    let (stem, ending) = match kind.strip_suffix('y') {
+        _ if count == 1 => (kind, ""),
+        Some(stem) if !ends_with(&["ay", "ey", "oy"]) => (stem, "ies"),
+        _ if ends_with(&["ss", "us", "is", "x", "ch", "sh"]) => (kind, "es"),
+        // Already plural, such as Endpoints.
+        _ if kind.ends_with('s') => (kind, ""),
+        _ => (kind, "s"),
+    };
+    format!("{count} {stem}{ending}")
+}
+
 pub(super) fn report(outcome: &Outcome) {
     output::print(&format!(
-        "created {}, changed {}\n",
+        "{} created, {} updated\n",
         outcome.created, outcome.changed
     ));
     for (id, problem) in &outcome.failed {
@@ -80,12 +103,12 @@ pub(super) fn summary(plan: &Plan) -> String {
         (count(&|item| item.action == Action::Create), "to create"),
         (
             count(&|item| matches!(item.action, Action::Overwrite | Action::Patch(_))),
-            "to change",
+            "to update",
         ),
         (count(&|item| item.is_empty_volume), "with an EMPTY volume"),
         (
             count(&|item| matches!(item.action, Action::LeaveOut(_)) && !item.notes.is_empty()),
-            "waiting for you: see their notes",
+            "requiring manual action (see the notes)",
         ),
     ];
     let parts = parts.iter().filter(|(count, _)| *count > 0);
@@ -93,4 +116,23 @@ pub(super) fn summary(plan: &Plan) -> String {
         .map(|(count, what)| format!("{count} {what}"))
         .collect();
     parts.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_are_pluralized() {
+        for (count, kind, text) in [
+            (1, "Event", "1 Event"),
+            (30, "Event", "30 Events"),
+            (2, "Ingress", "2 Ingresses"),
+            (2, "NetworkPolicy", "2 NetworkPolicies"),
+            (2, "Gateway", "2 Gateways"),
+            (2, "Endpoints", "2 Endpoints"),
+        ] {
+            assert_eq!(counted_kind(count, kind), text);
+        }
+    }
 }

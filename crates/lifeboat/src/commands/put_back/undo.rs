@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-const KEEPS_PODS: &str = "keeps its number of pods: change it with kubectl scale";
+const KEEPS_PODS: &str = "replica count left unchanged; adjust it with kubectl scale";
 
 /// An object that the run has changed, with its states around that.
 struct Changed {
@@ -149,7 +149,7 @@ async fn look(
         let id = one.id();
         let Some(now) = live.get(&id) else {
             if one.before.is_some() {
-                back.refused.push((id, "is gone".into()));
+                back.refused.push((id, "no longer exists".into()));
             }
             continue;
         };
@@ -172,7 +172,7 @@ async fn look(
             }
             (_, Some(reason)) => back.stays.push((id.clone(), reason.into())),
             _ if has_claims => {
-                let reason = "volumes belong to it, and would go with it";
+                let reason = "deleting it would delete the volumes it owns";
                 back.stays.push((id.clone(), reason.into()));
             }
             _ => {
@@ -188,13 +188,14 @@ async fn look(
     for one in std::mem::take(&mut back.delete) {
         let id = one.id();
         if let Some(user) = used.get(&id) {
-            back.stays.push((id, format!("{user} uses it")));
+            back.stays.push((id, format!("in use by {user}")));
             continue;
         }
         match staying.get(&id.namespace) {
-            Some(other) => back
-                .stays
-                .push((id, format!("{other} stays, and can need it"))),
+            Some(other) => back.stays.push((
+                id,
+                format!("may be needed by {other}, which is not being deleted"),
+            )),
             None => back.delete.push(one),
         }
     }
@@ -215,7 +216,9 @@ async fn look(
             }),
             _ => back.refused.push((
                 id,
-                "the change log does not have what it was. If a node is away, try again when it is back".into(),
+                "its previous state is not in the change log. If a node is down, try again \
+                 once it is back up"
+                    .into(),
             )),
         }
     }
@@ -318,7 +321,7 @@ pub(super) async fn undo(args: &Args, named: Option<&Path>) -> anyhow::Result<u8
                 Some(KEEPS_PODS)
             } else if undone(&one.after, &one.before, &live) == live {
                 // Neither what the run wrote is there, nor what was there before it.
-                Some("a later run of put-back has changed it since: undo that one first")
+                Some("modified by a later restore; undo that one first")
             } else {
                 None
             };
@@ -337,15 +340,15 @@ pub(super) async fn undo(args: &Args, named: Option<&Path>) -> anyhow::Result<u8
     output::print(&format!("{}\n", args.nodes.cluster.described().await));
     output::print(&shown(&begun, &back, &changes));
     match back.delete.len() + back.change.len() {
-        0 => output::note("there is nothing to take back"),
+        0 => output::note("nothing to undo"),
         _ => output::note(&format!(
-            "{} to delete, {} to change back",
+            "{} to delete, {} to revert",
             back.delete.len(),
             back.change.len()
         )),
     }
     if !args.yes {
-        output::note("Nothing was changed. Run it again with --yes.");
+        output::note("No changes were made. Run again with --yes to apply this plan.");
         return Ok(exit_code::DONE);
     }
     let mut undoing = Undoing::begin(&path)?;
@@ -361,7 +364,7 @@ pub(super) async fn undo(args: &Args, named: Option<&Path>) -> anyhow::Result<u8
             Ok(Ok(())) => {
                 let [deleted, changed] = &mut counts;
                 let (count, did) = match change {
-                    Some(_) => (changed, "changed back"),
+                    Some(_) => (changed, "reverted"),
                     None => (deleted, "deleted"),
                 };
                 *count += 1;
@@ -372,10 +375,7 @@ pub(super) async fn undo(args: &Args, named: Option<&Path>) -> anyhow::Result<u8
             Err(error) => problems.push((done.id(), api_error_message(&error))),
         }
     }
-    output::print(&format!(
-        "deleted {}, changed back {}\n",
-        counts[0], counts[1]
-    ));
+    output::print(&format!("{} deleted, {} reverted\n", counts[0], counts[1]));
     for (id, problem) in &problems {
         output::error(&format!("{}: {problem}", place(id)));
     }
@@ -389,7 +389,10 @@ pub(super) async fn undo(args: &Args, named: Option<&Path>) -> anyhow::Result<u8
 }
 
 fn failed(error: kube::Error) -> anyhow::Error {
-    anyhow::anyhow!("cannot read what exists: {}", api_error_message(&error))
+    anyhow::anyhow!(
+        "cannot read the current objects: {}",
+        api_error_message(&error)
+    )
 }
 
 pub(super) async fn address_of(nodes: &NodesArgs) -> anyhow::Result<String> {
@@ -432,14 +435,14 @@ fn shown(begun: &Begun, back: &Back, changes: &[Changes]) -> String {
     };
     let mut rows: Vec<_> = changes
         .iter()
-        .map(|one| row("change back", &one.id, &one.summary()))
+        .map(|one| row("revert", &one.id, &one.summary()))
         .collect();
     rows.extend(back.delete.iter().map(|one| row("delete", &one.id(), "")));
-    for (what, all) in [("leave", &back.stays), ("refuse", &back.refused)] {
+    for (what, all) in [("keep", &back.stays), ("cannot undo", &back.refused)] {
         rows.extend(all.iter().map(|(id, reason)| row(what, id, reason)));
     }
-    let mut text = format!("What put-back did at {}:\n", local(begun.at));
-    text += &output::table(["DO", "NAMESPACE", "OBJECT", "NOTE"], rows);
+    let mut text = format!("Plan to undo the restore run at {}:\n", local(begun.at));
+    text += &output::table(["ACTION", "NAMESPACE", "OBJECT", "NOTE"], rows);
     text + &changes.iter().map(Changes::shown).collect::<String>()
 }
 
@@ -483,7 +486,7 @@ async fn change_back(api: &mut Api, change: &Changed) -> Result<Result<(), Strin
     let mut tries = 0;
     loop {
         let Some(live) = api.get(&change.done.object).await? else {
-            return Ok(Err("is gone".into()));
+            return Ok(Err("no longer exists".into()));
         };
         if let Err(reason) = change.done.check(&live) {
             return Ok(Err(reason));

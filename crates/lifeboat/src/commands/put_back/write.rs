@@ -78,7 +78,8 @@ async fn write(
         if let Some(fields) = unknown_fields(&error).filter(|_| how == How::TryStrictly) {
             how = How::Try;
             notes.push(format!(
-                "comes back WITHOUT {fields}: its type does not have this any more. If another version of its CRD has it, install that first"
+                "restored WITHOUT {fields}, which the current schema no longer defines. If \
+                 another version of the CRD does, install that version first"
             ));
             continue;
         }
@@ -133,7 +134,8 @@ pub(super) async fn give_fields_back(api: &mut Api, old_fields: &[Value], writte
             },
             Err(error) => {
                 written.notes.push(format!(
-                    "the tools that had applied its fields can find a conflict with etcd-lifeboat: {}",
+                    "cannot restore field ownership, so server-side apply may report \
+                     conflicts with etcd-lifeboat: {}",
                     api_error_message(&error)
                 ));
                 return;

@@ -20,7 +20,7 @@ pub(crate) fn run(
             format,
             ObjectFormat::Table | ObjectFormat::Name | ObjectFormat::Json
         ),
-        "with --raw, --output is table, name or json"
+        "with --raw, --output must be table, name or json"
     );
     let from = place.from.as_deref().map(|from| (from, &place.source));
     let state = State::open(keys, when_of(when)?, &place.backup_path, from)?;
@@ -50,7 +50,7 @@ pub(crate) fn run(
         return Ok(exit_code::FAILED);
     }
     let (keys, state) = (keys.described(), state.described());
-    ensure!(count > 0, "there is no key {keys} at {state}");
+    ensure!(count > 0, "no key {keys} found as of {state}");
     output::note(&format!("as of {state}"));
     Ok(exit_code::DONE)
 }

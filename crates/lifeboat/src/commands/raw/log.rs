@@ -61,13 +61,13 @@ pub(crate) fn run(keys: &Keys, root: &Path, how: &Shown) -> anyhow::Result<u8> {
     let (first, last) = (local(first.max(how.since)), local(last));
     let shown = count.min(how.limit.into());
     output::note(&format!(
-        "{shown} of {count} changes from {first} to {last}"
+        "showing {shown} of {count} changes from {first} to {last}"
     ));
     for gap in changes.gaps().iter().filter(|gap| gap.to >= how.since) {
         let (from, to) = (local(gap.from), local(gap.to));
         output::note(&match gap.ended {
             Some(_) => format!("warning: etcd was reset or restored between {from} and {to}"),
-            None => format!("warning: the changes from {from} to {to} are missing"),
+            None => format!("warning: changes from {from} to {to} are missing"),
         });
     }
     Ok(exit_code::DONE)

@@ -22,42 +22,42 @@ use std::path::PathBuf;
 /// The plan names this many keys for each action, and counts the rest.
 const MAX_NAMED: u64 = 20;
 
-/// Write keys from a point in time back into a running etcd
+/// Restore keys from a point in time into a running etcd
 ///
-/// For an etcd without Kubernetes. The command shows a plan and asks before it writes. It creates
-/// missing keys, changes existing ones only with --overwrite, and never deletes a key. A key that
-/// changes after the plan is left alone.
+/// For etcd clusters without Kubernetes. Shows a plan and asks for confirmation before writing.
+/// Creates missing keys, changes existing ones only with --overwrite, and never deletes a key. Keys
+/// modified after the plan is made are skipped.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  etcd-lifeboat restore-keys /gateway/ --prefix --at 1h --plan
+  etcd-lifeboat restore-keys /gateway/ --prefix --at 1h --dry-run
   etcd-lifeboat restore-keys /gateway/routes/1 --at-revision 1234 --overwrite
   etcd-lifeboat restore-keys /gateway/ --prefix --from snapshot.db
 
-Exit codes: 0 done, 1 failed or some keys were left alone after the plan, 2 wrong usage.")]
+Exit codes: 0 success, 1 failure or some keys changed after planning, 2 usage error.")]
 #[command(group = clap::ArgGroup::new("state").required(true).args(["at", "at_revision", "from"]))]
 pub(crate) struct Args {
-    /// The key
+    /// Key to restore
     #[arg(value_name = "KEY")]
     name: OsString,
-    /// All keys that start with KEY
+    /// Restore all keys that start with KEY
     #[arg(long)]
     prefix: bool,
     #[command(flatten)]
     when: WhenArgs,
-    /// Read this instead: the name of a backup, `latest`, a snapshot file, or an off-site URL
+    /// Restore from this source: a backup name, `latest`, a snapshot file, or an off-site URL
     #[arg(long, value_name = "SOURCE")]
     from: Option<OsString>,
-    /// Also replace the values of keys that exist
+    /// Also overwrite the values of existing keys
     #[arg(long)]
     overwrite: bool,
-    /// Only show the plan
+    /// Show the plan without making changes
     #[arg(long = "dry-run", alias = "plan")]
     plan: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     #[command(flatten)]
@@ -92,9 +92,9 @@ impl Action {
         match self {
             Action::Create => "create",
             Action::Overwrite => "overwrite",
-            Action::KeepChanged => "skip: it has another value (see --overwrite)",
-            Action::SkipLeased => "skip: it is attached to a lease",
-            Action::Unchanged => "nothing: it has this value",
+            Action::KeepChanged => "skip: value differs (use --overwrite)",
+            Action::SkipLeased => "skip: attached to a lease",
+            Action::Unchanged => "skip: unchanged",
         }
     }
 }
@@ -118,11 +118,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let uncertain = state.each(&keys, &mut |past| {
         ensure!(
             root_of(past.key).is_none_or(|root| !USUAL_ROOTS.contains(&root)),
-            "nothing was changed: {} belongs to Kubernetes, and writing it would bypass the API server; use `kubectl lifeboat put-back`",
+            "no changes were made: {} belongs to Kubernetes, and writing it directly would \
+             bypass the API server; use `kubectl lifeboat restore`",
             shown(past.key)
         );
         let live = runtime.block_on(etcd.get(past.key))?;
-        let current = live.as_ref().map(|live| (live.value.as_slice(), live.lease));
+        let current = live
+            .as_ref()
+            .map(|live| (live.value.as_slice(), live.lease));
         let action = Action::of(&past, current, args.overwrite);
         let count = counts.entry(action).or_default();
         *count += 1;
@@ -139,7 +142,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::note(&format!("warning: {warning}"));
     }
     let (selected, at) = (keys.described(), state.described());
-    ensure!(!counts.is_empty(), "there is no key {selected} at {at}");
+    ensure!(!counts.is_empty(), "no key {selected} found as of {at}");
     let endpoint = etcd.endpoint().to_string();
     output::print(&plan_text(&counts, rows, &at, &endpoint));
     let written = [Action::Create, Action::Overwrite].map(|action| counts.get(&action));
@@ -147,7 +150,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if args.plan || planned == 0 {
         return Ok(exit_code::DONE);
     }
-    let question = format!("This writes to etcd at {endpoint}.");
+    let question = format!("This will write to etcd at {endpoint}.");
     Consent { is_given: args.yes }.ask_for(
         "the number of keys",
         &planned.to_string(),
@@ -166,7 +169,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         match put.with_context(failed)? {
             true => done += 1,
             false => output::error(&format!(
-                "{} changed after the plan, and was left alone",
+                "skipped {}: it was modified after the plan was made",
                 shown(key)
             )),
         }
@@ -185,7 +188,7 @@ fn plan_text(
     at: &str,
     endpoint: &str,
 ) -> String {
-    let mut text = format!("Plan for the keys of {at}, in etcd at {endpoint}:\n\n");
+    let mut text = format!("Plan to restore keys from {at} to etcd at {endpoint}:\n\n");
     if !rows.is_empty() {
         text += &(output::table(["KEY", "ACTION"], rows) + "\n");
     }
@@ -193,9 +196,10 @@ fn plan_text(
         .iter()
         .map(|(action, count)| [count.to_string(), action.text().into()]);
     text += &output::table(["TOTAL", "ACTION"], totals);
-    text += "\nKeys that were created since then are left alone.\n";
+    text += "\nKeys created since then are left untouched.\n";
     if counts.contains_key(&Action::Overwrite) {
-        text += "An overwritten value survives only in backups, the change log and etcd's uncompacted history.\n";
+        text += "Overwritten values remain only in backups, the change log and etcd's uncompacted \
+         history.\n";
     }
     text
 }

@@ -20,10 +20,10 @@ use std::path::Path;
 #[derive(Debug, Clone, Copy, clap::Args)]
 #[command(next_help_heading = "Raw keys")]
 pub(crate) struct RawArgs {
-    /// Take the argument as a key of etcd, not as a Kubernetes object
+    /// Treat the argument as an etcd key instead of a Kubernetes object
     #[arg(long)]
     pub(crate) raw: bool,
-    /// With --raw: all keys that start with it
+    /// With --raw, select all keys that start with the argument
     #[arg(long, requires = "raw")]
     pub(crate) prefix: bool,
 }
@@ -44,7 +44,9 @@ pub(super) struct State {
 impl Keys {
     pub(crate) fn of(words: &[impl AsRef<OsStr>], is_prefix: bool) -> anyhow::Result<Self> {
         let [key] = words else {
-            bail!("--raw takes exactly one key; add --prefix for all keys that start with it");
+            bail!(
+                "--raw takes exactly one key; add --prefix to select all keys that start with it"
+            );
         };
         let start = key.as_ref().as_encoded_bytes().to_vec();
         Ok(Keys { start, is_prefix })
@@ -66,7 +68,9 @@ impl Keys {
 pub(crate) fn when_of(args: &WhenArgs) -> anyhow::Result<When> {
     Ok(match (&args.at, args.at_revision) {
         (Some(text), _) if text == "before-deletion" => bail!(
-            "before-deletion only works for Kubernetes objects; `log --raw` shows the revision of a deletion, and --at-revision takes the one before it"
+            "before-deletion only works for Kubernetes objects; find the revision of the \
+             deletion with `history --raw`, then pass the preceding revision to \
+             --at-revision"
         ),
         (Some(text), _) => When::Time(moment(text, &Zoned::now())?),
         (None, Some(revision)) => When::Revision(revision),
@@ -85,7 +89,8 @@ impl State {
         if let Some((from, source)) = from {
             ensure!(
                 when == When::Newest,
-                "--from has only one state, so omit either it or the point in time"
+                "--from reads a single point in time and cannot be combined with --at or \
+                 --at-revision"
             );
             let source = source.find(from, root, &std::env::temp_dir())?;
             let record = Source::open(&source.chosen.path)
@@ -151,7 +156,8 @@ impl State {
         let is_certain = unsure.unknown_count == 0 && unsure.missing.is_empty();
         Ok((!is_certain).then(|| {
             format!(
-                "the change log has a gap near {}, so keys can be missing or outdated; a backup has a complete state, which --from reads",
+                "the change log has a gap near {}, so keys may be missing or outdated; use \
+                 --from to read a complete state from a backup",
                 self.described()
             )
         }))
