@@ -27,7 +27,8 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     let survey = survey(&node).await;
     if let MemberState::Quorum { learner: false, .. } = survey.facts.member {
         bail!(
-            "the member of this node works, with a quorum: it does not have to join. Nothing was changed"
+            "this node's member is healthy and has quorum, so it does not need to rejoin. \
+             Nothing was changed"
         );
     }
     let endpoint = match endpoint {
@@ -43,13 +44,14 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     node.let_etcd_join(&sample, true)
         .map_err(failed("nothing was changed"))?;
     let removed = match old {
-        true => " Its old member is removed from the cluster, which cannot be undone.",
+        true => " Its old member will be removed from the cluster, which cannot be undone.",
         false => "",
     };
     console.confirm(
         node.name(),
         &format!(
-            "This node joins the cluster {} at {endpoint} with an empty member, and receives all data from it. What is on its disk now is moved aside.{removed}",
+            "This node will join cluster {} at {endpoint} as an empty member and receive \
+             all data from it. Its current etcd data will be moved aside.{removed}",
             journal.cluster_id.as_deref().unwrap_or_default()
         ),
     )?;
@@ -64,13 +66,16 @@ fn only_cluster(survey: &Survey) -> Result<String> {
     let mut endpoints = survey.with_quorum();
     let Some(first) = endpoints.next() else {
         bail!(
-            "no other member with a quorum answers: restore one node first, or give the address of a member with --endpoint, such as https://10.0.0.1:2379"
+            "cannot reach any other member that has quorum; restore one node first, or \
+             specify a member with --endpoint, such as https://10.0.0.1:2379"
         );
     };
     match endpoints.find(|other| other.cluster_id != first.cluster_id) {
         None => Ok(first.url.clone()),
         Some(other) => bail!(
-            "nothing was changed: two clusters have a quorum, {:x} at {} and {:x} at {}. Stand down the nodes of the one that should not go on, or choose with --endpoint",
+            "nothing was changed: two clusters have quorum, {:x} at {} and {:x} at {}. \
+             Fence the nodes of the cluster you want to discard, or choose one with \
+             --endpoint",
             first.cluster_id,
             first.url,
             other.cluster_id,
@@ -96,7 +101,9 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     });
     if let Some(peer) = half {
         bail!(
-            "nothing was changed: the cluster has a member {} with the peer URL {}, but this node is {name} with {}. If that member is this node's old one, remove it by `{}`",
+            "nothing was changed: the cluster has a member {} with peer URL {}, but this \
+             node is {name} with peer URL {}. If that is this node's old member, remove it \
+             with `{}`",
             peer.name,
             peer.peer_urls.join(", "),
             own_urls.join(", "),
@@ -109,7 +116,8 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
         .collect();
     if let Some(learner) = others.iter().find(|peer| peer.learner) {
         bail!(
-            "nothing was changed: {} joins the cluster at this moment. Wait until it has its vote: only one member can join at a time",
+            "nothing was changed: {} is currently joining the cluster, and only one member \
+             can join at a time. Wait until it has been promoted to a voting member",
             learner.name
         );
     }
@@ -124,12 +132,13 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
         && !own_urls.iter().all(|url| is_loopback(&url))
     {
         bail!(
-            "nothing was changed: the member {} has the peer URL {}, at which no other member can reach it. Give it its address first: {}",
+            "nothing was changed: member {} has peer URL {}, which other members cannot \
+             reach. Set its real address first: {}",
             peer.name,
             peer.peer_urls.join(", "),
             ShellCommand::new("etcdctl member update")
                 .arg(format!("{:x}", peer.id))
-                .flag("--peer-urls=https://ADDRESS-OF-ITS-NODE:2380")
+                .flag("--peer-urls=https://NODE-ADDRESS:2380")
         );
     }
     // etcd itself lets the removal of a member that is down pass.
@@ -150,7 +159,8 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     let needed = others.len() / 2 + 1;
     if healthy.len() < needed {
         bail!(
-            "nothing was changed: {} of the {} other members answer, but {needed} must, so that the cluster keeps its quorum while this member joins",
+            "nothing was changed: only {} of {} other members responded, but the cluster needs \
+             {needed} to keep quorum while this member joins",
             healthy.len(),
             others.len()
         );
@@ -167,7 +177,8 @@ pub(super) fn begin(node: &Node, operation: Operation) -> Result<Journal> {
             != (Operation::StandDown, Step::Done, false)
     {
         bail!(
-            "a {} was begun on this node and did not end: run `etcd-lifeboat cluster-restore` to see what comes next",
+            "this node has an unfinished {}; run `etcd-lifeboat cluster-restore` to see the \
+             next step",
             before.operation.name()
         );
     }
@@ -179,17 +190,22 @@ pub(super) fn begin(node: &Node, operation: Operation) -> Result<Journal> {
 /// Goes on after a crash, or after an error whose cause was removed. `endpoint` is another member of the cluster that is joined.
 pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Console) -> Result<()> {
     let Some(mut journal) = node.journal.clone() else {
-        bail!("nothing was begun on this node. `etcd-lifeboat cluster-restore` shows its state");
+        bail!(
+            "there is nothing to resume on this node; run `etcd-lifeboat cluster-restore` to \
+         see its state"
+        );
     };
     if journal.is_undone {
         bail!(
-            "this {} was being undone. Go on with that: etcd-lifeboat cluster-restore --rollback",
+            "this {} was being rolled back; run `etcd-lifeboat cluster-restore --rollback` \
+             to finish the rollback",
             journal.operation.name()
         );
     }
     if (journal.operation, journal.next) == (Operation::StandDown, Step::Done) {
         bail!(
-            "this node is stood down, and nothing else was begun. `etcd-lifeboat cluster-restore` says what comes next"
+            "this node is fenced, and there is nothing to resume; run `etcd-lifeboat \
+             cluster-restore` to see the next step"
         );
     }
     // Its end would be reported as if everything served.
@@ -198,7 +214,8 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
         && !error.needs_user()
     {
         bail!(
-            "etcd has served, but does not answer now: {error}. Look at its log. If it cannot be repaired, stand this node down: etcd-lifeboat cluster-restore --stand-down"
+            "etcd was serving but is no longer responding: {error}. Check its logs. If it \
+             cannot be repaired, fence this node: etcd-lifeboat cluster-restore --stand-down"
         );
     }
     node.lock()?;
@@ -206,7 +223,7 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
         journal.endpoint = endpoint;
     }
     console.report(&format!(
-        "going on with the {}: {}",
+        "resuming the {}; next step: {}",
         journal.operation.name(),
         journal.next.name()
     ));
@@ -236,7 +253,10 @@ pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -
         (Operation::StandDown, _) => {
             log(node, &journal, false, console);
             console.print(
-                "This node is stood down.\nNext: restore one node, this one or another. `etcd-lifeboat cluster-restore` prints the command. If it was another one, run here when it serves: etcd-lifeboat cluster-restore --join\n",
+                "This node is fenced.\nNext: restore one node, either this one or another. \
+                 Run `etcd-lifeboat cluster-restore` to get the command. If you restore \
+                 another node, wait until it is serving, then run on this node: \
+                 etcd-lifeboat cluster-restore --join\n",
             );
             Ok(())
         }
@@ -257,7 +277,8 @@ pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
     });
     let Some(journal) = journal else {
         bail!(
-            "nothing waits for --continue on this node. `etcd-lifeboat cluster-restore` shows its state"
+            "nothing on this node is waiting for --continue; run `etcd-lifeboat \
+             cluster-restore` to see its state"
         );
     };
     node.lock()?;
@@ -266,7 +287,9 @@ pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
         && let Some(server) = server
         && !node.parts.can_start(&server.started_by)
     {
-        bail!("the API server was not started yet: run `etcd-lifeboat cluster-restore --resume`");
+        bail!(
+            "the API server has not been started yet; run `etcd-lifeboat cluster-restore --resume`"
+        );
     }
     finish(&mut Work {
         node: &node,
@@ -293,21 +316,23 @@ fn finish(work: &mut Work<'_>) -> Result<()> {
     let aside = work.dirs();
     let mut text = match waits_for_person(&work.journal) {
         true => String::from(
-            "Done: the whole control plane of this node is started. If you have not restarted its kubelet yet: systemctl restart kubelet\n",
+            "Done: all control-plane components on this node have been started. Restart the \
+             kubelet if you have not already: systemctl restart kubelet\n",
         ),
         false => format!(
-            "Done: etcd of {} serves. API servers that use it have connected already.\n{}",
+            "Done: etcd on {} is serving. API servers that use it have already reconnected.\n{}",
             work.node.name(),
             text_for_others(work.node, &work.journal)
         ),
     };
     if aside.has_old() {
         text += &format!(
-            "The old member stays in {}. Remove it when you are sure that you do not need it.\n",
+            "The old member's data is retained in {}. Delete it once you are sure you no \
+             longer need it.\n",
             aside.old_data_dir().display()
         );
     }
-    text += &format!("What was done is in {}.\n", ended.display());
+    text += &format!("The journal of this operation is in {}.\n", ended.display());
     work.console.print(&text);
     Ok(())
 }

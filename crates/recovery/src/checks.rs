@@ -29,7 +29,10 @@ const LOG_BYTES: u64 = 192 << 20;
 /// Everything that is the same for each change of a node.
 pub(crate) fn check_node(node: &Node) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
-        bail!("cluster-restore stops and starts the control plane of this node: run it as root");
+        bail!(
+            "cluster-restore must be run as root because it stops and starts this node's \
+         control plane"
+        );
     }
     let etcd = node.etcd()?;
     if let StartedBy::Unit(unit) = &etcd.started_by {
@@ -39,7 +42,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
                 && !dir.is_dir()
             {
                 bail!(
-                    "{} does not exist: create it with the owner that {unit}.service has (User=), for example by `{}`",
+                    "{} does not exist; create it, owned by the user that {unit}.service \
+                     runs as (User=), for example with `{}`",
                     dir.display(),
                     ShellCommand::new("install -d -m 0700 -o etcd -g etcd").arg(dir.display())
                 );
@@ -49,7 +53,9 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     for url in node.peer_urls() {
         if !is_here(&url) && !has_own_member(node) {
             bail!(
-                "{}: the member {} has the peer URL {url}, but this address is not on this node, and its data directory has no member with this URL: was the file copied from another node?",
+                "{}: member {} has peer URL {url}, but that address does not belong to this \
+                 node, and no member in the data directory uses it. Was the file copied \
+                 from another node?",
                 etcd.started_by.name(),
                 node.name()
             );
@@ -57,7 +63,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     }
     if is_locked(node.data_dir()) && node.etcd_processes()?.is_empty() {
         bail!(
-            "etcd runs in {}, but {} did not start it as it is now: find out who started it, and stop it first",
+            "an etcd process is using {}, but it does not match the current {}; find out \
+             what started it and stop it first",
             node.data_dir().display(),
             etcd.started_by.name()
         );
@@ -123,7 +130,8 @@ pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<Stri
         Ok(warnings)
     } else {
         bail!(
-            "nothing was changed, because etcd or the API server could not be reached afterwards: {}. Renew the certificates first, with kubeadm by `kubeadm certs renew all`",
+            "nothing was changed: etcd or the API server would be unreachable afterward: \
+             {}. Renew the certificates first (on kubeadm, run `kubeadm certs renew all`)",
             refusals.join("\n  and ")
         )
     }
@@ -148,7 +156,9 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
             .option("--client-name", "system:node:NODE")
             .redirect(KUBECONFIG);
         format!(
-            "the kubelet cannot start, because its client certificate {CERTIFICATE} has expired. `kubeadm certs renew all` does not renew it. Run `{remove}` and `{renew}` with this node's name in place of NODE, and restart the kubelet"
+            "the kubelet cannot start because its client certificate {CERTIFICATE} has \
+             expired, and `kubeadm certs renew all` does not renew it. Run `{remove}` and \
+             `{renew}`, replacing NODE with this node's name, then restart the kubelet"
         )
     })
 }
@@ -157,12 +167,16 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
 pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
     if let MemberState::Quorum { .. } = survey.facts.member {
         bail!(
-            "etcd answers on this node, and its cluster has a quorum: nothing was changed. If its data is wrong, make a backup of it (`etcd-lifeboat cluster-backup --backup-dir /var/lib/etcd-auto-backup`), stand down the other nodes (`cluster-restore --stand-down`), then this one, and restore then"
+            "nothing was changed: etcd is running on this node and its cluster has quorum. \
+             To roll back its data, take a backup (`etcd-lifeboat backup`), fence the other \
+             nodes and then this one (`etcd-lifeboat cluster-restore --stand-down`), and \
+             retry the restore"
         );
     }
     if let MemberState::Unknown { problem } = &survey.facts.member {
         bail!(
-            "etcd answers on this node, but whether its cluster has a quorum is unknown: {problem}. Nothing was changed. If etcd asks for a user, give one with --user"
+            "etcd is running on this node, but its quorum status is unknown: {problem}. \
+             Nothing was changed. If etcd requires authentication, pass --user"
         );
     }
     check_others(survey, journal)?;
@@ -174,11 +188,11 @@ pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
         .find(|name| !known.contains(&name.as_str()))
     {
         let known = if known.is_empty() {
-            "no other member is known here".to_string()
+            "this node knows of no other members".to_string()
         } else {
-            format!("the others are {}", known.join(", "))
+            format!("the other members are {}", known.join(", "))
         };
-        bail!("--without {unknown}: there is no other member of this name; {known}");
+        bail!("--without {unknown}: not one of the other members; {known}");
     }
     Ok(())
 }
@@ -202,14 +216,17 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
     let quorum = with(PeerState::Quorum);
     if !quorum.is_empty() {
         bail!(
-            "a cluster with a quorum answers at {}: nothing was changed. To let this node join that cluster, run `cluster-restore --join`",
+            "nothing was changed: a cluster with quorum is running on {}. To join this node \
+             to that cluster, run `etcd-lifeboat cluster-restore --join`",
             quorum.join(", ")
         );
     }
     let answers = with(PeerState::Answers);
     if !answers.is_empty() {
         bail!(
-            "etcd of {} still answers: nothing was changed. Run `etcd-lifeboat cluster-restore --stand-down` there first, or the old cluster and the restored one would both be at work",
+            "nothing was changed: etcd is still running on {}. Run `etcd-lifeboat \
+             cluster-restore --stand-down` there first; otherwise the old and restored \
+             clusters would both be active (split brain)",
             answers.join(", ")
         );
     }
@@ -223,12 +240,15 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
         let all = peers.len() + 1;
         let quorum = all / 2 + 1;
         let danger = if missing.len() >= quorum {
-            " These alone are a quorum of the old cluster: if they are only cut off from here, they are at work now."
+            " They are enough to form a quorum, so if this is only a network partition, the \
+             old cluster is still active."
         } else {
             ""
         };
         bail!(
-            "members of the old cluster do not answer, and may come back: {}.{danger} Make sure that each of them is destroyed, or run `cluster-restore --stand-down` on it; then name all of them with {}",
+            "these members of the old cluster are not responding but could come back: \
+             {}.{danger} Make sure that each one is destroyed, or fence it with \
+             `etcd-lifeboat cluster-restore --stand-down`; then list them all with {}",
             missing.join(", "),
             ShellCommand::fragment().option("--without", known.join(","))
         );
@@ -259,7 +279,10 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
     }
     if has_begun || is_known {
         bail!(
-            "nothing was changed: the member of this node was already at work in the cluster {id}, and must not begin in it again with less. Let it join: etcd-lifeboat cluster-restore --join. If no other member works, restore again on all nodes, without --restore-id on the first one"
+            "nothing was changed: this node's member has already been active in cluster \
+             {id} and must not re-enter it with older data. Rejoin it instead with \
+             `etcd-lifeboat cluster-restore --join`. If no other member is healthy, repeat \
+             the restore on all nodes, omitting --restore-id on the first"
         );
     }
     Ok(())
@@ -324,11 +347,12 @@ fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
     let place = existing.next().unwrap_or(dir);
     let space = rustix::fs::statvfs(place)
         .map_err(io::Error::from)
-        .map_err(failed("cannot ask for the free space"))?;
+        .map_err(failed("cannot determine free space"))?;
     let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
     if needed_bytes > free_bytes {
         bail!(
-            "nothing was changed: {} has {} free, but {} are needed there for the new member beside the old one, and for the log of etcd: free some space",
+            "nothing was changed: {} has {} free, but {} is required for the new member and \
+             its WAL alongside the old member; free up some space",
             dir.display(),
             size(free_bytes),
             size(needed_bytes)
@@ -356,7 +380,8 @@ pub(crate) async fn check_backup(
         && record.finished_at > now
     {
         refusals.push(format!(
-            "the clock of this node says {now}, but the backup was complete at {}: set the clock first, certificates and leases depend on it",
+            "this node's clock reads {now}, but the backup was completed later, at {}; \
+             correct the clock first, because certificates and leases depend on it",
             record.finished_at
         ));
     }
@@ -364,14 +389,14 @@ pub(crate) async fn check_backup(
         && best.revision > record.snapshot.revision
     {
         warnings.push(format!(
-            "the proven backup {} is newer, at revision {}",
+            "a newer verified backup exists: {} (revision {})",
             best.name, best.revision
         ));
     }
     if let Some(old) = &survey.old {
         if let Some(target) = &old.facts.downgrade {
             warnings.push(format!(
-                "the old cluster was in a downgrade to etcd {target}"
+                "the old cluster was being downgraded to etcd {target}"
             ));
         }
         if old.facts.has_no_space {

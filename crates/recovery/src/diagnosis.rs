@@ -17,7 +17,7 @@ pub async fn diagnose(node: &Node, console: &dyn Console) -> NodeFacts {
     if has_quorum {
         match corrupt_alarms(node).await {
             Ok(alarms) => facts.corrupt_alarms = alarms,
-            Err(error) => console.report(&format!("warning: cannot list etcd's alarms: {error}")),
+            Err(error) => console.report(&format!("warning: cannot list etcd alarms: {error}")),
         }
     }
     if matches!(facts.member, MemberState::Silent { .. }) {
@@ -33,7 +33,7 @@ pub async fn diagnose(node: &Node, console: &dyn Console) -> NodeFacts {
     let own = best(&facts.options).filter(|best| best.source.backup().is_none());
     if let Some(Err(obstacle)) = own.map(|own| check_disk(node, own)) {
         console.report(&format!(
-            "warning: --newest will refuse until this is resolved: {}",
+            "warning: --newest will fail until this is resolved: {}",
             obstacle
                 .to_string()
                 .trim_start_matches("nothing was changed: ")

@@ -49,7 +49,7 @@ fn copy_from_image(node: &Node, place: &Path) -> Result<()> {
     // An earlier run may have been killed before it unmounted the image.
     let _ = containerd(&["images", "unmount", "--rm", MOUNT]);
     containerd(&["images", "mount", image, MOUNT]).map_err(failed(format!(
-        "etcd is not running, and containerd does not provide its image {image}"
+        "etcd is not running, and containerd cannot mount its image {image}"
     )))?;
     let copied = copy(&Path::new(MOUNT).join(IN_IMAGE), place);
     containerd(&["images", "unmount", "--rm", MOUNT])?;
@@ -66,7 +66,7 @@ pub(super) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Cons
         && let Err(error) = copy(&program, &place)
     {
         console.report(&format!(
-            "warning: {error}. It is only needed to restore the disk of this node"
+            "warning: {error}. The etcd binary is only needed to restore from this node's disk"
         ));
     }
 }
@@ -88,7 +88,10 @@ fn of_service(node: &Node) -> Result<Option<PathBuf>> {
     let program = etcd.command.first().map(PathBuf::from);
     let program = program.filter(|program| program.is_absolute() && is_elf(program));
     let program = program.ok_or_else(|| {
-        problem!("etcd is not running, and the command of {unit}.service does not start with the path of its binary")
+        problem!(
+            "etcd is not running, and the command line of {unit}.service does not start with \
+         the path to the etcd binary"
+        )
     })?;
     Ok(Some(program))
 }
@@ -138,7 +141,7 @@ fn image(node: &Node) -> Result<&str> {
     let image = node.etcd()?.image.as_deref();
     // Never a flag of another program.
     let image = image.filter(|image| !image.starts_with('-'));
-    image.ok_or_else(|| problem!("the manifest of etcd names no image"))
+    image.ok_or_else(|| problem!("the etcd manifest does not specify an image"))
 }
 
 fn containerd(args: &[&str]) -> Result<String> {
@@ -146,7 +149,7 @@ fn containerd(args: &[&str]) -> Result<String> {
     ctr.args(["--namespace", "k8s.io"]).args(args);
     let output = ctr
         .output()
-        .map_err(failed("cannot start ctr, the command of containerd"))?;
+        .map_err(failed("cannot run ctr (the containerd CLI)"))?;
     if !output.status.success() {
         let problem = String::from_utf8_lossy(&output.stderr);
         bail!(

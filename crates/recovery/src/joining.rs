@@ -23,7 +23,8 @@ impl Work<'_> {
                 {
                     if !is_reported {
                         self.console.report(
-                            "the cluster does not take a member yet, because another one has just connected: waiting",
+                            "waiting for the cluster to accept a new member (another member \
+                             has only just connected)",
                         );
                         is_reported = true;
                     }
@@ -42,7 +43,9 @@ impl Work<'_> {
         let cluster_id = format!("{:x}", cluster.status().await?.cluster_id);
         if self.journal.cluster_id.as_ref() != Some(&cluster_id) {
             bail!(
-                "{endpoint} is of cluster {cluster_id} now, expected {}: it was restored meanwhile. Run `etcd-lifeboat cluster-restore --rollback`, and join again",
+                "{endpoint} now belongs to cluster {cluster_id} instead of {}, so it was \
+                 restored in the meantime. Run `etcd-lifeboat cluster-restore --rollback`, \
+                 then join again",
                 self.journal.cluster_id.as_deref().unwrap_or_default()
             );
         }
@@ -64,7 +67,7 @@ impl Work<'_> {
         let (unused, old): (Vec<_>, Vec<_>) = members.iter().partition(|peer| peer.name.is_empty());
         for old in old {
             self.console.report(&format!(
-                "removing the old member {:x} of this node from the cluster",
+                "removing this node's old member {:x} from the cluster",
                 old.id
             ));
             cluster.remove_member(old.id).await?;
@@ -83,31 +86,35 @@ impl Work<'_> {
 
     pub(super) async fn promote(&self) -> Result<()> {
         self.console
-            .report("the learner receives the data of the cluster");
+            .report("waiting for the learner to catch up with the cluster");
         let endpoint = self.journal.endpoint.clone().unwrap_or_default();
         let id = self.journal.learner_id.as_deref().unwrap_or_default();
         let id = u64::from_str_radix(id, 16)
-            .map_err(|error| problem!("the journal has no id of a learner: {error}"))?;
+            .map_err(|error| problem!("the journal has no valid learner ID: {error}"))?;
         let started = Instant::now();
-        let mut last = String::from("it does not have all data yet");
+        let mut last = String::from("it has not caught up yet");
         loop {
             match self.promoted(&endpoint, id).await {
                 Ok(Some(true)) => break,
                 Ok(Some(false)) => {}
                 Ok(None) => bail!(
-                    "the cluster has no member {id:x} any more: it was removed. Run `etcd-lifeboat cluster-restore --rollback`, and join again"
+                    "member {id:x} has been removed from the cluster. Run `etcd-lifeboat \
+                     cluster-restore --rollback`, then join again"
                 ),
                 Err(error) => last = format!("{error}"),
             }
             if started.elapsed() > CATCHES_UP_WITHIN {
                 bail!(
-                    "the learner {id:x} did not get its vote within {} s: {last}. Run `etcd-lifeboat cluster-restore --resume`, with --endpoint and another member if {endpoint} is gone",
+                    "learner {id:x} was not promoted within {} s: {last}. Run \
+                     `etcd-lifeboat cluster-restore --resume`; if {endpoint} is gone, add \
+                     --endpoint with the URL of another member",
                     CATCHES_UP_WITHIN.as_secs()
                 );
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        self.console.report("this member has its vote");
+        self.console
+            .report("promoted this member to a voting member");
         Ok(())
     }
 

@@ -40,7 +40,7 @@ pub(super) fn show(
     // For a later moment, the whole database would have to be written for it. The plan does that.
     if source.point.is_some() && !is_plan {
         console.print(&since_text(at, written_at(&database), None));
-        console.report("the same command with --plan shows which objects change");
+        console.report("run the same command with --dry-run to see which objects will change");
         return;
     }
     let changes = compare(&old, wal.as_deref(), source, console);
@@ -61,7 +61,9 @@ pub(super) fn show(
                 console.show(Shown::Concerns(&changes.concerns));
             }
         }
-        Err(error) => console.report(&format!("which objects change is unknown: {error}")),
+        Err(error) => console.report(&format!(
+            "cannot determine which objects will change: {error}"
+        )),
     }
 }
 
@@ -96,14 +98,16 @@ fn since_text(
     changes: Option<&Changes>,
 ) -> String {
     match changes.map(|changes| changes.revisions) {
-        Some(0) => return "\nYou lose nothing that this node has.\n".into(),
+        Some(0) => return "\nNone of this node's data will be lost.\n".into(),
         Some(..0) => {
-            return "\nThe data on this node has a lower revision than what is restored. If it is only older, you lose nothing. If etcd began again on this node, you lose all that was written since.\n".into();
+            return "\nThis node's data is at a lower revision than the data being restored. If it \
+             is simply older, nothing will be lost. If etcd on this node was reset or \
+             restored, everything written since then will be lost.\n".into();
         }
         _ => {}
     }
     let moment = since.map_or_else(
-        || "the moment of this snapshot".into(),
+        || "this snapshot was taken".into(),
         |since| in_both_zones(since, &TimeZone::system()),
     );
     let time = since
@@ -111,15 +115,15 @@ fn since_text(
         .map(|(since, until)| until.duration_since(since));
     let time = time.map(|time| SignedDuration::from_secs(time.as_secs()));
     let time = time.filter(SignedDuration::is_positive);
-    let time = time.map_or_else(String::new, |time| format!("up to {time:#}: "));
+    let time = time.map_or_else(String::new, |time| format!(" (up to {time:#} of writes)"));
     let count = match changes.map(|changes| changes.revisions) {
-        None => "everything".into(),
+        None => "all changes".into(),
         // After an earlier restore, the revision says nothing about the number.
         Some(MARGIN..) => "all changes".into(),
         Some(1) => "1 change".into(),
         Some(count) => format!("{count} changes"),
     };
-    format!("\nYou lose {time}{count} since {moment}.\n")
+    format!("\nYou will lose {count} made since {moment}{time}.\n")
 }
 
 fn worst_text(changes: &Changes, command: &str) -> String {
@@ -129,7 +133,7 @@ fn worst_text(changes: &Changes, command: &str) -> String {
     for (change, name) in worst {
         text += &format!("  {name}: {}\n", loss_text(*change));
     }
-    format!("{text}To see all differences before you go on: {command}\n")
+    format!("{text}To review all differences before you continue, run: {command}\n")
 }
 
 /// Shows all changes.
@@ -147,7 +151,7 @@ fn command(old: &Path, wal: Option<&Path>, source: &Source) -> String {
         .arg(backup.display())
         .options("--wal-dir", wal.map(Path::display))
         .options(
-            "--to-revision",
+            "--at-revision",
             source.point.as_ref().map(|point| point.revision),
         )
         .into()

@@ -22,8 +22,12 @@ pub(super) fn instructions(backups: &Path, wanted: Option<&str>) -> Result<Vec<S
     if KUBEADM.iter().any(|path| Path::new(path).exists()) {
         let own = rustix::system::uname();
         let own = one_line(&own.nodename().to_string_lossy().to_lowercase());
-        lines.push("If other control-plane nodes work, and this machine takes the place of a destroyed one, let it join them:".into());
-        lines.extend(numbered(&kubeadm::replace(&own, "A-NODE-THAT-WORKS")));
+        lines.push(
+            "If this machine replaces a destroyed node and other control-plane nodes are \
+         healthy, join it to the cluster:"
+                .into(),
+        );
+        lines.extend(numbered(&kubeadm::replace(&own, "HEALTHY-NODE")));
     }
     lines.extend(lost_files(backups, wanted)?);
     Ok(lines)
@@ -64,7 +68,10 @@ fn lost_files(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
         _ => return Ok(Vec::new()),
     };
     let mut lines = vec![format!(
-        "The backup {} has the files of the control plane of node {}, with its certificates. If no other control-plane node works, and this machine is that node, or takes its place with the same name and address, unpack them. Nothing starts by that. Then run this command again:",
+        "Backup {} contains the control-plane files and certificates of node {}. If no \
+         other control-plane node is healthy, and this machine is that node or replaces it \
+         with the same name and address, extract them (this does not start anything), then \
+         run this command again:",
         path.display(),
         one_line(&record.node)
     )];

@@ -107,7 +107,10 @@ impl Node {
     ) -> Result<Self> {
         let found = platform::find(&WithStopped);
         let found = if Path::new(MICROSHIFT).exists() {
-            found.map_err(failed("if the data of MicroShift was lost, create its directory first, by `install -d -m 0700 /var/lib/microshift/etcd`"))
+            found.map_err(failed(
+                "if MicroShift's data was lost, first recreate its directory with `install -d \
+             -m 0700 /var/lib/microshift/etcd`",
+            ))
         } else {
             found.map_err(Into::into)
         };
@@ -133,7 +136,10 @@ impl Node {
         // A package can bring a unit etcd.service that nobody uses.
         let control_plane = ControlPlane::of(found.platform, &WithStopped)?;
         let mut control_plane = control_plane.ok_or_else(|| {
-            problem!("neither a manifest in {MANIFESTS} nor a unit etcd.service of systemd says how etcd is started on this node")
+            problem!(
+                "cannot determine how etcd is started on this node: found neither a manifest in \
+             {MANIFESTS} nor a systemd unit named etcd.service"
+            )
         })?;
         // Which URLs MicroShift gives its member depends on its version. The backups know them.
         // Those of another machine, or of an old address, are not for this one.
@@ -264,7 +270,7 @@ impl Node {
     /// What runs etcd.
     pub(crate) fn etcd(&self) -> Result<&Part> {
         let etcd = self.control_plane.part(Component::Etcd);
-        etcd.ok_or_else(|| problem!("this node has no etcd"))
+        etcd.ok_or_else(|| problem!("this node does not run etcd"))
     }
 
     pub(crate) fn etcd_processes(&self) -> Result<Vec<i32>> {
@@ -302,9 +308,9 @@ impl Node {
             return Ok(());
         };
         let text = WithStopped.read(&format!("{MANIFESTS}/{file}"))?;
-        let text = text.ok_or_else(|| problem!("{MANIFESTS}/{file} does not exist any more"))?;
+        let text = text.ok_or_else(|| problem!("{MANIFESTS}/{file} no longer exists"))?;
         let joined = manifest_that_joins(&text, initial_cluster)
-            .map_err(|problem| problem!("the manifest of etcd: {problem}"))?;
+            .map_err(|problem| problem!("cannot update the etcd manifest: {problem}"))?;
         if is_check {
             Ok(())
         } else {

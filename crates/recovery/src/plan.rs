@@ -34,7 +34,7 @@ pub(super) fn plan_of(node: &Node, journal: &Journal, source: &Path, is_raw: boo
     let dirs = node.dirs(&journal.own_dir());
     let source = source
         .to_str()
-        .ok_or_else(|| problem!("the path of the source is not UTF-8"))?;
+        .ok_or_else(|| problem!("the source path is not valid UTF-8"))?;
     let chosen = choose(source, &node.backup_path)?;
     let urls = node.peer_urls();
     let name = node.name();

@@ -89,7 +89,8 @@ fn host(url: &str) -> Option<String> {
 fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
     let names: Vec<_> = others.iter().map(|one| one.name.as_str()).collect();
     let mut lines = vec![format!(
-        "the cluster has a quorum ({} answers), and only etcd of this node does not work. Do NOT restore the cluster. Nothing was changed.",
+        "only this node's etcd member is unhealthy; the cluster still has quorum \
+         (responding: {}). Do NOT restore the cluster. Nothing was changed.",
         names.join(", ")
     )];
     let steps = match server(&HostRoot(Path::new("/")), found.platform)? {
@@ -99,13 +100,13 @@ fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
             rancher::replace(&Server { address, ..server })
         }
         None => vec![Instruction::new(
-            "Repair etcd of this node, or replace its member, by the platform's documentation.",
+            "Follow the platform's documentation to repair or replace this node's etcd member.",
             &[],
         )],
     };
     lines.extend(numbered(&steps));
     lines.push(format!(
-        "For a restore of the whole cluster all the same, name a backup: {} NAME-OF-THE-BACKUP",
+        "To restore the whole cluster anyway, specify a backup: {} BACKUP-NAME",
         ours::COMMAND
     ));
     Ok(lines.join("\n"))
@@ -123,38 +124,54 @@ fn instructions(
     let mut lines = Vec::new();
     if has_quorum {
         lines.push(format!(
-            "etcd of this node (platform {name}) answers, and its cluster has a quorum. Nothing was changed, and no restore is needed."
+            "etcd is running on this node (platform {name}) and its cluster has quorum. No \
+             restore is needed, and nothing was changed."
         ));
     } else if found.platform == Platform::Plain {
-        lines.push("how etcd is started on this node is unknown: there is no static pod and no unit of systemd for it. Nothing was changed.".into());
+        lines.push(
+            "cannot determine how etcd is started on this node: found no static pod or systemd \
+         unit for it. Nothing was changed."
+                .into(),
+        );
     } else {
         lines.push(format!(
-            "this node is of platform {name}, whose own tools restore etcd. Nothing was changed. If the lost members can be started again, start them instead."
+            "this node runs {name}, which has its own tools for restoring etcd. Nothing was \
+             changed. If the failed members can be restarted, restart them instead of \
+             restoring."
         ));
     }
     if found.platform == Platform::Plain {
         lines.extend(new_machine::instructions(backups, wanted)?);
         lines.push(
-            "To restore only a data directory: etcd-lifeboat restore --help, and docs/restore.md"
+            "To restore only a data directory, see `etcd-lifeboat restore --help` and \
+             docs/runbooks/manual-restore.md"
                 .into(),
         );
         return Ok(lines.join("\n"));
     }
     if has_quorum && wanted.is_none() && moment.is_none() {
         // The newest backup has what is wrong, too.
-        lines.push("If objects were deleted or changed by mistake, bring only them back, without a restore. On your own machine, with the kubectl plugin, this shows how: kubectl lifeboat put-back namespace/NAME".into());
-        lines.push("Only if all of the data is wrong: make a backup of what is there now, choose an older one, and name it. Then its commands are printed:".into());
+        lines.push(
+            "If objects were deleted or changed by mistake, restore just those objects rather \
+         than the whole cluster. To see how, run the kubectl plugin on your workstation: \
+         kubectl lifeboat restore namespace/NAME"
+                .into(),
+        );
+        lines.push(
+            "If you really need to roll back all data, back up the current state, choose an \
+         older backup, and pass its name to get the restore commands:"
+                .into(),
+        );
         lines.extend([
             format!(
                 "   {}",
-                ShellCommand::new("etcd-lifeboat cluster-backup")
-                    .option("--backup-dir", backups.display())
+                ShellCommand::new("etcd-lifeboat backup").option("--backup-dir", backups.display())
             ),
             format!(
                 "   {}",
-                ShellCommand::new("etcd-lifeboat list").option("--backup-path", backups.display())
+                ShellCommand::new("etcd-lifeboat list").option("--backup-dir", backups.display())
             ),
-            "   etcd-lifeboat cluster-restore NAME-OF-THE-BACKUP".into(),
+            "   etcd-lifeboat cluster-restore BACKUP-NAME".into(),
         ]);
         return Ok(lines.join("\n"));
     }
@@ -170,7 +187,7 @@ fn instructions(
     let mut keeps_disk = false;
     match wanted {
         _ if moment.is_some() => {}
-        Some(_) => lines.push(format!("The backup is {}.", best.path.display())),
+        Some(_) => lines.push(format!("Using backup {}.", best.path.display())),
         None => {
             lines.push(best.text(backups));
             if let Some((text, is_newer)) = disk(found, &best) {
@@ -191,13 +208,24 @@ fn instructions(
     let of_platform = match (server, found.platform) {
         (Some(server), _) => of_server(&server, &best, keeps_disk),
         (None, Platform::OpenShift) if Path::new(PACEMAKER).exists() => {
-            lines.push("pacemaker starts etcd on the two nodes of this cluster, and this command has no steps for that. Follow your version's documentation for two-node clusters with fencing. There, /usr/local/bin/cluster-restore.sh is a script of its own, which contains the word pcs.".into());
+            lines.push(
+                "This is a two-node cluster in which Pacemaker manages etcd, and this command \
+             has no procedure for that. Follow the OpenShift documentation for two-node \
+             clusters with fencing for your version. These clusters have their own variant \
+             of /usr/local/bin/cluster-restore.sh, which you can recognize by its use of \
+             pcs."
+                    .into(),
+            );
             return Ok(lines.join("\n"));
         }
         (None, Platform::OpenShift) => {
             let scripts = openshift_scripts();
             if keeps_disk && !scripts.stops_and_keeps {
-                lines.push("This version of OpenShift has no script that keeps the data of a disk, so the changes after the backup are lost.".into());
+                lines.push(
+                    "This OpenShift version has no script for recovering from the data on disk, \
+                 so changes made after the backup will be lost."
+                        .into(),
+                );
                 keeps_disk = false;
             }
             let path = best.path.display().to_string();
@@ -214,17 +242,19 @@ fn instructions(
     steps.extend(of_platform);
     if keeps_disk {
         lines.push(
-            "If no other disk is newer, keep the data of this one, by the steps below.".into(),
+            "If no other node has newer data on disk, follow the steps below to recover \
+             from this node's disk."
+                .into(),
         );
         if let (Some(_), Some(name)) = (best.revision, best.path.file_name()) {
             lines.push(format!(
-                "For the steps with the backup instead: {}",
+                "To get the steps for restoring the backup instead, run: {}",
                 ShellCommand::new(ours::COMMAND).arg(name.display())
             ));
         }
     }
     if !steps.is_empty() {
-        lines.push("By the platform's documentation:".into());
+        lines.push("Steps from the platform's documentation:".into());
         lines.extend(numbered(&steps));
     }
     Ok(lines.join("\n"))
@@ -264,7 +294,7 @@ impl Best {
         Best {
             revision: record.map(|record| record.snapshot.revision),
             members: record.map(|record| record.members.len()),
-            path: backups.join(best.map_or("NAME-OF-THE-BACKUP".into(), |best| best.name)),
+            path: backups.join(best.map_or("BACKUP-NAME".into(), |best| best.name)),
         }
     }
 
@@ -286,9 +316,9 @@ impl Best {
             .arg(restored)
             .append(moment)
             .option("--to-snapshot", format!("{THEN}/snapshot_then.db"))
-            .options("--backup-path", other_path);
+            .options("--backup-dir", other_path);
         Instruction {
-            text: "On this node, make a backup of that moment:".into(),
+            text: "On this node, create a backup for that point in time:".into(),
             commands: vec![
                 format!("install -d -m 0700 {THEN}"),
                 restore.into(),
@@ -304,11 +334,12 @@ impl Best {
     fn text(&self, backups: &Path) -> String {
         match self.revision {
             Some(revision) => format!(
-                "The best proven backup on this node is {}, at revision {revision}. Look on the other nodes, too: the newest one of all is the best.",
+                "The best verified backup on this node is {} (revision {revision}). Check \
+                 the other nodes too, and use the newest backup overall.",
                 self.path.display()
             ),
             None => format!(
-                "There is no proven backup in {}: look on the other nodes.",
+                "There is no verified backup in {}. Check the other nodes.",
                 backups.display()
             ),
         }
@@ -320,7 +351,7 @@ fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
     let data_dir = found.data_dir.as_deref().map(Path::new)?;
     if is_locked(data_dir) {
         let text = format!(
-            "etcd runs in {}, so its data was not compared with the backup.",
+            "etcd is using {}, so its data was not compared with the backup.",
             data_dir.display()
         );
         return Some((text, false));
@@ -330,10 +361,10 @@ fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
     let than = if is_newer {
         "newer than the backup"
     } else {
-        "not newer"
+        "not newer than the backup"
     };
     let text = format!(
-        "The member on the disk of this node has up to revision {}, which is {than}.",
+        "The member data on this node's disk goes up to revision {}, which is {than}.",
         old.revision
     );
     Some((text, is_newer))
@@ -342,7 +373,10 @@ fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
 fn of_server(server: &Server, best: &Best, keeps_disk: bool) -> Vec<Instruction> {
     let path = best.path.display().to_string();
     let (source, first) = if keeps_disk {
-        (rancher::Source::Disk, "the server with the newest disk")
+        (
+            rancher::Source::Disk,
+            "the server with the newest data on disk",
+        )
     } else if best.path == Path::new(THEN) {
         (rancher::Source::Backup(&path), "this server")
     } else {
@@ -351,7 +385,7 @@ fn of_server(server: &Server, best: &Best, keeps_disk: bool) -> Vec<Instruction>
             "the server with the best backup",
         )
     };
-    rancher::restore(server, source, first, "each other server")
+    rancher::restore(server, source, first, "every other server")
 }
 
 /// Whether a server with the token of this node can read what the backup has for its start.
@@ -360,7 +394,7 @@ fn token(server: &Server, best: &Best) -> String {
     let token = read_small(Path::new(&file), MAX_TOKEN_BYTES).ok();
     let key = token.map(|token| bootstrap_key(&String::from_utf8_lossy(&token)));
     let from_backup = format!(
-        "Take the token from the backup: {}",
+        "Extract the token from the backup: {}",
         ShellCommand::new("tar")
             .option("-xzOf", best.path.display())
             .suffix("/static_kuberesources_*.tar.gz")
@@ -368,16 +402,18 @@ fn token(server: &Server, best: &Best) -> String {
     );
     match key {
         _ if best.revision.is_none() => {
-            format!("Only a server with the token of the cluster can use a backup: see {file}.")
+            format!("A server needs the cluster token to restore a backup; see {file}.")
         }
         None => format!(
-            "The token of the cluster cannot be read from {file}. No server can start from the backup without it. {from_backup}"
+            "The cluster token cannot be read from {file}, and no server can start from the \
+             backup without it. {from_backup}"
         ),
         Some(key) if value_in(&best.path, &key).is_some() => {
-            format!("The token in {file} fits the backup.")
+            format!("The token in {file} matches the backup.")
         }
         Some(_) => format!(
-            "The token in {file} does not fit the backup. A server with it cannot start from the backup. {from_backup}"
+            "The token in {file} does not match the backup, so a server that uses it cannot \
+             start from the backup. {from_backup}"
         ),
     }
 }

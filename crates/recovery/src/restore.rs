@@ -130,8 +130,8 @@ impl Planning<'_> {
         }
         let mut rows = options.rows(chosen);
         if options.all.iter().any(|one| one.source.backup().is_none()) {
-            let text =
-                "changes that only this node's member has are not restored; its files are retained";
+            let text = "changes that exist only on this node's member will not be restored; its \
+                 files are retained";
             rows.push(["note".into(), text.into()]);
         }
         let backup = self.node.backup_path.join(backup);
@@ -142,7 +142,8 @@ impl Planning<'_> {
     async fn this_disk(self) -> Result<()> {
         if !self.node.can_restore_disk() {
             bail!(
-                "nothing was changed: this platform has no etcd binary that could replay the WAL. Restore a backup instead"
+                "nothing was changed: this platform has no etcd binary to replay the WAL \
+                 with. Restore a backup instead"
             );
         }
         let survey = survey(&self.node).await;
@@ -185,7 +186,8 @@ impl Planning<'_> {
                 .map(|text| ["warning".into(), one_line(text)]),
         );
         self.console.show(Shown::Plan(&rows));
-        let cluster = "with this one member begins from the data on this disk. The old member stays beside it.";
+        let cluster = "with this node as its only member will start from the data on this disk. The old \
+         member's data will be retained.";
         self.confirm(survey, cluster).await
     }
 
@@ -193,7 +195,7 @@ impl Planning<'_> {
         let (node, journal, console) = (&self.node, &mut self.journal, self.console);
         let backup = std::path::absolute(backup).map_err(failed("cannot find the backup"))?;
         let text = backup.to_str();
-        let text = text.ok_or_else(|| problem!("the path of the backup is not UTF-8"))?;
+        let text = text.ok_or_else(|| problem!("the backup path is not valid UTF-8"))?;
         journal.backup = Some(text.into());
         let plan = plan_of(node, journal, &backup, false)?;
         if let (Some(together), Some(id)) = (&mut journal.together, &plan.restore_id) {
@@ -209,7 +211,8 @@ impl Planning<'_> {
         }
         if let Some(refusal) = Refusal::downgrade(&plan.facts) {
             bail!(
-                "nothing was changed: this backup is not restorable, because {refusal}. Use a backup from before or after the downgrade"
+                "nothing was changed: this backup is not restorable because {refusal}. Use \
+                 a backup from before or after the downgrade"
             );
         }
         check_space_for_member(node, plan.needed_bytes)?;
@@ -236,9 +239,10 @@ impl Planning<'_> {
         let disk = &survey.facts.disk;
         loss::show(node, disk, plan.source(), at, self.is_plan, console);
         let cluster = match journal.together {
-            None => "with this one member begins from the backup.",
+            None => "with this node as its only member will start from the backup.",
             Some(_) => {
-                "with these members begins from the backup, as soon as more than half of them are restored."
+                "with these members will start from the backup as soon as a majority of \
+                 them have been restored."
             }
         };
         self.confirm(&survey, cluster).await
@@ -251,7 +255,7 @@ impl Planning<'_> {
         self.console.confirm(
             self.node.name(),
             &format!(
-                "{}The control plane of this node stops, and a new cluster {cluster}{}",
+                "{}This node's control plane will be stopped, and a new cluster {cluster}{}",
                 danger_of(survey),
                 for_other_api_servers(&self.node)
             ),
@@ -276,7 +280,7 @@ fn own_option<'o>(node: &Node, options: &'o RecoveryOptions) -> Result<&'o Recov
         return Ok(chosen);
     }
     let problem = match own().next_back().map(|one| &one.verdict) {
-        None => format!("{} has no member", node.old_data().0.display()),
+        None => format!("{} contains no member data", node.old_data().0.display()),
         Some(Verdict::Rejected(reason)) => {
             format!("the member on this disk cannot be restored: {reason}")
         }
@@ -311,7 +315,9 @@ fn danger_of(survey: &Survey) -> String {
     let all = peers.len() + 1;
     match silent.len() > all / 2 {
         true => format!(
-            "{} do not answer, and together they are a quorum of the old cluster. If they are only cut off from here, two clusters will be at work, and one of them will be lost. ",
+            "{} are not responding, and together they form a quorum of the old cluster. If \
+             this is only a network partition, two clusters will be active (split brain), \
+             and the data of one of them will be lost. ",
             silent.join(", ")
         ),
         false => String::new(),
@@ -323,7 +329,10 @@ fn for_other_api_servers(node: &Node) -> &'static str {
     match node.control_plane.part(Component::KubeApiserver) {
         Some(_) => "",
         None => {
-            " No API server runs on this node. Those on other machines connect as soon as etcd serves, and controllers act at once: stop them first if you want to look at the data before. Restart each API server afterwards."
+            " This node does not run an API server. API servers on other machines will \
+             reconnect as soon as etcd is serving, and controllers will act immediately; \
+             stop them first if you want to inspect the data. Restart every API server \
+             afterward."
         }
     }
 }
@@ -345,25 +354,25 @@ fn plan_for_people(
                 record.finished_at, record.snapshot.revision
             ),
         ),
-        _ => (source.path.as_path(), "unknown: it has no record".into()),
+        _ => (source.path.as_path(), "unknown (no backup metadata)".into()),
     };
     let mut rows = vec![
         ["node".to_string(), node.name().to_string()],
         ["backup".into(), backup.display().to_string()],
-        ["complete at".into(), made],
+        ["completed at".into(), made],
         [
             "data directory".into(),
             node.data_dir().display().to_string(),
         ],
         old_member_row(node, journal),
         [
-            "cluster begins at".into(),
+            "cluster starts at".into(),
             format!("revision {}", plan.revision()),
         ],
         [
-            "space".into(),
+            "disk space".into(),
             format!(
-                "needs {}, {} are free",
+                "{} required, {} free",
                 size(plan.needed_bytes),
                 size(plan.free_bytes)
             ),
@@ -374,8 +383,8 @@ fn plan_for_people(
         && !is_plan
     {
         let without = (!journal.without.is_empty()).then(|| journal.without.join(","));
-        let command = ShellCommand::new("etcd-lifeboat cluster-restore PATH-OF-THE-COPY")
-            .options("--to-revision", journal.later.map(|later| later.revision))
+        let command = ShellCommand::new("etcd-lifeboat cluster-restore BACKUP-PATH")
+            .options("--at-revision", journal.later.map(|later| later.revision))
             .option("--members", &together.members)
             .option("--restore-id", &together.restore_id)
             .option("--bump-to-revision", plan.revision())
@@ -395,9 +404,9 @@ fn old_member_row(node: &Node, journal: &Journal) -> [String; 2] {
     let aside = node.dirs(&journal.own_dir()).old_data_dir();
     let place = match node.old_data().0.join("member").symlink_metadata() {
         Ok(_) => aside.display().to_string(),
-        Err(_) => "this node has none".into(),
+        Err(_) => "(no member data on this node)".into(),
     };
-    ["old member goes to".into(), place]
+    ["old member moves to".into(), place]
 }
 
 fn peer_rows(survey: &Survey, journal: &Journal) -> Vec<[String; 2]> {
@@ -410,7 +419,7 @@ fn peer_rows(survey: &Survey, journal: &Journal) -> Vec<[String; 2]> {
             }
             PeerState::Stopped | PeerState::Unreachable => {
                 format!(
-                    "{}; you say that it is stood down or destroyed",
+                    "{}; you have declared it fenced or destroyed",
                     peer.state.text()
                 )
             }

@@ -22,7 +22,9 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
         console.confirm(
             node.name(),
             &format!(
-                "The {} that was begun on this node is given up. What still runs of the control plane of this node stops. The member from before stays aside.",
+                "The unfinished {} on this node will be abandoned, and any control-plane \
+                 components still running here will be stopped. The old member's data will \
+                 remain set aside.",
                 begun.operation.name()
             ),
         )?;
@@ -35,24 +37,29 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     };
     if journal.was_stood_down {
         bail!(
-            "this node is stood down already. `etcd-lifeboat cluster-restore` says what comes next"
+            "this node is already fenced; run `etcd-lifeboat cluster-restore` to see the next step"
         );
     }
     let facts = survey(&node).await.facts;
     let works = match (advise(&facts).situation, &facts.member) {
         // The newest backup is from before, so nothing speaks against it later.
         (Situation::DataLost, _) => {
-            "etcd started empty, and a backup has the data from before: to stand down is right. "
+            "etcd started with an empty database and a backup has the previous data, so \
+             fencing this node is the right step. "
         }
         (_, MemberState::Quorum { .. }) => {
             journal.had_quorum = true;
-            "The member of this node works, and its cluster has a quorum. "
+            "This node's member is healthy and its cluster has quorum. "
         }
         _ => "",
     };
     console.confirm(
         node.name(),
-        &format!("{works}The control plane of this node stops: etcd, the API server, the controller manager and the scheduler. Pods on all nodes go on. The data of etcd is moved aside, not removed."),
+        &format!(
+            "{works}This node's control plane (etcd, API server, controller manager and \
+         scheduler) will be stopped. Workloads on all nodes will keep running. The etcd \
+         data will be moved aside, not deleted."
+        ),
     )?;
     node.lock()?;
     if let Some(served) = &served {

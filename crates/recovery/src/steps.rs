@@ -12,6 +12,7 @@ use super::survey::{best_backup, survey_with};
 use crate::control_plane::{MemberDirs, processes};
 use crate::error::{RecoveryError, Result, bail, failed, problem};
 use backup_plan::platform::control_plane::{Component, Part, StartedBy};
+use backup_plan::printable::counted;
 use backup_plan::restore::journal::{Journal, Operation, Step, Stopped};
 use backup_store::member::MemberClient;
 use backup_store::node::api_server;
@@ -79,7 +80,8 @@ impl Work<'_> {
             Step::MoveAside if self.journal.has_abandoned_member => {
                 if let Some(place) = self.dirs().abandon()? {
                     self.console.report(&format!(
-                        "the member that was given up is in {}. Remove it when you are sure that you do not need it",
+                        "moved the abandoned member's data to {}; delete it once you are \
+                         sure you no longer need it",
                         place.display()
                     ));
                 }
@@ -108,8 +110,12 @@ impl Work<'_> {
         match self.journal.operation {
             Operation::Restore | Operation::RestoreFromDisk => {
                 let members = self.members_of_old_cluster();
-                check_others(&survey_with(self.node, &members).await, &self.journal)
-                    .map_err(failed("the restore does not go on. To give it up, run `etcd-lifeboat cluster-restore --rollback`"))
+                check_others(&survey_with(self.node, &members).await, &self.journal).map_err(
+                    failed(
+                        "cannot continue the restore (to abandon it, run `etcd-lifeboat \
+                     cluster-restore --rollback`)",
+                    ),
+                )
             }
             Operation::StandDown | Operation::Join => Ok(()),
         }
@@ -132,7 +138,7 @@ impl Work<'_> {
             Ok(of_backup) => members.extend(of_backup),
             // The new member was built from it already.
             Err(error) => self.console.report(&format!(
-                "warning: the members in the backup are not known any more: {error}"
+                "warning: can no longer read the member list from the backup: {error}"
             )),
         }
         members
@@ -148,7 +154,8 @@ impl Work<'_> {
             }
             Operation::Join if !self.dirs().has_member() => Ok(()),
             _ => bail!(
-                "{}/member is not what this {} has put there: etcd is not started. Run `etcd-lifeboat cluster-restore --rollback`",
+                "not starting etcd: {}/member is not in the state this {} left it in. Run \
+                 `etcd-lifeboat cluster-restore --rollback`",
                 data_dir.display(),
                 self.journal.operation.name()
             ),
@@ -161,7 +168,7 @@ impl Work<'_> {
 
     fn build(&mut self) -> Result<()> {
         self.console
-            .report("building the new member, and proving it; nothing is stopped yet");
+            .report("building and verifying the new member (nothing has been stopped yet)");
         let dirs = self.dirs();
         // What is complete there is of a run that ended before it wrote down what it made.
         dirs.discard_new(false)?;
@@ -187,11 +194,12 @@ impl Work<'_> {
         let earlier = self.journal.from_earlier.as_deref();
         let from = earlier.map_or_else(|| dirs.clone(), |own| self.node.dirs(own));
         let database = self.collect(&from).map_err(failed(
-            "the old member cannot be restored. Run `etcd-lifeboat cluster-restore --rollback`, and then `etcd-lifeboat cluster-restore` for the remaining options",
+            "cannot restore the old member (run `etcd-lifeboat cluster-restore --rollback`, \
+             then `etcd-lifeboat cluster-restore` to see the remaining options)",
         ))?;
         self.build_from(&database, true)?;
         self.console.report(&format!(
-            "the new member is built and proven; its cluster begins at revision {}",
+            "built and verified the new member; the cluster will start at revision {}",
             self.journal.revision.unwrap_or_default()
         ));
         Ok(dirs.discard_replay()?)
@@ -199,7 +207,7 @@ impl Work<'_> {
 
     /// The database with everything of the old member that the plan promised.
     fn collect(&self, from: &MemberDirs) -> Result<PathBuf> {
-        self.console.report("collecting the data of the old member");
+        self.console.report("recovering the old member's data");
         let (dirs, monitor) = (self.dirs(), self.console.progress());
         let accepted = options::accepted(self.node, Some(&self.journal));
         let (data_dir, wal_dir) = (from.old_data_dir(), from.old_wal_dir());
@@ -222,7 +230,9 @@ impl Work<'_> {
             (planned, _) => planned,
         };
         match promised.filter(|promised| revision < *promised) {
-            Some(promised) => bail!("it ends at revision {revision}, expected at least {promised}"),
+            Some(promised) => {
+                bail!("its data ends at revision {revision}, expected at least {promised}")
+            }
             None => Ok(database),
         }
     }
@@ -239,8 +249,10 @@ impl Work<'_> {
         let mut all = self.journal.stopped.iter();
         let has_pods = all.any(|all| matches!(all.started_by, StartedBy::Manifest(_)));
         if has_pods && !has_kubelet {
-            self.console
-                .report("no kubelet runs on this node: the processes get SIGTERM from here");
+            self.console.report(
+                "the kubelet is not running on this node; sending SIGTERM to the processes \
+                 directly",
+            );
         }
         for stopped in self.journal.stopped.iter().rev() {
             self.console
@@ -284,7 +296,7 @@ impl Work<'_> {
                 self.end(only, true)?;
             } else if !is_told && waited >= REPORTS_WAITING_AFTER {
                 self.console
-                    .report("waiting until they have ended, for at most 2 minutes");
+                    .report("waiting up to 2 minutes for the components to stop");
                 is_told = true;
             } else if waited >= due && signals < 2 {
                 for stopped in &running {
@@ -292,7 +304,7 @@ impl Work<'_> {
                     if waits {
                         let seconds = waited.as_secs();
                         self.console.report(&format!(
-                            "{name} still runs after {seconds} s: it gets a signal"
+                            "{name} is still running after {seconds} s; sending it a signal"
                         ));
                     }
                     self.end(stopped, signals > 0)?;
@@ -310,7 +322,9 @@ impl Work<'_> {
                     names.join(", ")
                 };
                 bail!(
-                    "still running: {names}. The disk may hang. End it, and run `etcd-lifeboat cluster-restore --resume`, or `--rollback`"
+                    "still running: {names}. The disk may be hung. Stop the remaining \
+                     processes, then run `etcd-lifeboat cluster-restore --resume` or \
+                     `--rollback`"
                 );
             } else {
                 gone_since = None;
@@ -334,7 +348,9 @@ impl Work<'_> {
                     .is_some_and(|begin| begin <= old.revision) =>
             {
                 bail!(
-                    "the old member may have reached revision {}, but the restored cluster would begin at {}: clients would miss changes. Run `etcd-lifeboat cluster-restore --rollback`, and restore again",
+                    "the old member may have reached revision {}, but the restored cluster \
+                     would start at revision {}, so clients would miss changes. Run \
+                     `etcd-lifeboat cluster-restore --rollback`, then restore again",
                     old.revision,
                     self.journal.revision.unwrap_or_default()
                 )
@@ -364,11 +380,13 @@ impl Work<'_> {
         ) {
             Ok(changes) => {
                 self.console.show(Shown::Concerns(&changes.concerns));
-                self.console
-                    .report(&format!("all changes are in {}", path.display()));
+                self.console.report(&format!(
+                    "wrote the full list of changes to {}",
+                    path.display()
+                ));
             }
             Err(error) => self.console.report(&format!(
-                "warning: what the restore changes is unknown: {error}"
+                "warning: cannot determine what the restore changes: {error}"
             )),
         }
         Ok(())
@@ -392,14 +410,16 @@ impl Work<'_> {
         loop {
             let last = match MemberClient::connect(&member).await {
                 Err(error) if error.is_wrong_password() => bail!(
-                    "etcd serves, but it rejects the user or the password: continue with `etcd-lifeboat cluster-restore --resume --user root`"
+                    "etcd is serving but rejected the username or password; continue with \
+                     `etcd-lifeboat cluster-restore --resume --user root`"
                 ),
                 Err(error) => error.to_string(),
                 Ok(own) => match self.is_up(&own, is_join).await {
                     Ok(None) => return Ok(()),
                     Ok(Some(problem)) => problem,
                     Err(RecoveryError::Member(error)) if error.needs_user() => bail!(
-                        "etcd serves, but it asks for a user: go on with `etcd-lifeboat cluster-restore --resume --user root`"
+                        "etcd is serving but requires authentication; continue with \
+                         `etcd-lifeboat cluster-restore --resume --user root`"
                     ),
                     Err(error) => format!("{error}"),
                 },
@@ -419,14 +439,18 @@ impl Work<'_> {
             if waits_for_others && !is_reported && started.elapsed() > REPORTS_WAITING_AFTER {
                 is_reported = true;
                 self.console.report(
-                    "waiting until more than half of the members are restored: run the command of the plan on the other nodes",
+                    "waiting for a majority of members to be restored; run the command \
+                     shown in the plan on the other nodes",
                 );
             }
             if started.elapsed() > within {
                 let etcd = self.node.etcd().ok();
                 let or_else = match self.journal.operation {
-                    Operation::Join => "--rollback` to stand this node down again",
-                    _ => "--rollback` if it cannot serve this data: then another restore can begin",
+                    Operation::Join => "--rollback` to fence this node again",
+                    _ => {
+                        "--rollback` if etcd cannot serve this data, so that you can start \
+                     another restore"
+                    }
                 };
                 return Err(not_started(etcd, within, &last, or_else));
             }
@@ -441,23 +465,24 @@ impl Work<'_> {
         if let Some(expected) = &self.journal.cluster_id
             && *expected != cluster_id
         {
-            bail!("the etcd that answers is of cluster {cluster_id}, expected {expected}");
+            bail!("the responding etcd belongs to cluster {cluster_id}, expected {expected}");
         }
         if is_join {
             return Ok(None);
         }
         let Some(revision) = own.agreed_revision().await? else {
-            return Ok(Some("it has no quorum yet".into()));
+            return Ok(Some("it does not have quorum yet".into()));
         };
         let members: Vec<_> = own.members().await?.iter().map(|peer| peer.id).collect();
         let removed = own.remove_alarms_of_others(&members).await?;
         if removed > 0 {
             self.console.report(&format!(
-                "removed {removed} alarms of members that are gone"
+                "cleared {} raised by former members",
+                counted(removed, "alarm")
             ));
         }
         self.console.report(&format!(
-            "etcd serves cluster {cluster_id} at revision {revision}"
+            "etcd is serving cluster {cluster_id} at revision {revision}"
         ));
         Ok(None)
     }
@@ -477,10 +502,10 @@ impl Work<'_> {
                 }
                 // It serves, and this client may not ask.
                 Ok(Some(401 | 403)) => {
-                    self.console.report("the API server answers");
+                    self.console.report("the API server is responding");
                     return Ok(());
                 }
-                Ok(Some(status)) => format!("/readyz answers with HTTP status {status}"),
+                Ok(Some(status)) => format!("/readyz returned HTTP {status}"),
                 Err(error) => error.to_string(),
             };
             if started.elapsed() > starts_within() {
@@ -510,7 +535,8 @@ impl Work<'_> {
         // Without systemd, somebody else starts it.
         if self.node.parts.restart_kubelet().is_ok() {
             self.console.report(
-                "the kubelet did not act, and was started again: one that has reached no API server since its start does not change static pods",
+                "restarted the kubelet because it did not react (a kubelet ignores static \
+                 pod changes until it has reached an API server)",
             );
         }
     }
@@ -533,7 +559,7 @@ impl Work<'_> {
             component,
         } = stopped;
         let ended = self.node.parts.end(started_by, command, is_killed);
-        ended.map_err(failed(format!("cannot end {}", component.name())))
+        ended.map_err(failed(format!("cannot stop {}", component.name())))
     }
 }
 
@@ -544,26 +570,26 @@ fn not_started(
     problem: &str,
     or_else: &str,
 ) -> RecoveryError {
-    let name = part.map_or("it", |part| part.component.name());
+    let name = part.map_or("the component", |part| part.component.name());
     let look = match part.map(|part| &part.started_by) {
         Some(StartedBy::Unit(unit)) => format!(
-            "Look at its log: {}",
+            "Check its logs: {}",
             ShellCommand::new("journalctl").option("-u", unit)
         ),
         _ if processes::kubelet_runs() => {
             let logs = ShellCommand::new("crictl logs $(crictl ps -a")
                 .option("--name", name)
                 .flag("-q | head -1)");
-            format!("Look at its log: {logs}")
+            format!("Check its logs: {logs}")
         }
-        _ => "No kubelet runs on this node: systemctl start kubelet".into(),
+        _ => "The kubelet is not running on this node; start it with `systemctl start kubelet`"
+            .into(),
     };
     let cause = part.and_then(etcd_log::failure_of);
-    let cause = cause.map_or_else(String::new, |cause| {
-        format!(" Its last fatal error is: {cause}.")
-    });
+    let cause = cause.map_or_else(String::new, |cause| format!(" Last fatal error: {cause}."));
     problem!(
-        "{name} does not serve after {} s: {problem}.{cause} {look}. Then run `etcd-lifeboat cluster-restore --resume`, or `{or_else}",
+        "{name} is still not serving after {} s: {problem}.{cause} {look}. Then run \
+         `etcd-lifeboat cluster-restore --resume`, or `{or_else}",
         within.as_secs()
     )
 }

@@ -299,7 +299,10 @@ pub(super) fn chosen_backup(node: &Node, text: &str, console: &dyn Console) -> R
     let latest = latest(root, can_be_of, |backup| signs::uid_in(node, backup))?;
     let latest = latest.ok_or_else(|| {
         let root = root.display();
-        problem!("{root} has no proven backup of this cluster: run `list` to see what is there")
+        problem!(
+            "no verified backup of this cluster found in {root}; run `etcd-lifeboat list` to \
+         see the available backups"
+        )
     })?;
     if latest.others.is_empty() {
         console.show(Shown::Reason(&latest.reason));

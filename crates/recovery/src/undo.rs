@@ -10,6 +10,7 @@ use super::steps::Work;
 use super::survey::{Survey, survey};
 use crate::error::{RecoveryError, Result, bail, problem};
 use backup_plan::platform::control_plane::{Component, StartedBy};
+use backup_plan::printable::counted;
 use backup_plan::restore::diagnosis::{MemberState, PeerState, older_than_backup};
 use backup_plan::restore::journal::{Journal, Operation, Step, Stopped};
 use backup_plan::restore::options::best;
@@ -29,7 +30,9 @@ pub async fn roll_back(
 ) -> Result<()> {
     let Some(journal) = node.journal.clone() else {
         bail!(
-            "nothing was begun on this node, or it has ended, so there is nothing to undo. To go back to the data from before the last restore of this node, as a new cluster: `etcd-lifeboat cluster-restore --rollback --force`"
+            "there is nothing to roll back: no operation is in progress on this node. To \
+             start a new cluster from the data this node had before its last restore, run \
+             `etcd-lifeboat cluster-restore --rollback --force`"
         );
     };
     match node.way_back(&journal) {
@@ -38,7 +41,8 @@ pub async fn roll_back(
             node.lock()?;
             move_back(&node, &journal)?;
             node.journal_file.end(&journal)?;
-            console.print("Nothing was stopped yet. Everything is as it was before.\n");
+            console
+                .print("Rolled back. Nothing had been stopped yet, so this node is unchanged.\n");
             Ok(())
         }
         WayBack::GiveUp => give_up(node, journal, console).await,
@@ -46,7 +50,9 @@ pub async fn roll_back(
             if journal.operation == Operation::Join && journal.next >= Step::StartEtcd {
                 console.confirm(
                     node.name(),
-                    "The new member of this node stops. If it has its vote already, the cluster needs it for its quorum when it has only two members.",
+                    "This node's new member will be stopped. If it is already a voting \
+                     member and the cluster has only two members, the cluster will lose \
+                     quorum.",
                 )?;
             }
             stand_down_again(&mut node, &journal, console).await
@@ -63,20 +69,34 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
     let old = old.display();
     match journal.operation {
         Operation::StandDown if !dirs.has_old() => problem!(
-            "nothing was changed: this node has no member from before, and etcd must not start with nothing. {}Let this node join the others with `etcd-lifeboat cluster-restore --join`, or restore a backup",
+            "nothing was changed: this node has no old member data, and etcd must not start \
+             empty. {}Rejoin the cluster with `etcd-lifeboat cluster-restore --join`, or \
+             restore a backup",
             finish_first(journal)
         ),
         Operation::StandDown => problem!(
-            "nothing was changed: this node has begun to join another cluster, or a member of a new one was started here, so the old one must not start again. Let this node join the others with `etcd-lifeboat cluster-restore --join`, or restore a backup, or the old member with `--from-this-disk`. It is in {old}"
+            "nothing was changed: the old member must not start again, because this node \
+             has started joining another cluster or has run a member of a new one. Rejoin \
+             the cluster with `etcd-lifeboat cluster-restore --join`, restore a backup, or \
+             restore the old member with `--from-this-disk`. Its data is in {old}"
         ),
         Operation::Join => problem!(
-            "this join cannot be undone any more: this member has its vote, and the cluster may need it for its quorum. Finish it with `etcd-lifeboat cluster-restore --continue` or `--resume`. If etcd of this node does not work, run `etcd-lifeboat cluster-restore --stand-down`, and join again"
+            "this join can no longer be rolled back: the member is now a voting member, and \
+             the cluster may need it for quorum. Finish the join with `etcd-lifeboat \
+             cluster-restore --continue` or `--resume`. If etcd on this node is unhealthy, \
+             run `etcd-lifeboat cluster-restore --stand-down`, then join again"
         ),
         Operation::Restore | Operation::RestoreFromDisk if dirs.has_old() => problem!(
-            "this {begun} cannot be undone any more: etcd was started, and clients may have seen its data. To go back to the old member, which is in {old}, as a new cluster and without the changes since: `etcd-lifeboat cluster-restore --rollback --force`. To go back to other data: `etcd-lifeboat cluster-restore --stand-down`, and restore another backup"
+            "this {begun} can no longer be rolled back: etcd was started, and clients may \
+             have seen its data. To start a new cluster from the old member in {old}, \
+             discarding all changes since the restore, run `etcd-lifeboat cluster-restore \
+             --rollback --force`. To use different data, run `etcd-lifeboat cluster-restore \
+             --stand-down`, then restore another backup"
         ),
         Operation::Restore | Operation::RestoreFromDisk => problem!(
-            "this {begun} cannot be undone any more: etcd was started, and clients may have seen its data. To go back to other data: `etcd-lifeboat cluster-restore --stand-down`, and restore another backup"
+            "this {begun} can no longer be rolled back: etcd was started, and clients may \
+             have seen its data. To use different data, run `etcd-lifeboat cluster-restore \
+             --stand-down`, then restore another backup"
         ),
     }
 }
@@ -85,7 +105,7 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
 fn finish_first(stand_down: &Journal) -> &'static str {
     match stand_down.next {
         Step::Done => "",
-        _ => "Finish the stand-down first: `etcd-lifeboat cluster-restore --resume`. ",
+        _ => "First finish fencing this node with `etcd-lifeboat cluster-restore --resume`. ",
     }
 }
 
@@ -93,12 +113,12 @@ fn finish_first(stand_down: &Journal) -> &'static str {
 fn if_restored(journal: &Journal) -> &'static str {
     match (journal.operation, journal.next, journal.is_undone) {
         (Operation::StandDown, Step::Done, false) => {
-            "let this node join that one instead: etcd-lifeboat cluster-restore --join"
+            "join this node to the restored cluster instead: etcd-lifeboat cluster-restore --join"
         }
         (Operation::StandDown, _, false) => {
-            "finish the stand-down instead: etcd-lifeboat cluster-restore --resume"
+            "finish fencing this node instead: etcd-lifeboat cluster-restore --resume"
         }
-        _ => "stand this node down instead: etcd-lifeboat cluster-restore --stand-down",
+        _ => "fence this node instead: etcd-lifeboat cluster-restore --stand-down",
     }
 }
 
@@ -115,11 +135,12 @@ async fn start_old_member(
     if let Some(other) = other {
         // The old member may have started already.
         if !is_stand_down || journal.is_undone {
-            console.report(&format!("{other}. This node is stood down"));
+            console.report(&format!("{other}; fencing this node"));
             return stand_down_again(&mut node, &journal, console).await;
         }
         bail!(
-            "{other}. Nothing was changed. {}Let this node join it: etcd-lifeboat cluster-restore --join",
+            "{other}. Nothing was changed. {}Join this node to that cluster: etcd-lifeboat \
+             cluster-restore --join",
             finish_first(&journal)
         );
     }
@@ -131,7 +152,9 @@ async fn start_old_member(
     // The others of the old cluster could be a quorum with the old member of this node, beside the restored cluster.
     if !unknown.is_empty() {
         bail!(
-            "nothing was changed: {} cannot be asked, so whether the cluster was restored there is unknown. Make sure that it was not, then name all that do not answer: {}. If it was restored there, {}",
+            "nothing was changed: cannot query {} to check whether the cluster was restored \
+             there. Make sure that it was not, then list every unresponsive member: {}. If \
+             it was restored there, {}",
             unknown.join(", "),
             ShellCommand::new("etcd-lifeboat cluster-restore --rollback")
                 .option("--without", unknown.join(",")),
@@ -141,7 +164,8 @@ async fn start_old_member(
     console.confirm(
         node.name(),
         &format!(
-            "{}The old member of this node starts again. If any node was restored meanwhile, {}.",
+            "{}This node's old member will be started again. If any node has been restored \
+             in the meantime, {}.",
             older_than_backup(&survey.facts).unwrap_or_default(),
             if_restored(&journal)
         ),
@@ -157,7 +181,7 @@ async fn start_old_member(
     }
     node.journal_file.end(&journal)?;
     log(&node, &journal, true, console);
-    console.print("Everything is as it was before. The control plane of this node starts.\n");
+    console.print("Rolled back to the previous state. This node's control plane is starting.\n");
     Ok(())
 }
 
@@ -188,13 +212,14 @@ fn move_back(node: &Node, journal: &Journal) -> Result<()> {
 async fn give_up(mut node: Node, journal: Journal, console: &dyn Console) -> Result<()> {
     check_does_not_serve(&node, &journal, console).await?;
     let mut question = String::from(
-        "The new member of this node stops, and this node is stood down. Then it can join the cluster of the others, or another restore can begin. ",
+        "This node's new member will be stopped and the node will be fenced. You can then \
+         rejoin it to the cluster or start another restore. ",
     );
     question += &lost_with(&node, &journal);
     if let Some(earlier) = &journal.from_earlier {
         let wanted = node.dirs(earlier).old_data_dir();
         question += &format!(
-            " The data that you wanted to go back to stays in {}.",
+            " The data you were rolling back to is retained in {}.",
             wanted.display()
         );
     }
@@ -221,13 +246,18 @@ async fn check_does_not_serve(node: &Node, journal: &Journal, console: &dyn Cons
     };
     match survey.facts.member {
         MemberState::Unknown { problem } => bail!(
-            "etcd answers on this node, but whether it serves the restored data is unknown: {problem}. Nothing was changed. If etcd asks for a user, finish this restore: etcd-lifeboat cluster-restore --resume --user root"
+            "etcd is running on this node, but it is unknown whether it is serving the \
+             restored data: {problem}. Nothing was changed. If etcd requires \
+             authentication, finish the restore with: etcd-lifeboat cluster-restore \
+             --resume --user root"
         ),
         MemberState::Quorum { .. }
             if cluster_id == journal.cluster_id && work.check_others().await.is_ok() =>
         {
             bail!(
-                "etcd of this node serves, with a quorum, so this restore is nearly done. Nothing was changed. Finish it: etcd-lifeboat cluster-restore --resume"
+                "etcd on this node is serving and has quorum, so the restore is almost \
+                 complete. Nothing was changed. To finish it, run: etcd-lifeboat \
+                 cluster-restore --resume"
             )
         }
         _ => Ok(()),
@@ -241,12 +271,15 @@ fn lost_with(node: &Node, journal: &Journal) -> String {
         Ok(placed) => {
             let members = placed.facts.membership.map_or(0, |all| all.members.len());
             format!(
-                "The new member has at most revision {}, and began at revision {began}; members of its cluster: {members}.",
-                placed.revision
+                "The new member started at revision {began} and has reached at most revision {}; \
+                 its cluster has {}.",
+                placed.revision,
+                counted(members, "member")
             )
         }
         Err(error) => format!(
-            "What was written since the restore is unknown, because the new member cannot be read: {error}."
+            "The new member's data is unreadable, so it is unknown what was written since the \
+             restore: {error}."
         ),
     }
 }
@@ -264,7 +297,8 @@ fn wait_again(node: &Node, earlier: &Journal, console: &dyn Console) -> Result<(
     }
     node.journal_file.write(earlier)?;
     console.print(
-        "The restored data is back, and that restore has not ended. `etcd-lifeboat cluster-restore` says what comes next.\n",
+        "The restored data is back in place, but that restore is still unfinished. Run \
+         `etcd-lifeboat cluster-restore` to see the next step.\n",
     );
     Ok(())
 }
@@ -276,7 +310,7 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     let earlier = match &node.journal {
         Some(journal) if !matches!(node.way_back(journal), WayBack::GiveUp | WayBack::Closed) => {
             bail!(
-                "nothing was changed: this {} can still be undone without --force",
+                "nothing was changed: this {} can still be rolled back without --force",
                 journal.operation.name()
             )
         }
@@ -293,7 +327,7 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     let from = node.dirs(&earlier.own_dir());
     if !is_restore || !from.has_old() {
         bail!(
-            "nothing was changed: {} has no member from before a restore. {}",
+            "nothing was changed: {} contains no member data from before a restore. {}",
             from.old_data_dir().display(),
             without_force(&node)
         );
@@ -316,7 +350,10 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     console.confirm(
         node.name(),
         &format!(
-            "The control plane of this node stops, and a new cluster with this one member begins from {}, the data from before the restore of {}. Everything that was changed since then is lost to clients; it stays on the disk.",
+            "This node's control plane will be stopped, and a new cluster with this node as \
+             its only member will start from {}, which holds the data from before the \
+             restore at {}. Clients will lose all changes made since then, although that \
+             data will be retained on disk.",
             from.old_data_dir().display(),
             earlier.started_at
         ),
@@ -342,7 +379,7 @@ fn last_restore(node: &Node) -> Result<Journal> {
     let served = ended.filter(|journal| !journal.is_undone && journal.revision.is_some());
     served
         .max_by_key(|journal| journal.started_at)
-        .ok_or_else(|| problem!("nothing was changed: this node was never restored"))
+        .ok_or_else(|| problem!("nothing was changed: this node has never been restored"))
 }
 
 /// Other members would go on with what was restored.
@@ -356,7 +393,8 @@ async fn check_alone(node: &Node) -> Result<()> {
     let others: Vec<_> = others.map(|peer| peer.name.as_str()).collect();
     if !others.is_empty() {
         bail!(
-            "nothing was changed: {} joined the restored cluster. Stand them down first, and restore a backup then",
+            "nothing was changed: {} joined the restored cluster. Fence the other nodes \
+             first, then restore a backup",
             others.join(", ")
         );
     }
@@ -372,10 +410,12 @@ async fn check_alone(node: &Node) -> Result<()> {
     match members.or(of_disk.map(|all| all.members.len())) {
         Some(1) => Ok(()),
         Some(members) => bail!(
-            "nothing was changed: the restored cluster has {members} members by now. Stand the others down first, and restore a backup then"
+            "nothing was changed: the restored cluster now has {members} members. Fence the \
+             other nodes first, then restore a backup"
         ),
         None => bail!(
-            "nothing was changed: how many members the restored cluster has is unknown, because etcd does not answer and its data cannot be read. {}",
+            "nothing was changed: cannot determine how many members the restored cluster \
+             has, because etcd is not responding and its data is unreadable. {}",
             without_force(node)
         ),
     }
@@ -386,9 +426,11 @@ fn without_force(node: &Node) -> &'static str {
     let begun = node.journal.as_ref();
     match begun.map(|journal| node.way_back(journal)) {
         Some(WayBack::GiveUp) => {
-            "Run `etcd-lifeboat cluster-restore --rollback`, which stands this node down. Then restore a backup, or the old member, if there is one, with `--from-this-disk`"
+            "Run `etcd-lifeboat cluster-restore --rollback` to fence this node. Then \
+             restore a backup, or use `--from-this-disk` to restore the old member if there \
+             is one"
         }
-        _ => "Run `etcd-lifeboat cluster-restore --stand-down`, and then restore a backup",
+        _ => "Run `etcd-lifeboat cluster-restore --stand-down`, then restore a backup",
     }
 }
 
@@ -429,8 +471,9 @@ fn other_clusters(survey: &Survey) -> (Option<String>, Vec<String>) {
     let other = endpoints.find(|endpoint| Some(endpoint.cluster_id) != own);
     let other = other.map(|endpoint| {
         format!(
-            "the cluster {:x} at {} is not the one that this node was in: it was restored",
-            endpoint.cluster_id, endpoint.url
+            "the cluster at {} has been restored: its ID {:x} differs from that of this \
+             node's cluster",
+            endpoint.url, endpoint.cluster_id
         )
     });
     let silent = survey.facts.peers.iter().filter(|peer| match peer.state {

@@ -8,18 +8,21 @@ use backup_plan::restore::journal::{Journal, Operation};
 /// What a person does while the controllers of a restored node wait.
 pub(super) fn pause_text(node: &Node, journal: &Journal) -> String {
     let mut text = format!(
-        "\netcd and the API server of {} serve. Its controller manager and scheduler are still stopped.\n",
+        "\netcd and the API server on {} are serving. The controller manager and scheduler \
+         are still stopped.\n",
         node.name()
     );
     if journal.operation != Operation::Join {
-        text += "Kubelets and controllers that run as pods act again at once.\n\nLook at the cluster now. Nodes that joined after the backup are unknown to it; they may still run pods with volumes:\n";
+        text += "Kubelets and controllers that run as pods resume immediately.\n\nInspect the \
+         cluster now. Nodes that joined after the backup are missing from it, but may still \
+         be running pods with volumes:\n";
         text += &lines(&ours::look(node.found().platform));
         text += &format!(
-            "If the data is wrong, stand this node down, and restore another backup: {}\n",
+            "If the data is wrong, fence this node and restore another backup: {}\n",
             ours::stand_down()
         );
     }
-    text += &format!("Then, on this node:\n{}", lines(&ours::go_on()));
+    text += &format!("Then run on this node:\n{}", lines(&ours::go_on()));
     text + &text_for_others(node, journal)
 }
 
@@ -34,24 +37,25 @@ fn lines(commands: &[String]) -> String {
 pub(super) fn text_for_others(node: &Node, journal: &Journal) -> String {
     let mut text = String::new();
     if journal.together.is_some() {
-        text += "On each other node of --members, when its API server answers:\n";
+        text += "On every other node in --members, once its API server responds:\n";
         text += &lines(&ours::go_on());
     }
     if journal.without.is_empty() {
         return text;
     }
     text += &format!(
-        "{}\nOn {}, one after another:\n",
+        "{}\nOn {}, one node at a time:\n",
         ours::ONE_AT_A_TIME.trim_end(),
         journal.without.join(", ")
     );
     text += &lines(&ours::join_restored());
     if let (Platform::Kubeadm, Some(lost)) = (node.found().platform, journal.without.first()) {
-        text += "If one of them is destroyed, and comes back as a new machine, it joins in another way:\n";
+        text += "If one of them was destroyed and is replaced by a new machine, join it this way \
+         instead:\n";
         for line in numbered(&kubeadm::replace(lost, node.name())) {
             text += &format!("  {line}\n");
         }
-        text += "If one of them never comes back: kubectl delete node NAME\n";
+        text += "If one of them is permanently gone: kubectl delete node NAME\n";
     }
     text
 }

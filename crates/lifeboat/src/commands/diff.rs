@@ -8,6 +8,7 @@ use crate::cli::source::SourceArgs;
 use crate::commands::objects::which::WhenArgs;
 use crate::commands::raw;
 use crate::commands::raw::select::{Keys, RawArgs, when_of};
+use backup_plan::printable::counted;
 use backup_store::past::When;
 use backup_store::repository::DEFAULT_ROOT;
 use backup_store::restore::{
@@ -20,37 +21,39 @@ use std::path::{Path, PathBuf};
 
 /// Show which keys a restore would change
 ///
-/// FROM is what is there now, and TO is what would take its place. Each is the name of a backup, or `latest`, a backup directory, a
-/// snapshot file made by any tool, a copy of the db file of a member, or the data directory of a stopped member. Of a data directory,
-/// the log is read too, because the newest changes are only there. If etcd runs, take a snapshot of it and compare that.
+/// FROM is the current data, and TO is the data that would replace it. Each can be a backup name,
+/// `latest`, the path to a backup, a snapshot file from any tool, a copy of a member's db file, or
+/// a stopped member's data directory. For a data directory, the WAL is read as well, because it
+/// holds the latest changes. If etcd is running, take a snapshot and compare that instead.
 ///
-/// A key vanishes if only FROM has it, returns if only TO has it, and differs if both have it with different values. Values are not
-/// shown. The command does not check whether the sources are intact: `verify` does.
+/// A key is reported as removed if it exists only in FROM, added if it exists only in TO, and
+/// modified if its values differ (in JSON: `vanishes`, `returns` and `differs`). Values are not
+/// shown. This command does not check the integrity of the sources; use `verify` for that.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat diff /var/lib/etcd latest
   etcd-lifeboat diff now.db snapshot.db
   etcd-lifeboat diff --output json now.db 2026-11-22_031500
-  etcd-lifeboat diff now.db latest --to 2026-11-22T03:15:00Z
+  etcd-lifeboat diff now.db latest --at 2026-11-22T03:15:00Z
 
-With --raw, FROM is a key, and its values at two points in time are compared. The second one is --to
-or --to-revision, and defaults to the newest known state:
+With --raw, FROM is a key, and its values are compared between two points in time. The second is set
+with --until or --at-revision and defaults to the newest known state:
   diff --raw /gateway/ --prefix --since 1h
 
-Exit codes: 0 compared, 1 not compared, 2 wrong usage.")]
+Exit codes: 0 success (with or without differences), 1 failure, 2 usage error.")]
 #[command(mut_arg("raw", |raw| raw.requires("first").conflicts_with("wal_dir")))]
 #[command(mut_arg("moment", |at| at.visible_alias("until")))]
 pub(crate) struct Args {
-    /// What is there now: a data directory, a backup or a snapshot file
+    /// Current data: a data directory, backup or snapshot file
     from: OsString,
-    /// What would take its place: a backup, a snapshot file, a data directory, or the URL of copies off the node
+    /// Replacement data: a backup, snapshot file, data directory or off-site backup URL
     #[arg(required_unless_present = "raw", conflicts_with = "raw")]
     to: Option<OsString>,
-    /// Directory of the log of a data directory, if it is not in it
+    /// WAL directory, if it is outside the data directory
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Output format
@@ -137,7 +140,7 @@ pub(crate) fn tables(summary: &Summary) -> String {
         [
             ["from".to_string(), for_people(&summary.from)],
             ["to".to_string(), for_people(&summary.to)],
-            ["unchanged".into(), format!("{} keys", summary.unchanged)],
+            ["unchanged".into(), counted(summary.unchanged, "key")],
         ],
     );
     let line = |kind: &str, namespace: &str, totals: Totals| {
@@ -150,11 +153,11 @@ pub(crate) fn tables(summary: &Summary) -> String {
         .map(|([kind, namespace], totals)| line(kind, namespace, *totals))
         .collect();
     if summary.others.sum() > 0 {
-        lines.push(line("(others)", "", summary.others));
+        lines.push(line("(other)", "", summary.others));
     }
-    lines.push(line("all", "", summary.totals));
+    lines.push(line("total", "", summary.totals));
     text.push('\n');
-    text += &output::table(["KIND", "NAMESPACE", "VANISH", "RETURN", "DIFFER"], lines);
+    text += &output::table(["KIND", "NAMESPACE", "REMOVED", "ADDED", "MODIFIED"], lines);
     if !summary.changes.is_empty() {
         text.push('\n');
         let rows = summary.changes.iter().map(row);
@@ -162,8 +165,9 @@ pub(crate) fn tables(summary: &Summary) -> String {
     }
     if summary.not_shown > 0 {
         text += &format!(
-            "\n{} more changes: --output json shows all. Events and leases are only counted here.\n",
-            summary.not_shown
+            "\n{} not shown; use --output json to list them all. Events and leases are \
+             counted but not listed above.\n",
+            counted(summary.not_shown, "more change")
         );
     }
     text
@@ -174,21 +178,28 @@ fn for_people(side: &Side) -> String {
     let Some(log) = &side.log else {
         return text;
     };
-    text += &format!(", {} entries of its log included", log.entries);
+    text += &format!(", including {} from its WAL", entries(log.entries));
     if log.maybe_uncommitted_entries > 0 {
         text += &format!(
-            ", the last {} of them perhaps never confirmed to a client",
+            ", of which the last {} may never have been acknowledged to a client",
             log.maybe_uncommitted_entries
         );
     }
     if let Some(reason) = &log.left_out_because {
         text += &format!(
-            "; the last {} entries are NOT included: {}",
-            log.left_out_entries,
+            "; NOT including {} at the end of the WAL: {}",
+            entries(log.left_out_entries),
             output::one_line(reason)
         );
     }
     text
+}
+
+fn entries(count: u64) -> String {
+    match count {
+        1 => "1 entry".into(),
+        count => format!("{count} entries"),
+    }
 }
 
 fn row(key: &ChangedKey) -> [String; 3] {
@@ -198,9 +209,9 @@ fn row(key: &ChangedKey) -> [String; 3] {
     };
     let revisions = format!("{} → {}", revision(&key.from), revision(&key.to));
     let change = match key.change {
-        ChangeType::Vanishes => "vanishes",
-        ChangeType::Returns => "returns",
-        ChangeType::Differs => "differs",
+        ChangeType::Vanishes => "removed",
+        ChangeType::Returns => "added",
+        ChangeType::Differs => "modified",
     };
     let kind = output::one_line(kind_of(key));
     let name = match &key.object {

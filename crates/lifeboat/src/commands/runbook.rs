@@ -13,10 +13,11 @@ use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
-/// Write what to do when etcd of this cluster is lost, to print and hang on the wall
+/// Generate a printable disaster recovery runbook for this cluster
 ///
-/// The document has the nodes of the cluster, where its backups are, and the commands for each case, with the real names in them. Write it
-/// while the cluster works, and again when a control-plane node changes: `status` reports that.
+/// The runbook lists the cluster's control-plane nodes, the backup locations and the commands for
+/// each failure scenario, with the real names filled in. Generate it while the cluster is healthy,
+/// and again whenever a control-plane node changes; `status` reports when it is out of date.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -32,9 +33,9 @@ pub(crate) struct Args {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// Text for a wiki or a repository.
+    /// Markdown for a wiki or repository.
     Markdown,
-    /// One page to print.
+    /// A self-contained HTML page for printing.
     Html,
 }
 
@@ -44,11 +45,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let (config, client) = args.cluster.config_and_client().await?;
         let reading = tokio::time::timeout(ANSWER_WITHIN, read_facts(&client)).await;
         let facts = reading
-            .context("the API server does not answer; on a control-plane node, `etcd-lifeboat cluster-restore` says what to do")?
-            .map_err(|error| anyhow!("cannot read the cluster: {}", operator::api_error_message(&error)))?;
+            .context(
+                "the API server is not responding; run `etcd-lifeboat cluster-restore` on a \
+             control-plane node for a diagnosis and next steps",
+            )?
+            .map_err(|error| {
+                anyhow!(
+                    "cannot query the cluster: {}",
+                    operator::api_error_message(&error)
+                )
+            })?;
         ensure!(
             !facts.nodes.is_empty(),
-            "no node has the role label control-plane, master or etcd, so there is nothing to write: etcd runs elsewhere"
+            "cannot generate a runbook: no node has the control-plane, master or etcd role \
+             label, so etcd runs outside this cluster"
         );
         let server = config.cluster_url.to_string();
         let text = markdown(&facts, server.trim_end_matches('/'), now);
@@ -57,10 +67,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Format::Html => html(&text),
         });
         let remembering = tokio::time::timeout(ANSWER_WITHIN, remember(&client, &facts, now));
-        let remembered = remembering.await.unwrap_or_else(|_| Err("the API server does not answer".into()));
+        let remembered = remembering
+            .await
+            .unwrap_or_else(|_| Err("the API server is not responding".into()));
         if let Err(problem) = remembered {
             output::error(&format!(
-                "the runbook is complete, but `status` cannot report when it is out of date: {problem}"
+                "the runbook was generated, but `status` will not be able to report when it \
+                 is out of date: {problem}"
             ));
         }
         Ok(exit_code::DONE)

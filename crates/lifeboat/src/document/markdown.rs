@@ -14,24 +14,36 @@ const BLANK: &str = "………………………………………………";
 /// Writes the document.
 pub(crate) fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> String {
     let mut text = format!(
-        "# When etcd of {} is lost\n\nWritten {} UTC, by etcd-lifeboat {}. Write it again when a control-plane node changes: `kubectl lifeboat runbook`\n\nWork as root on the control-plane nodes, by SSH. Before a restore, start lost machines again if you can: nothing else is as good. After a restore, start them only as its steps say. Begin with this command on each node. It changes nothing, and shows the state of the node and the next command:\n\n{}\n",
+        "# etcd disaster recovery runbook for {}\n\nGenerated {} UTC by etcd-lifeboat {}. \
+         Regenerate it with `kubectl lifeboat runbook` whenever a control-plane node \
+         changes.\n\nConnect to the control-plane nodes over SSH and work as root. Before \
+         you restore, try to bring the failed machines back up: that is always the best \
+         option. After a restore, start them only when the steps tell you to. First run \
+         this command on each node. It changes nothing, and shows the node's state and the \
+         next command to run:\n\n{}\n",
         plain(cluster),
         now.strftime("%Y-%m-%d %H:%M"),
         env!("CARGO_PKG_VERSION"),
         fenced(&[ours::COMMAND.into()], ""),
     );
     let image = facts.image.as_deref().map(one_line);
-    let image = image.as_deref().unwrap_or("IMAGE-OF-ETCD-LIFEBOAT");
+    let image = image.as_deref().unwrap_or("ETCD-LIFEBOAT-IMAGE");
     match ours::get_program(facts.platform, image) {
         Some(step) => text += &format!("{}\n\n{}\n", step.text, fenced(&step.commands, "")),
         None => {
-            text += "If `etcd-lifeboat` is not on the node, copy it there. On a machine with Linux and the same kind of processor, the plugin of kubectl is the same program: `scp $(command -v kubectl-lifeboat) root@NODE:/usr/local/bin/etcd-lifeboat`\n\n"
+            text += "If `etcd-lifeboat` is not installed on the node, copy it there. The kubectl \
+             plugin is the same binary, so you can copy it from any Linux machine with the \
+             same CPU architecture: `scp $(command -v kubectl-lifeboat) \
+             root@NODE:/usr/local/bin/etcd-lifeboat`\n\n"
         }
     }
     text += &nodes(&facts.nodes);
     text += &backups(facts);
     text += &format!(
-        "## Who has which key\n\n| | |\n|---|---|\n| SSH to the nodes, as root | {BLANK} |\n| Console of the machines, if SSH fails | {BLANK} |\n| Key of encrypted Secrets, if an external KMS has it | {BLANK} |\n| Who decides about a restore | {BLANK} |\n\n"
+        "## Access and contacts\n\n| | |\n|---|---|\n| Root SSH access to the nodes | \
+         {BLANK} |\n| Console access, if SSH fails | {BLANK} |\n| Encryption key for \
+         Secrets, if held in an external KMS | {BLANK} |\n| Who authorizes a restore | \
+         {BLANK} |\n\n"
     );
     for (number, case) in (1..).zip(cases_of(facts)) {
         text += &format!("## {number}. {}\n\n", case.title);
@@ -61,13 +73,14 @@ fn name(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
     match name.chars().all(is_plain) {
         true => name.into(),
-        false => "NAME-OF-THE-NODE".into(),
+        false => "NODE-NAME".into(),
     }
 }
 
 fn nodes(nodes: &[RunbookNode]) -> String {
     let mut text = String::from(
-        "## Control-plane nodes\n\n| node | address | kubelet | container runtime | system |\n|---|---|---|---|---|\n",
+        "## Control-plane nodes\n\n| Node | Address | Kubelet | Container runtime | OS \
+         |\n|---|---|---|---|---|\n",
     );
     for node in nodes {
         let RunbookNode {
@@ -85,20 +98,23 @@ fn nodes(nodes: &[RunbookNode]) -> String {
 
 fn backups(facts: &RunbookFacts) -> String {
     let mut text = String::from(
-        "## Backups\n\n- On each control-plane node, in `/var/lib/etcd-auto-backup`. `etcd-lifeboat list` shows them there.\n",
+        "## Backups\n\n- On each control-plane node, in `/var/lib/etcd-auto-backup`. Run \
+         `etcd-lifeboat list` on the node to see them.\n",
     );
     for volume in &facts.volumes {
         text += &format!(
-            "- On the volume {} (PVC {})\n",
+            "- On volume {} (PVC {})\n",
             plain(&volume.place),
             plain(&volume.claim)
         );
     }
     if facts.copies.is_empty() {
-        return text + &format!("- Copies outside of the cluster: {BLANK}\n\n");
+        return text + &format!("- Off-site backups: {BLANK}\n\n");
     }
     text += &format!(
-        "- Outside of the cluster, at the address below. Credentials and the private key are with: {BLANK}\n\nOn a node, with the settings of the store in the environment, such as `AWS_ACCESS_KEY_ID`, this brings back the newest copy of that node:\n\n"
+        "- Off-site, at the URL below. The credentials and the private key are held by: \
+         {BLANK}\n\nTo download a node's newest off-site backup, set the destination's \
+         environment variables (such as `AWS_ACCESS_KEY_ID`) on the node and run:\n\n"
     );
     let node = facts.nodes.first().map_or("NODE", |node| &node.name);
     let commands = facts.copies.iter().map(|place| {
@@ -106,7 +122,7 @@ fn backups(facts: &RunbookFacts) -> String {
             .arg(place)
             .literal("latest")
             .option("--node", node)
-            .flag("--key backup.key --to /var/lib/etcd-auto-backup")
+            .flag("--offsite-key backup.key --to /var/lib/etcd-auto-backup")
             .to_string()
     });
     let commands: Vec<_> = commands.collect();

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 #[non_exhaustive]
 pub enum NodeError {
     /// The journal can't be used.
-    #[error("{path} cannot be used: {problem}")]
+    #[error("cannot use {path}: {problem}")]
     Journal {
         /// The journal.
         path: PathBuf,
@@ -17,16 +17,17 @@ pub enum NodeError {
         problem: JournalError,
     },
     /// Another process works on the node.
-    #[error("another cluster-restore is at work on this node: wait until it ends")]
+    #[error("another cluster-restore is running on this node; wait for it to finish")]
     Busy,
     /// Another process worked on the node.
     #[error(
-        "another cluster-restore has changed this node meanwhile: run `etcd-lifeboat cluster-restore` to see its state now"
+        "another cluster-restore has changed this node in the meantime; run `etcd-lifeboat \
+         cluster-restore` to see its current state"
     )]
     Changed,
     /// Two files where one was expected.
     #[error(
-        "{one} and {other} both exist: compare them, and move the one that you do not need to another place"
+        "{one} and {other} both exist; compare them and move the one you do not need elsewhere"
     )]
     Both {
         /// One of them.
@@ -36,7 +37,7 @@ pub enum NodeError {
     },
     /// What should be moved is not there.
     #[error(
-        "{path} does not exist, and is not where it should be moved to: it was removed meanwhile"
+        "{path} does not exist and is not at its destination either; it was deleted in the meantime"
     )]
     Gone {
         /// Where it was expected.

@@ -63,8 +63,9 @@ impl Parts {
         is_killed: bool,
     ) -> Result<(), NodeError> {
         match (part, is_killed) {
-            (StartedBy::Manifest(_), is_killed) => processes::end(command, is_killed)
-                .map_err(NodeError::io("end a process of", Path::new("/proc"))),
+            (StartedBy::Manifest(_), is_killed) => processes::end(command, is_killed).map_err(
+                NodeError::io("signal a process listed in", Path::new("/proc")),
+            ),
             (StartedBy::Unit(unit), true) => units::kill(unit, "SIGKILL"),
             (StartedBy::Unit(unit), false) => units::kill(unit, "SIGTERM"),
         }

@@ -13,7 +13,8 @@ use std::process::Command;
 /// Where an administrator's drop-ins are.
 const DIR: &str = "/etc/systemd/system";
 const DROP_IN: &str = "etcd-lifeboat.conf";
-const STAY_STOPPED: &str = "# etcd-lifeboat cluster-restore keeps this service stopped. Run it to see what comes next. It removes this file.
+const STAY_STOPPED: &str = "# etcd-lifeboat cluster-restore created this file to keep the service stopped, and will remove it.
+# Run that command to see the next step.
 [Unit]
 AssertPathExists=/etc/systemd/system/NAME.service.d/remove-etcd-lifeboat.conf-to-start
 ";
@@ -86,7 +87,7 @@ fn service(unit: &str) -> String {
 
 fn systemctl(args: &[&str]) -> Result<String, NodeError> {
     let output = Command::new("systemctl").args(args).output();
-    let output = output.map_err(NodeError::io("start", Path::new("systemctl")))?;
+    let output = output.map_err(NodeError::io("run", Path::new("systemctl")))?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 const OTHER_ENDS_WITHIN: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// What a person can do without a new backup.
-const INSTEAD: &str = "Free some space there, or use another disk: --backup-path DIR";
+const INSTEAD: &str = "Free up space on that disk, or use another one with --backup-dir DIR";
 /// How long a backup of the largest etcd takes to read.
 const READ_WITHIN: Duration = Duration::from_secs(300);
 const LOOKING: &str = "looking for the newest backup";
@@ -66,7 +66,7 @@ pub(super) async fn live_now(
     if !is_current(&record, facts) {
         return None;
     }
-    console.report("reading what is in the newest backup");
+    console.report("reading the newest backup");
     read_live(path, record, facts).await
 }
 
@@ -150,17 +150,15 @@ pub(super) async fn back_up(
         && !is_of(record, facts)
     {
         bail!(
-            "{} is of another cluster. Nothing was changed. Use another directory for the backup of this one: --backup-path DIR",
+            "{} belongs to another cluster. Nothing was changed. Use --backup-dir DIR to \
+             back up this cluster to a different directory",
             path.display()
         );
     }
     if let Some((path, record)) = &newest
         && is_current(record, facts)
     {
-        let text = format!(
-            "the proven backup {} has all that is there now",
-            path.display()
-        );
+        let text = format!("verified backup {} is up to date", path.display());
         console.report(&text);
         return Ok(BackedUp {
             path: path.clone(),
@@ -168,11 +166,11 @@ pub(super) async fn back_up(
             is_current: true,
         });
     }
-    console.report("making a backup");
+    console.report("taking a backup");
     let error = match make(place, console).await {
         Ok((path, record)) => {
             console.report(&format!(
-                "the backup {} is proven, at revision {}",
+                "verified backup {} at revision {}",
                 path.display(),
                 record.snapshot.revision
             ));
@@ -189,7 +187,8 @@ pub(super) async fn back_up(
         && has_all_writes(place, &record, facts).await
     {
         console.report(&format!(
-            "there is no new backup: {error}. The proven backup {} is enough: since then, etcd has only deleted",
+            "cannot take a new backup: {error}. Using verified backup {} instead, because \
+             the only changes since then are deletions",
             path.display()
         ));
         return Ok(BackedUp {
@@ -199,7 +198,7 @@ pub(super) async fn back_up(
         });
     }
     Err(problem!(
-        "there is no new backup, so nothing was changed in etcd: {error}\n{INSTEAD}"
+        "cannot take a backup, so nothing was changed in etcd: {error}\n{INSTEAD}"
     ))
 }
 
@@ -254,7 +253,7 @@ async fn make(place: &Place, console: &dyn Console) -> Result<(PathBuf, Record),
 
 fn report_once(is_told: &mut bool, console: &dyn Console) {
     if !std::mem::replace(is_told, true) {
-        console.report("waiting for a backup of this node that is under way");
+        console.report("waiting for a running backup on this node to finish");
     }
 }
 
@@ -262,7 +261,7 @@ fn report_once(is_told: &mut bool, console: &dyn Console) {
 pub(super) async fn lock_now(place: &Place, disk: &Disk) -> Result<Option<Locked>> {
     let backups = place.backup_path.clone();
     let locking = move || Repository::open(&backups)?.lock();
-    match disk.run("locking the backups", locking).await? {
+    match disk.run("locking the backup directory", locking).await? {
         Err(RepositoryError::Locked { .. }) => Ok(None),
         locked => Ok(Some(locked?)),
     }
@@ -279,7 +278,7 @@ pub(super) async fn hold_up_backups(
     loop {
         let backups = place.backup_path.clone();
         let locking = move || Repository::open(&backups).ok().map(|all| all.lock());
-        let locked = match disk.run("locking the backups", locking).await {
+        let locked = match disk.run("locking the backup directory", locking).await {
             Ok(Some(locked)) => locked,
             Ok(None) => return Ok(None),
             // No backup runs on a disk that hangs. Who reads from it tells that it does.

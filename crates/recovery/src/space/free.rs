@@ -73,7 +73,7 @@ pub async fn free(place: &Place, options: Options, console: &dyn Console) -> Res
             if retries > MAX_RETRIES || !is_interrupted_by_restart(place, &error).await {
                 return Err(error);
             }
-            console.report("a member restarted during this step; the step will be repeated");
+            console.report("a member restarted during this step; retrying the step");
         }
         run.is_begun = true;
         facts = run.look_when_well().await?;
@@ -152,7 +152,8 @@ impl Run<'_> {
         let disks = match others.is_empty() {
             true => String::new(),
             false => format!(
-                "\nNot all disks are visible here. Check their free space with df: {}.",
+                "\nThe free space on some members' disks cannot be checked from here. Check \
+                 it with df: {}.",
                 others.join(", ")
             ),
         };
@@ -161,14 +162,17 @@ impl Run<'_> {
         let is_defragmented = |step: &Step| matches!(step, Step::Defragment { .. });
         let clients = match all.iter().any(is_defragmented) {
             true => {
-                " Clients that use only the member that does not answer wait, and lose leases that are shorter."
+                " A member does not respond while it is being defragmented: clients that \
+                 use only that member will block, and will lose any leases shorter than the \
+                 pause."
             }
             false => "",
         };
         for caveat in caveats(facts, all) {
             self.console.print(&format!("{caveat}.\n"));
         }
-        let what = format!("This changes the running etcd, by the steps above.{clients}{disks}");
+        let what =
+            format!("The steps above will be applied to the running etcd cluster.{clients}{disks}");
         self.console.confirm(&here, &what)?;
         Ok(())
     }
@@ -183,9 +187,13 @@ impl Run<'_> {
         match step {
             Step::BackUp => {
                 let made = back_up(self.place, &self.disk, facts, self.console).await;
-                let made = made.map_err(|error| problem!(
-                    "{error}\nTo go on without one: --without-backup. The objects stay, but their old versions are in no backup then"
-                ))?;
+                let made = made.map_err(|error| {
+                    problem!(
+                        "{error}\nTo continue without a backup, use --without-backup. Current \
+                     objects are not affected, but their previous versions will not be \
+                     backed up"
+                    )
+                })?;
                 // Since an older one, etcd has taken only deletions, and the backup has what they removed.
                 let reached = made.record.snapshot.reached_revision();
                 self.revision = match made.is_current {
@@ -207,7 +215,8 @@ impl Run<'_> {
                 self.compact(facts).await
             }
             Step::MoveLeader { from, to, member } => {
-                self.console.report(&format!("{member} becomes the leader"));
+                self.console
+                    .report(&format!("transferring leadership to {member}"));
                 self.move_leader(facts, from, to).await
             }
             Step::Defragment {
@@ -221,7 +230,7 @@ impl Run<'_> {
                     own.clear_no_space(member).await?;
                 }
                 self.done.is_alarm_cleared = true;
-                self.console.report("the alarm is cleared");
+                self.console.report("cleared the NOSPACE alarm");
                 Ok(())
             }
             Step::TryWrite => Ok(()),
@@ -248,13 +257,14 @@ impl Run<'_> {
         let mut serving = facts.serving();
         let found = serving.find(|(member, _)| member.id == id);
         let (_, serving) =
-            found.ok_or_else(|| problem!("{} does not answer any more", facts.name_of(id)))?;
+            found.ok_or_else(|| problem!("{} is no longer responding", facts.name_of(id)))?;
         Ok(self.place.connection_to(&serving.endpoint))
     }
 
     async fn compact(&mut self, facts: &Facts) -> Result<()> {
         let revision = self.revision.or(facts.revision);
-        let revision = revision.ok_or_else(|| problem!("the revision of etcd is unknown"))?;
+        let revision =
+            revision.ok_or_else(|| problem!("cannot determine the current etcd revision"))?;
         // The newest change stays. If it is a deletion, a client that goes on with its watch there would never get it (etcd-io/etcd#17780). But one that has
         // deleted many keys at once can be all that frees space.
         let own = self.member(facts, None).await?;
@@ -268,7 +278,7 @@ impl Run<'_> {
         // Each member removes the old versions on its own. A defragmentation before that would free nothing.
         for (member, _) in facts.serving() {
             let client = self.member(facts, Some(member.id)).await?;
-            let what = format!("the compaction on {}", facts.name_of(member.id));
+            let what = format!("compaction failed on {}", facts.name_of(member.id));
             client.compact(revision).await.map_err(failed(what))?;
         }
         self.done.is_compacted = true;
@@ -286,11 +296,12 @@ impl Run<'_> {
         let read = read.unwrap_or_else(|hangs| Some(Newest::Unknown(hangs.to_string())));
         if let Some(Newest::Unknown(problem)) = read {
             let place = match self.options.without_backup {
-                true => "in no backup",
-                false => "only in the backup",
+                true => "are not in any backup",
+                false => "exist only in the backup",
             };
             self.console.report(&format!(
-                "the newest changes are not in the change log of this node yet, and {place}: {problem}"
+                "the latest changes have not reached this node's change log yet and \
+                 {place}: {problem}"
             ));
         }
     }
@@ -315,7 +326,7 @@ impl Run<'_> {
             return Ok(());
         }
         self.console.report(&format!(
-            "defragmenting {name}, for up to {} s",
+            "defragmenting {name} (may take up to {} s)",
             pause.longest_s
         ));
         let Shrunk {
@@ -325,7 +336,7 @@ impl Run<'_> {
         } = shrink(&client, name).await?;
         self.done.defragmented.insert(id);
         self.console.report(&format!(
-            "{name} has {}, and had {}. This took {:.1} s",
+            "defragmented {name}: database size is {} (was {}), took {:.1} s",
             size(after_bytes),
             size(before_bytes),
             took.as_secs_f32()
@@ -351,12 +362,16 @@ impl Run<'_> {
             }
             if since.elapsed() >= READ_WITHIN {
                 bail!(
-                    "a program still reads a snapshot of {name}, so it was not defragmented. End this program, such as `etcdctl snapshot save` or another backup tool, and run this command again"
+                    "cannot defragment {name}: a client is still reading a snapshot from \
+                     it. Stop that client (for example `etcdctl snapshot save` or another \
+                     backup tool) and run this command again"
                 );
             }
             if !std::mem::replace(&mut has_waited, true) {
                 self.console.report(&format!(
-                    "waiting until no program reads a snapshot of {name}, such as `etcdctl snapshot save`: a defragmentation would wait for it, and {name} would not answer meanwhile"
+                    "waiting for a client (such as `etcdctl snapshot save`) to finish \
+                     reading a snapshot from {name}; defragmenting now would leave {name} \
+                     unresponsive until it finishes"
                 ));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -367,7 +382,7 @@ impl Run<'_> {
         self.moves += 1;
         if self.moves > MAX_MOVES {
             bail!(
-                "the leadership always comes back to {}. Look at the disks and the network of the other members",
+                "leadership keeps returning to {}; check the disks and network of the other members",
                 facts.name_of(from)
             );
         }
@@ -386,7 +401,8 @@ impl Run<'_> {
             return Ok(());
         }
         self.console.report(&format!(
-            "etcd takes writes again. Looking for the alarm for {} s more, which you can stop with Ctrl-C",
+            "etcd is accepting writes again; watching for new alarms for {} s (press Ctrl-C \
+             to stop)",
             self.options.watch_for.as_secs()
         ));
         let end = Instant::now() + self.options.watch_for;
@@ -420,13 +436,14 @@ async fn check_alarms(own: &MemberClient, facts: &Facts) -> Result<()> {
         AlarmKind::NoSpace if is_elsewhere => Refusal::AlarmElsewhere { member },
         AlarmKind::NoSpace => return Err(is_back()),
         AlarmKind::Corrupt => Refusal::Corrupt { member },
-        AlarmKind::Other(kind) => bail!("member {member} has the alarm {kind}"),
+        AlarmKind::Other(kind) => bail!("member {member} has raised an alarm of type {kind}"),
     };
     Err(RecoveryError::Refused(vec![refusal]))
 }
 
 fn is_back() -> RecoveryError {
     problem!(
-        "etcd is full again: a program writes very much. See which one with `etcd-lifeboat top`, stop it, and run this command again"
+        "etcd is full again because a client is writing heavily. Identify it with \
+         `etcd-lifeboat top`, stop it, and run this command again"
     )
 }

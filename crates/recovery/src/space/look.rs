@@ -70,7 +70,7 @@ async fn look_once(place: &Place) -> Result<Facts> {
         place.platform == Platform::OpenShift && !defragmentation_is_off(&own).await;
     if peers.len() > MAX_MEMBERS {
         bail!(
-            "{} says that the cluster has {} members, which cannot be: is this the endpoint of etcd?",
+            "{} reports an implausible number of members ({}); is this an etcd endpoint?",
             own.endpoint(),
             peers.len()
         );
@@ -149,7 +149,7 @@ async fn state(
     };
     // One that has never started has told nothing.
     let mut away = Away {
-        problem: "it has not told the others where clients reach it".into(),
+        problem: "it has not advertised any client URLs".into(),
         absence: Absence::Down,
     };
     for endpoint in endpoints {
@@ -185,7 +185,7 @@ fn loopback_only(peer: &Peer, local: &Metrics, problem: String) -> Away {
         }
     } else if local.connected_peers.contains(&peer.id) {
         Away {
-            problem: "it accepts clients only on its own node".into(),
+            problem: "it only accepts client connections from its own node".into(),
             absence: Absence::LoopbackOnly,
         }
     } else {
@@ -250,7 +250,7 @@ async fn serving(
     };
     if status.member_id != peer.id {
         return Err(Away {
-            problem: format!("another member answers at {endpoint}"),
+            problem: format!("a different member is responding at {endpoint}"),
             absence: Absence::Elsewhere,
         });
     }
@@ -258,7 +258,8 @@ async fn serving(
     let reads = || client.agreed_revision();
     if has_quorum && !status.learner && reads().await?.is_none() {
         return Err(
-            "it answers no reads. Another defragmentation may be under way, or its disk may hang"
+            "it is not serving reads; another defragmentation may be in progress, or its \
+             disk may be hung"
                 .into(),
         );
     }

@@ -67,7 +67,9 @@ pub(super) async fn look_when_ready(
         };
         if !is_told && since.elapsed() >= TELL_AFTER {
             is_told = true;
-            console.report(&format!("waiting, because this can pass: {awaited}"));
+            console.report(&format!(
+                "waiting for a temporary condition to clear: {awaited}"
+            ));
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

@@ -19,12 +19,19 @@ pub struct Shrunk {
 pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> {
     let before = member.status().await?;
     let since = Instant::now();
-    member.defragment().await.map_err(|error| match error.is_full_disk() {
-        true => problem!(
-            "the disk of {name} is full, so its defragmentation has failed: {error}. Free some space there, restart this member, and try again"
-        ),
-        false => failed(format!("the defragmentation of {name} has not ended. See with `etcd-lifeboat space` where etcd is, and try again"))(error),
-    })?;
+    member
+        .defragment()
+        .await
+        .map_err(|error| match error.is_full_disk() {
+            true => problem!(
+                "cannot defragment {name} because its disk is full: {error}. Free up space on \
+             that disk, restart the member, and try again"
+            ),
+            false => failed(format!(
+                "defragmentation of {name} did not complete (check its state with `etcd-lifeboat \
+         space`, then try again)"
+            ))(error),
+        })?;
     let took = since.elapsed();
     let after = member.status().await?;
     Ok(Shrunk {
@@ -37,7 +44,7 @@ pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> 
 /// Makes another member the leader, and waits until one is elected.
 pub(super) async fn move_leader(leader: &MemberClient, from: u64, to: u64) -> Result<()> {
     let moved = leader.move_leader(to).await;
-    moved.map_err(failed("the leadership did not move. Try again"))?;
+    moved.map_err(failed("cannot transfer leadership (try again)"))?;
     let deadline = Instant::now() + ELECTED_WITHIN;
     while Instant::now() < deadline {
         let status = leader.status().await?;
@@ -47,7 +54,7 @@ pub(super) async fn move_leader(leader: &MemberClient, from: u64, to: u64) -> Re
         tokio::time::sleep(LOOK_EVERY).await;
     }
     bail!(
-        "the leadership did not move within {} s. Try again",
+        "the leadership transfer did not complete within {} s; try again",
         ELECTED_WITHIN.as_secs()
     )
 }

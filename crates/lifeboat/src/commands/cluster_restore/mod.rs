@@ -22,90 +22,97 @@ use serde::Serialize;
 use std::path::PathBuf;
 use terminal::{Terminal, options_table};
 
-/// Restore the control plane of this node after a disaster, or let it join again
+/// Restore this node's control plane after a disaster, or rejoin the cluster
 ///
-/// Without arguments, the command changes nothing: it shows the state of this node and the next command. Run it as root on
-/// a control-plane node. It needs no API server and no quorum. On OpenShift, k3s, RKE2 and kOps it changes nothing, and prints the commands of the
-/// platform's own tools.
+/// With no arguments, this command changes nothing: it shows the state of this node and the next
+/// command to run. Run it as root on a control-plane node. It needs neither an API server nor
+/// quorum. On OpenShift, k3s, RKE2 and kOps, it only prints the commands for the platform's own
+/// restore tools.
 ///
-/// Without --members, a restore happens on one node only: stand down all other control-plane nodes first, and let them join afterwards.
+/// Unless you use --members, restore on one node only: fence all other control-plane nodes first
+/// (--stand-down), and rejoin them afterward (--join).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat cluster-restore
   etcd-lifeboat cluster-restore --stand-down
-  etcd-lifeboat cluster-restore --newest --without node2,node3 --plan
+  etcd-lifeboat cluster-restore --newest --without node2,node3 --dry-run
   etcd-lifeboat cluster-restore --newest --without node2,node3
   etcd-lifeboat cluster-restore latest --without node2,node3
-  etcd-lifeboat cluster-restore latest --to 2026-11-22T03:15:00Z --without node2,node3
-  etcd-lifeboat cluster-restore --from-this-disk --without node2,node3 --plan
+  etcd-lifeboat cluster-restore latest --at 2026-11-22T03:15:00Z --without node2,node3
+  etcd-lifeboat cluster-restore --from-this-disk --without node2,node3 --dry-run
   etcd-lifeboat cluster-restore --continue
   etcd-lifeboat cluster-restore --join
 
-Exit codes: 0 done, or nothing has to be done; 1 not done, or something has to be done; 2 wrong usage.")]
+Exit codes: 0 success or no action needed, 1 failure or action needed, 2 usage error.")]
 pub(crate) struct Args {
-    /// Restore this backup: its name, `latest`, its directory, or the URL of copies off the node, such as s3://BUCKET/PREFIX#NODE
+    /// Backup to restore: a backup name, `latest`, a path, or the URL of an off-site backup, such
+    /// as s3://BUCKET/PREFIX#NODE
     #[arg(value_name = "BACKUP", group = "action")]
     backup: Option<String>,
-    /// Restore the newest recoverable state: the best of this node's database, WAL, backups and change log
+    /// Restore the newest state that can be recovered from this node's database, WAL, backups and
+    /// change log
     #[arg(long, group = "action")]
     newest: bool,
-    /// Restore this node's own database, with as much of its WAL as can be read
+    /// Restore from this node's own database and as much of its WAL as is readable
     #[arg(long, group = "action")]
     from_this_disk: bool,
-    /// Stop the control plane of this node, and move its member aside
+    /// Fence this node: stop its control plane and move its etcd data aside
     #[arg(long, group = "action")]
     stand_down: bool,
-    /// Join a cluster that has a quorum, with an empty member
+    /// Join this node as an empty member to a cluster that has quorum
     #[arg(long, group = "action")]
     join: bool,
-    /// Start the controller manager and the scheduler, after you have looked at the restored cluster
+    /// Start the controller manager and scheduler once you have inspected the restored cluster
     #[arg(long, group = "action")]
     r#continue: bool,
-    /// Go on with what did not end
+    /// Resume an interrupted operation
     #[arg(long, group = "action")]
     resume: bool,
-    /// Undo what was begun. If etcd was started, but does not serve, this node is stood down
+    /// Roll back an unfinished operation. If etcd was started but is not serving, this node is
+    /// fenced
     #[arg(long, group = "action")]
     rollback: bool,
-    /// With --rollback, also when clients have seen the restored data: the old member begins a new cluster, without the changes since
+    /// With --rollback, roll back even if clients have seen the restored data. This starts a new
+    /// cluster from the old member and discards all changes since the restore
     #[arg(long)]
     force: bool,
-    /// The other members of the old cluster, with commas between them: you say that each is destroyed, or stood down. With --rollback: those that do
-    /// not answer, and were not restored
+    /// Comma-separated names of the old cluster's other members, confirming that each is destroyed
+    /// or fenced. With --rollback: the unresponsive members that you know were not restored
     #[arg(long, value_name = "NAME[,…]", value_delimiter = ',')]
     without: Vec<String>,
-    /// All members of the restored cluster, as in etcd's --initial-cluster. Restore each one on its own node, from the same backup. Only for
-    /// databases of many GiB
+    /// All members of the restored cluster, in the format of etcd's --initial-cluster. Restore each
+    /// on its own node from the same backup. Intended only for databases of many GiB
     #[arg(long, value_name = "NAME=URL[,…]")]
     members: Option<String>,
-    /// The id that the first node printed. Needed with --members on every other node
+    /// Restore ID printed by the first node; required with --members on all other nodes
     #[arg(long, value_name = "ID", requires = "bump_to_revision")]
     restore_id: Option<String>,
-    /// With --restore-id: the revision at which the cluster begins, as the first node printed it
+    /// With --restore-id, the cluster's starting revision as printed by the first node
     #[arg(long, value_name = "REVISION", requires = "restore_id", value_parser = clap::value_parser!(i64).range(1..))]
     bump_to_revision: Option<i64>,
-    /// Only show what a restore would do, after all checks
+    /// Run all checks and show the restore plan without changing anything
     #[arg(long = "dry-run", alias = "plan")]
     plan: bool,
-    /// Do not compare the SHA-256 at the end of BACKUP; needed for the database file of a stopped member
+    /// Skip the SHA-256 integrity check of BACKUP; required for a stopped member's database file
     #[arg(long)]
     skip_hash_check: bool,
     /// Restore data that has a CORRUPT alarm, and clear the alarm
     #[arg(long)]
     allow_corrupt_alarm: bool,
-    /// A member to join, such as <https://10.0.0.1:2379> [default: one with a quorum that is known here]
+    /// Client URL of a member of the cluster to join, such as <https://10.0.0.1:2379> [default: a
+    /// known member that has quorum]
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
     #[command(flatten)]
     user: UserArgs,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// Output format, without another action
+    /// Output format of the diagnosis; cannot be combined with an action
     #[arg(
         short,
         long,
@@ -149,28 +156,28 @@ impl Args {
     fn misplaced_flag(&self) -> Option<&'static str> {
         let is_restore = self.is_restore();
         if !self.without.is_empty() && !is_restore && (!self.rollback || self.force) {
-            return Some("--without needs a BACKUP, --newest, --from-this-disk or --rollback");
+            return Some("--without requires a BACKUP, --newest, --from-this-disk or --rollback");
         }
         if self.plan && !is_restore {
-            return Some("--plan needs a BACKUP, --newest or --from-this-disk");
+            return Some("--dry-run requires a BACKUP, --newest or --from-this-disk");
         }
         if self.allow_corrupt_alarm && !is_restore {
-            return Some("--allow-corrupt-alarm needs a BACKUP, --newest or --from-this-disk");
+            return Some("--allow-corrupt-alarm requires a BACKUP, --newest or --from-this-disk");
         }
         if self.skip_hash_check && self.backup.is_none() {
-            return Some("--skip-hash-check needs a BACKUP");
+            return Some("--skip-hash-check requires a BACKUP");
         }
         if self.members.is_some() && self.backup.is_none() {
-            return Some("--members needs a BACKUP");
+            return Some("--members requires a BACKUP");
         }
         if self.restore_id.is_some() && self.members.is_none() {
-            return Some("--restore-id needs --members");
+            return Some("--restore-id requires --members");
         }
         if self.force && !self.rollback {
-            return Some("--force needs --rollback");
+            return Some("--force requires --rollback");
         }
         if self.endpoint.is_some() && !(self.join || self.resume) {
-            return Some("--endpoint needs --join or --resume");
+            return Some("--endpoint requires --join or --resume");
         }
         None
     }
@@ -210,7 +217,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let moment = match args.moment.moment() {
         Ok(None) => None,
         Ok(Some(_)) if args.backup.is_none() => {
-            output::error("--to and --to-revision need a BACKUP, such as latest");
+            output::error("--at and --at-revision require a BACKUP, such as latest");
             return Ok(exit_code::USAGE);
         }
         Ok(moment) => moment,
@@ -298,24 +305,24 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
         MemberState::Quorum {
             revision, learner, ..
         } => {
-            let learner = if *learner { ", as a learner" } else { "" };
-            format!("answers, with a quorum, at revision {revision}{learner}")
+            let learner = if *learner { " (learner)" } else { "" };
+            format!("is running with quorum at revision {revision}{learner}")
         }
         MemberState::NoQuorum { revision } => {
-            format!("answers, without a quorum, at revision {revision}")
+            format!("is running without quorum at revision {revision}")
         }
         MemberState::Unknown { problem } => {
             format!(
-                "answers, its quorum is unknown: {}",
+                "is running, but its quorum status is unknown: {}",
                 output::one_line(problem)
             )
         }
         MemberState::Silent { problem } => {
-            format!("does not answer: {}", output::one_line(problem))
+            format!("is not responding: {}", output::one_line(problem))
         }
     };
     let disk = match &facts.disk {
-        DiskState::Missing => "no member".into(),
+        DiskState::Missing => "no member data".into(),
         DiskState::InUse => "in use by etcd".into(),
         DiskState::Readable {
             revision,
@@ -325,18 +332,19 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
             last_index,
             ..
         } => {
-            let learner = if *learner { ", a learner" } else { "" };
+            let learner = if *learner { " (learner)" } else { "" };
             format!(
-                "a member with up to revision {revision}{learner}; {unapplied_entries} entries are only in its log, which ends at term {last_term}, index {last_index}"
+                "member data up to revision {revision}{learner}; the WAL ends at term \
+                 {last_term}, index {last_index}; unapplied entries: {unapplied_entries}"
             )
         }
-        DiskState::Damaged { problem } => format!("cannot be read: {}", output::one_line(problem)),
+        DiskState::Damaged { problem } => format!("unreadable: {}", output::one_line(problem)),
     };
     let backup = facts.backup.as_ref().map_or_else(
         || format!("none in {}", node.backup_path.display()),
         |backup| {
             format!(
-                "{}, revision {}, complete at {}",
+                "{}, revision {}, completed at {}",
                 backup.name,
                 backup.revision,
                 format_args!("{:.0}", backup.finished_at)
@@ -352,13 +360,13 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
         ["latest backup".into(), backup],
     ];
     if let Some(error) = &facts.etcd_error {
-        rows.insert(1, ["its last fatal error".into(), error.clone()]);
+        rows.insert(1, ["last fatal error".into(), error.clone()]);
     }
     for peer in &facts.peers {
         let text = format!("{} ({})", peer.state.text(), peer.urls.join(", "));
         rows.push([format!("member {}", peer.name), output::one_line(&text)]);
     }
-    let mut text = output::table(["FOUND", ""], rows) + "\n" + &options_table(&facts.options);
+    let mut text = output::table(["DIAGNOSIS", ""], rows) + "\n" + &options_table(&facts.options);
     text += &format!("{}\n", output::one_line(&advice.text));
     if !advice.next.is_empty() {
         text += "\nNext:\n";

@@ -69,7 +69,7 @@ fn attachments(all: &[VolumeAttachment]) -> String {
     let rows = all.iter().take(MAX_ATTACHMENTS).map(|one| {
         [
             one_line(&one.node),
-            one_line(one.volume.as_deref().unwrap_or("in the pod")),
+            one_line(one.volume.as_deref().unwrap_or("(inline volume)")),
             one_line(&one.name),
         ]
     });
@@ -78,7 +78,10 @@ fn attachments(all: &[VolumeAttachment]) -> String {
         more => format!("and {more} more\n"),
     };
     format!(
-        "\nThe cluster believes that these volumes are attached to nodes that are lost, or stood down:\n{}{more}If such a node is destroyed for ever, no other node gets its volumes until you delete it: kubectl delete node NODE. If an attachment is still there 10 minutes later: kubectl delete volumeattachment ATTACHMENT\n",
+        "\nThese volumes are still recorded as attached to lost or fenced \
+         nodes:\n{}{more}If one of these nodes is permanently gone, its volumes cannot be \
+         attached elsewhere until you run `kubectl delete node NODE`. If an attachment \
+         still exists 10 minutes later, run `kubectl delete volumeattachment ATTACHMENT`.\n",
         table(["NODE", "VOLUME", "ATTACHMENT"], rows)
     )
 }

@@ -37,87 +37,92 @@ use std::time::Instant;
 const DEFAULT_NAME: &str = "default";
 const DEFAULT_URL: &str = "http://localhost:2380";
 
-/// Make a data directory that etcd starts from, out of a backup or any snapshot
+/// Restore a backup or snapshot to a new etcd data directory
 ///
-/// The flags are those of `etcdutl snapshot restore`. SNAPSHOT is the name of a backup, or `latest`, or a backup directory, or a
-/// snapshot file made by any tool, or, with --skip-hash-check, the db file of a stopped member. etcd is not needed.
+/// This command accepts the same flags as `etcdutl snapshot restore` and does not require etcd.
+/// SNAPSHOT can be a backup name, `latest`, the path to a backup, a snapshot file from any tool or,
+/// with --skip-hash-check, a stopped member's db file.
 ///
-/// A single member gets a random token, so that it never meets members of the old cluster. To restore several members, run the command
-/// on the first node, and then on the others with the flags that it prints: they must all restore the same snapshot.
+/// A single member gets a random cluster token so that it cannot connect to members of the old
+/// cluster. To restore several members, run the command on the first node, then on the others with
+/// the flags it prints. All members must be restored from the same snapshot.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat restore latest --data-dir /var/lib/etcd
   etcd-lifeboat restore snapshot.db --data-dir /var/lib/etcd --bump-revision auto
-  etcd-lifeboat restore 2026-11-22_031500 --data-dir /var/lib/etcd --plan
+  etcd-lifeboat restore 2026-11-22_031500 --data-dir /var/lib/etcd --dry-run
   etcd-lifeboat restore snapshot.db --data-dir /var/lib/etcd --name m1 \\
       --initial-cluster m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380,m3=https://10.0.0.3:2380 \\
       --initial-advertise-peer-urls https://10.0.0.1:2380
   etcd-lifeboat restore latest --to-snapshot . --bump-revision auto
-  etcd-lifeboat restore latest --to 2026-11-22T03:15:00Z \\
+  etcd-lifeboat restore latest --at 2026-11-22T03:15:00Z \\
       --data-dir /var/lib/etcd --bump-revision auto
-  etcd-lifeboat restore latest --to-revision 12345 --to-snapshot before.db
+  etcd-lifeboat restore latest --at-revision 12345 --to-snapshot before.db
 
-Exit codes: 0 restored, 1 not restored, 2 wrong usage.")]
+Exit codes: 0 success, 1 failure, 2 usage error.")]
 pub(crate) struct Args {
-    /// Name of a backup, `latest`, backup directory, snapshot file, or the URL of copies off the node
+    /// Backup name, `latest`, path to a backup, snapshot file or off-site backup URL
     #[arg(required_unless_present = "newest")]
     snapshot: Option<OsString>,
-    /// Restore the newest recoverable state: the best of the backups, the change log and the database in --replaces
+    /// Restore the newest state that can be recovered from the backups, the change log and the
+    /// database in --replaces
     #[arg(long, conflicts_with_all = ["snapshot", "moment", "to_revision", "restore_id"])]
     newest: bool,
-    /// Data directory to make; it must not exist, or be empty [default: NAME.etcd]
+    /// Data directory to create; must be empty or not exist [default: NAME.etcd]
     #[arg(long, value_name = "DIR", conflicts_with = "to_snapshot")]
     data_dir: Option<PathBuf>,
-    /// Directory for the log, if it is not in the data directory; it must not exist
+    /// WAL directory to create, if outside the data directory; must not exist
     #[arg(long, value_name = "DIR", conflicts_with = "to_snapshot")]
     wal_dir: Option<PathBuf>,
-    /// Name of the member
+    /// Member name
     #[arg(long, default_value = DEFAULT_NAME)]
     name: String,
-    /// All members of the new cluster, as NAME=URL with commas between them
+    /// All members of the new cluster, as comma-separated NAME=URL pairs
     #[arg(long, value_name = "MEMBERS", default_value_t = format!("{DEFAULT_NAME}={DEFAULT_URL}"))]
     initial_cluster: String,
-    /// Token of the new cluster; members that were restored from different snapshots with the same token serve different data
+    /// Token for the new cluster; members restored from different snapshots with the same token
+    /// will serve inconsistent data
     #[arg(long, value_name = "TOKEN", conflicts_with = "restore_id")]
     initial_cluster_token: Option<String>,
-    /// URLs of this member for the other members, with commas between them
+    /// Comma-separated peer URLs that this member advertises to the rest of the cluster
     #[arg(long, value_name = "URLS", default_value = DEFAULT_URL)]
     initial_advertise_peer_urls: String,
-    /// Do not compare the SHA-256 at the end of the snapshot; needed for the db file of a stopped member
+    /// Skip the snapshot's SHA-256 integrity check; required for a stopped member's db file
     #[arg(long)]
     skip_hash_check: bool,
     #[command(flatten)]
     bump: BumpArgs,
-    /// Old data directory of this member, of a stopped etcd: `auto` also begins above what it has
+    /// This member's old data directory (etcd must be stopped); `--bump-revision auto` also bumps
+    /// past its revision
     #[arg(long, value_name = "DIR")]
     replaces: Option<PathBuf>,
-    /// Directory of the log of the old data directory, if it is not in it
+    /// WAL directory of the old member, if it is outside the old data directory
     #[arg(long, value_name = "DIR", requires = "replaces")]
     replaced_wal_dir: Option<PathBuf>,
-    /// The restore of several members that this one belongs to, as the first node printed it
+    /// ID of the multi-member restore that this member is part of, as printed by the first node
     #[arg(long, value_name = "ID")]
     restore_id: Option<String>,
-    /// Version of the etcd that will start, such as 3.6 [default: that of the snapshot]
+    /// etcd version that will run the restored data, such as 3.6 [default: the snapshot's version]
     #[arg(long, value_name = "VERSION")]
     etcd_version: Option<String>,
-    /// Restore data that differed from that of other members
+    /// Restore data that has a CORRUPT alarm (it was inconsistent with other members)
     #[arg(long)]
     allow_corrupt_alarm: bool,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// Only show what would be restored
+    /// Show what would be restored without changing anything
     #[arg(long = "dry-run", alias = "plan", conflicts_with = "to_snapshot")]
     plan: bool,
-    /// Write a snapshot that begins at the new revision, or of the given moment, for the restore of another tool, such as k3s and RKE2; in a
-    /// directory, its name has the revision
+    /// Write a snapshot file with the revision bump or point in time applied, for another tool such
+    /// as k3s or RKE2 to restore. If this is a directory, the file name includes the revision
     #[arg(long, value_name = "FILE|DIR")]
     to_snapshot: Option<PathBuf>,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
-    /// Ignored: etcdutl has it
+    /// Ignored; accepted for compatibility with etcdutl
     #[arg(long, value_name = "BYTES", hide = true)]
     initial_memory_map_size: Option<u64>,
     #[command(flatten)]
@@ -196,7 +201,10 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
         bar.print(&format!("warning: {warning}"));
     }
     if let Identity::Token(_) = settings.identity {
-        bar.print("warning: members with this token that were restored from another snapshot would form a cluster that serves different data");
+        bar.print(
+            "warning: if members are restored from different snapshots with this token, they \
+         will form one cluster but serve inconsistent data",
+        );
     }
     if let Some(warning) = second_cluster(&args.backup_path, &plan) {
         bar.print(&output::one_line(&warning));
@@ -268,7 +276,9 @@ fn second_cluster(backup_path: &Path, plan: &Plan) -> Option<String> {
     let peers = runtime.block_on(recovery::peers_with_quorum(&node.ok()?, members));
     (!peers.is_empty()).then(|| {
         format!(
-            "warning: the other members of this machine's cluster still have a quorum ({}). Starting etcd from the restored data creates a second cluster. To replace only this member, run `etcd-lifeboat cluster-restore --join` instead",
+            "warning: the other members of this machine's cluster still have quorum ({}). \
+             Starting etcd from the restored data would create a second cluster. To replace \
+             only this member, run `etcd-lifeboat cluster-restore --join` instead",
             peers.join(", ")
         )
     })
@@ -281,7 +291,7 @@ fn name_one_before(error: RestoreError, root: &Path, backup: &Path) -> anyhow::E
         RestoreError::Damaged { .. } | RestoreError::DamagedBackup { .. }
     );
     match one_before(root, backup).filter(|_| is_damage) {
-        Some(before) => anyhow::anyhow!("{error}. The one before it is {before}"),
+        Some(before) => anyhow::anyhow!("{error}. The previous backup is {before}"),
         None => error.into(),
     }
 }
@@ -303,17 +313,16 @@ fn log(backup_path: &Path, plan: &Plan) {
 fn for_people(plan: &Plan, result: &RestoreResult) -> String {
     let revision = match &plan.target {
         None => format!(
-            "{}, as in the snapshot: clients that watch may miss changes; use --bump-revision auto",
+            "{} (no revision bump): clients with watches may miss changes; use --bump-revision auto",
             result.revision
         ),
         Some(Target { reason, .. }) => format!("{}: {reason}", result.revision),
     };
     let placed = match result.placed {
-        None => format!("{} (not made: --plan)", result.data_dir),
-        Some(Placing::Clone) => format!(
-            "{}; it shares blocks with the snapshot until they change",
-            result.data_dir
-        ),
+        None => format!("{} (not created: dry run)", result.data_dir),
+        Some(Placing::Clone) => {
+            format!("{} (copy-on-write clone of the snapshot)", result.data_dir)
+        }
         Some(Placing::Copy) => result.data_dir.clone(),
     };
     let mut rows = vec![
@@ -330,9 +339,9 @@ fn for_people(plan: &Plan, result: &RestoreResult) -> String {
         ],
         ["member".into(), result.member_id.clone()],
         [
-            "space".into(),
+            "disk space".into(),
             format!(
-                "needs {}, {} are free",
+                "{} required, {} free",
                 output::bytes(result.needed_bytes),
                 output::bytes(result.free_bytes)
             ),
@@ -352,10 +361,10 @@ fn for_people(plan: &Plan, result: &RestoreResult) -> String {
                 "--bump-to-revision",
                 plan.target.as_ref().map(|target| target.revision),
             )
-            .options("--to-revision", result.to_revision);
+            .options("--at-revision", result.to_revision);
         let same = match &result.url {
-            Some(url) => format!("{} there with your --offsite-key and", quote(url)),
-            None => "the same snapshot there with".into(),
+            Some(url) => format!("{} on each of them with your --offsite-key and", quote(url)),
+            None => "the same snapshot on each of them with".into(),
         };
         rows.push(["other members".into(), format!("restore {same} {flags}")]);
     }
@@ -378,7 +387,8 @@ fn to_snapshot(
     };
     if bump == Bump::None && moment.is_none() && !args.newest {
         output::error(
-            "--to-snapshot needs --bump-revision, --bump-to-revision, --to or --to-revision: without it the snapshot would be the same",
+            "--to-snapshot requires --bump-revision, --bump-to-revision, --at or \
+             --at-revision; otherwise the new snapshot would be identical to the original",
         );
         return Ok(exit_code::USAGE);
     }
@@ -414,7 +424,7 @@ fn to_snapshot(
             "{}\nrevision {}: {}\n",
             made.snapshot.display(),
             made.revision,
-            target.map_or_else(|| "as it was".into(), |target| target.reason)
+            target.map_or_else(|| "no revision bump".into(), |target| target.reason)
         ),
     };
     output::print(&text);
@@ -444,7 +454,7 @@ impl Args {
         }
         if let Some(found) = &found {
             let rows = found.rows(&TimeZone::system());
-            output::note(output::table(["MOMENT", ""], rows).trim_end());
+            output::note(output::table(["RECOVERY POINT", ""], rows).trim_end());
         }
         Ok((source, found.and_then(|found| found.point)))
     }
@@ -462,7 +472,7 @@ impl Args {
             return Err(RestoreError::EtcdRuns { path: path.into() }.into());
         }
         if let Some((path, _)) = replaced.filter(|(data_dir, _)| !data_dir.is_dir()) {
-            anyhow::bail!("--replaces {}: there is no such directory", path.display());
+            anyhow::bail!("--replaces {}: no such directory", path.display());
         }
         let accepted = Accepted {
             etcd_version: self.etcd_version.as_deref().map(str::parse).transpose()?,

@@ -11,7 +11,8 @@ use backup_store::restore::{
 use std::path::{Path, PathBuf};
 
 /// `restore` never starts another program.
-const NO_REPLAY: &str = "that needs etcd; `etcd-lifeboat cluster-restore --newest` can replay it";
+const NO_REPLAY: &str =
+    "this requires an etcd binary; use `etcd-lifeboat cluster-restore --newest` to replay it";
 
 pub(super) struct Newest {
     /// A backup directory, or the database of the replaced member.
@@ -48,7 +49,10 @@ pub(super) fn find(
     }
     let chosen = chosen.with_context(|| {
         let root = root.display();
-        format!("there is no valid recovery option in {root}; name another directory with --backup-path, or a stopped member with --replaces")
+        format!(
+            "no valid recovery option found in {root}; specify another backup directory with \
+         --backup-dir, or a stopped member's data directory with --replaces"
+        )
     })?;
     let path = match (chosen.source.backup(), replaced) {
         (None, Some((data_dir, wal_dir))) => OldMember::salvage(data_dir, wal_dir)?.0.database,
