@@ -25,16 +25,18 @@ impl Consent {
             return Ok(());
         }
         if !std::io::stdin().is_terminal() {
-            bail!("{what} This needs an answer: run it in a terminal, or add --yes");
+            bail!("{what} Confirmation is required: run this command in a terminal, or pass --yes");
         }
-        eprint!("\n{what}\nType {called}, {word}, to go on: ");
-        std::io::stderr().flush().context("cannot ask")?;
+        eprint!("\n{what}\nType {called} ({word}) to continue: ");
+        std::io::stderr()
+            .flush()
+            .context("cannot display the prompt")?;
         let mut line = String::new();
         std::io::stdin()
             .read_line(&mut line)
-            .context("cannot read the answer")?;
+            .context("cannot read the response")?;
         if line.trim() != word {
-            bail!("stopped, because the answer was not {word}; nothing was changed");
+            bail!("aborted because the response did not match {word}; nothing was changed");
         }
         Ok(())
     }
@@ -52,7 +54,7 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
             "the other"
         };
         output::note(&format!(
-            "{question} This takes {}. If you mean {other} one, give its name: {}",
+            "{question} Defaulting to {}. To use {other} one, specify it by name: {}",
             text(first),
             others.join("; ")
         ));
@@ -63,12 +65,14 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
         for (number, option) in (1..).zip(options) {
             eprintln!("  {number}  {}", text(option));
         }
-        eprint!("Type a number: ");
-        std::io::stderr().flush().context("cannot ask")?;
+        eprint!("Enter a number: ");
+        std::io::stderr()
+            .flush()
+            .context("cannot display the prompt")?;
         let mut line = String::new();
         let bytes = std::io::stdin().read_line(&mut line);
-        if bytes.context("cannot read the answer")? == 0 {
-            bail!("stopped without an answer; nothing was changed");
+        if bytes.context("cannot read the response")? == 0 {
+            bail!("aborted because no response was given; nothing was changed");
         }
         let number = line.trim().parse::<usize>().ok();
         if let Some((name, _)) = number.and_then(|number| options.get(number.checked_sub(1)?)) {

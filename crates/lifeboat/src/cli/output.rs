@@ -9,9 +9,9 @@ use std::io::Write;
 /// Format of the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// A table for people.
+    /// Human-readable table.
     Table,
-    /// JSON for scripts.
+    /// Machine-readable JSON.
     Json,
 }
 

@@ -12,7 +12,7 @@ pub(crate) fn for_people(name: &str, report: &Report) -> String {
         false => "NOT OK",
         // The same hash as that of a member proves it, too.
         true if passed("trailer", None) && !passed("member", Some(true)) => {
-            "intact, but not proven to be complete"
+            "intact, but completeness could not be verified"
         }
         true => "ok",
     };

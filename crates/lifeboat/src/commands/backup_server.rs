@@ -50,10 +50,10 @@ const DEFAULT_NUMBER: u64 = 3;
 /// ports and the NodePorts of Kubernetes.
 const LISTEN: &str = "127.0.0.1:29379";
 
-/// Make proven backups of this node's etcd on a schedule
+/// Take verified backups of this node's etcd on a schedule
 ///
-/// The server finds etcd from the node's files. If a run fails, the server logs the reason and tries again. It runs until it
-/// is stopped by a signal.
+/// The server discovers etcd from the node's configuration files. If a backup fails, the server
+/// logs the reason and retries. It runs until it is stopped by a signal.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -62,16 +62,17 @@ Examples:
   etcd-lifeboat backup-server --schedule '0 */6 * * *' --timezone Europe/Berlin \\
       --max-number-of-backups 8")]
 pub(crate) struct Args {
-    /// Whether to make backups; with --enabled=false the server runs but makes none
+    /// Enable backups; with --enabled=false, the server runs but takes no backups
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     enabled: bool,
-    /// When to make backups: five cron fields, a descriptor such as @hourly, or an interval such as @every 90s
+    /// Backup schedule: a five-field cron expression, a descriptor such as @hourly, or an interval
+    /// such as @every 90s
     #[arg(long, value_name = "SCHEDULE", default_value = "*/5 * * * *")]
     schedule: String,
     /// IANA time zone of the schedule, such as Europe/Berlin
     #[arg(long, value_name = "ZONE", default_value = "UTC")]
     timezone: String,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Retention policy
@@ -85,16 +86,18 @@ pub(crate) struct Args {
     kind: Type,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Also keep the first backup of each of the newest N hours; 0 keeps none [default: 24 on XFS with reflinks and on btrfs, with --type
-    /// RetentionNumber; otherwise 0]
+    /// Also keep the first backup of each of the last N hours; 0 disables hourly retention
+    /// [default: 24 with --type RetentionNumber on btrfs or XFS with reflinks, otherwise 0]
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_hourly: Option<u64>,
-    /// Also keep the first backup of each of the newest N days; 0 keeps none [default: 7 with --type RetentionNumber, and on other filesystems
-    /// as many as fit in a tenth of the disk, unless --keep-hourly is set]
+    /// Also keep the first backup of each of the last N days; 0 disables daily retention [default:
+    /// 7 with --type RetentionNumber; without reflinks, only as many as fit in 10% of the disk, or
+    /// 0 if --keep-hourly is set]
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_daily: Option<u64>,
-    /// Defragment this node's member by itself, in this part of the day in the time zone of the schedule, such as 02:00-05:00. Only if its database has 80 % of
-    /// its quota and gets a tenth smaller, and one member at a time [default: never]
+    /// Automatically defragment this node's member during this maintenance window, such as
+    /// 02:00-05:00 in the schedule's time zone. Members are defragmented one at a time, and only if
+    /// the database has reached 80% of its quota and would shrink by at least 10% [default: never]
     #[arg(long, value_name = "HH:MM-HH:MM", help_heading = None)]
     defragment_between: Option<Window>,
     #[command(flatten)]
@@ -102,8 +105,8 @@ pub(crate) struct Args {
     #[cfg(feature = "offsite")]
     #[command(flatten)]
     offsite: OffsiteArgs,
-    /// Follow this Backup of the cluster: it decides when backups are made and which are kept, and without it none are made. The
-    /// credential of the node is needed for this, see `sidecar-credential`
+    /// Read the schedule and retention policy from this Backup resource; no backups are taken
+    /// unless it exists. Requires the node's credential (see `sidecar-credential`)
     #[cfg(feature = "kubernetes")]
     #[arg(
         long,
@@ -112,19 +115,19 @@ pub(crate) struct Args {
         conflicts_with_all = ["schedule", "timezone", "kind", "max_number_of_backups", "max_size_of_backups_gb", "keep_hourly", "keep_daily", "enabled"]
     )]
     follow_backup: Option<String>,
-    /// Address of /metrics, /healthz and /readyz; port 0 selects a free port
+    /// Listen address for /metrics, /healthz and /readyz; port 0 selects a free port
     #[arg(long, value_name = "ADDRESS", default_value = LISTEN, help_heading = None)]
     listen: SocketAddr,
     #[cfg(feature = "kubernetes")]
     #[command(flatten)]
     secure_metrics: SecureMetricsArgs,
-    /// Show what was found on the node and where, make no backup, and exit
+    /// Print the discovered configuration and where it was found, then exit without taking a backup
     #[arg(long, help_heading = None)]
     dry_run: bool,
-    /// Output format of --dry-run
+    /// Output format for --dry-run
     #[arg(short, long, value_enum, default_value = "table", help_heading = None)]
     output: output::Format,
-    /// Format of log lines
+    /// Log format
     #[arg(long, value_enum, default_value = "text", help_heading = None)]
     log_format: LogFormat,
 }
@@ -157,84 +160,89 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     }
     if let Err(problem) = sandbox::write_only_below(&args.backup_path) {
         tracing::warn!(
-            "cannot restrict writes to the directory of the backups: {problem}; continuing without this restriction"
+            "cannot restrict writes to the backup directory: {problem}; continuing without \
+             this restriction"
         );
     }
     let runtime = runtime()?;
     let serving = AssertUnwindSafe(|| {
         runtime.block_on(async {
-        let stop = Stop::on_signals().context("cannot listen for signals")?;
-        let plan = watch::Sender::new(plan);
-        let requests = watch::Sender::new(0);
-        let fixed = Fixed {
-            repository: args.backup_path.clone(),
-            reserve_bytes: args.node.reserve_bytes(),
-            host_root: args.node.host_root().into(),
-        };
-        let observed = Arc::new(Observed::new(fixed, plan.subscribe()));
-        let (watched, shown) = (observed.clone(), observed.clone());
-        beside::spawn("looking at the repository", move || watched.clone().watch());
-        let checked = observed.clone();
-        beside::spawn("looking at the next upgrade", move || next_upgrade::watch(checked.clone()));
-        beside::spawn("health checks and metrics", move || {
-            listener::serve(args.listen, shown.clone())
-        });
-        #[cfg(feature = "kubernetes")]
-        if let Some(listener) = args.secure_metrics.listener() {
-            match node_backup::client_of_pod() {
-                Some(client) => {
-                    let shown = observed.clone();
-                    beside::spawn("metrics with TLS", move || {
-                        secure::serve(listener.clone(), client.clone(), shown.clone())
-                    });
+            let stop = Stop::on_signals().context("cannot install signal handlers")?;
+            let plan = watch::Sender::new(plan);
+            let requests = watch::Sender::new(0);
+            let fixed = Fixed {
+                repository: args.backup_path.clone(),
+                reserve_bytes: args.node.reserve_bytes(),
+                host_root: args.node.host_root().into(),
+            };
+            let observed = Arc::new(Observed::new(fixed, plan.subscribe()));
+            let (watched, shown) = (observed.clone(), observed.clone());
+            beside::spawn("backup directory scan", move || watched.clone().watch());
+            let checked = observed.clone();
+            beside::spawn("upgrade check", move || {
+                next_upgrade::watch(checked.clone())
+            });
+            beside::spawn("health and metrics endpoint", move || {
+                listener::serve(args.listen, shown.clone())
+            });
+            #[cfg(feature = "kubernetes")]
+            if let Some(listener) = args.secure_metrics.listener() {
+                match node_backup::client_of_pod() {
+                    Some(client) => {
+                        let shown = observed.clone();
+                        beside::spawn("TLS metrics endpoint", move || {
+                            secure::serve(listener.clone(), client.clone(), shown.clone())
+                        });
+                    }
+                    None => tracing::error!(
+                        "--secure-listen-address requires a pod service account, because the \
+                     API server authorizes access to the metrics; continuing without the \
+                     TLS endpoint"
+                    ),
                 }
-                None => tracing::error!(
-                    "--secure-listen-address needs the service account of a pod, because the API server decides who can read the metrics; backups continue without it"
-                ),
             }
-        }
-        let writes = Arc::<tokio::sync::Mutex<()>>::default();
-        #[cfg(feature = "offsite")]
-        let wanted_copies = watch::Sender::new(copies);
-        #[cfg(feature = "offsite")]
-        let copies = Copies {
-            wanted: wanted_copies.subscribe(),
-            backup_path: args.backup_path.clone(),
-            stop: stop.clone(),
-            observed: observed.clone(),
-            writes: writes.clone(),
-        };
-        #[cfg(feature = "offsite")]
-        beside::spawn("copies off the node", move || copies.clone().run());
-        let server = Server {
-            node: args.node.clone(),
-            backup_path: args.backup_path.clone(),
-            is_in_pod: args.is_in_pod(),
-            stop,
-            requests: requests.subscribe(),
-            disk: Disk::default(),
-            hung: Mutex::default(),
-            observed: observed.clone(),
-            writes,
-            defragment_between: args.defragment_between,
-        };
-        let following = plan.subscribe();
-        #[cfg(all(feature = "kubernetes", feature = "offsite"))]
-        let also = args.follow_target(wanted_copies);
-        #[cfg(all(feature = "kubernetes", not(feature = "offsite")))]
-        let also = None;
-        #[cfg(feature = "kubernetes")]
-        follow::start(
-            args.follow_backup.as_deref(),
-            &args.node.node_name(),
-            &observed,
-            plan,
-            requests,
-            also,
-        );
-        server.serve(following).await;
-        anyhow::Ok(exit_code::DONE)
-    })
+            let writes = Arc::<tokio::sync::Mutex<()>>::default();
+            #[cfg(feature = "offsite")]
+            let wanted_copies = watch::Sender::new(copies);
+            #[cfg(feature = "offsite")]
+            let copies = Copies {
+                wanted: wanted_copies.subscribe(),
+                backup_path: args.backup_path.clone(),
+                stop: stop.clone(),
+                observed: observed.clone(),
+                writes: writes.clone(),
+            };
+            #[cfg(feature = "offsite")]
+            beside::spawn("off-site uploads", move || copies.clone().run());
+            let server = Server {
+                node: args.node.clone(),
+                backup_path: args.backup_path.clone(),
+                is_in_pod: args.is_in_pod(),
+                stop,
+                requests: requests.subscribe(),
+                disk: Disk::default(),
+                hung: Mutex::default(),
+                observed: observed.clone(),
+                writes,
+                defragment_between: args.defragment_between,
+            };
+            let following = plan.subscribe();
+            #[cfg(all(feature = "kubernetes", feature = "offsite"))]
+            let also = args.follow_target(wanted_copies);
+            #[cfg(all(feature = "kubernetes", not(feature = "offsite")))]
+            let also = None;
+            #[cfg(feature = "kubernetes")]
+            follow::start(
+                args.follow_backup.as_deref(),
+                &args.node.node_name(),
+                &observed,
+                plan,
+                requests,
+                also,
+            );
+            server.serve(following).await;
+            anyhow::Ok(exit_code::DONE)
+        })
     });
     let ended = catch_unwind(serving);
     // A run that waits for a hanging disk must not keep the process alive, also after a bug.
@@ -292,7 +300,7 @@ impl Args {
         if let Some(name) = &self.follow_backup {
             if !is_origin(name) {
                 return Err(format!(
-                    "--follow-backup {name:?} is not a valid name of a Backup: use default"
+                    "--follow-backup {name:?} is not a valid Backup name: use default"
                 ));
             }
             self.node.check()?;
@@ -307,7 +315,8 @@ impl Args {
         })?;
         if schedule.next_after(Timestamp::now(), &zone).is_none() {
             return Err(format!(
-                "--schedule {:?} is never due in the next five years: change the schedule",
+                "--schedule {:?} would not run at any time in the next five years: change \
+                 the schedule",
                 self.schedule
             ));
         }
@@ -320,7 +329,7 @@ impl Args {
         };
         self.node.check()?;
         if !self.enabled {
-            let why = "backups are not enabled on this node (--enabled=false)";
+            let why = "backups are disabled on this node (--enabled=false)";
             return Ok(Plan::Off(why.into()));
         }
         Ok(Plan::On(Settings {
@@ -354,7 +363,7 @@ fn dry_run(args: &Args) -> anyhow::Result<u8> {
             let mut not_archived = found.not_archived;
             not_archived.extend(found.missing);
             output::table(
-                ["WHAT", "FOUND"],
+                ["SETTING", "VALUE"],
                 [
                     ["platform".into(), found.platform.name().into()],
                     ["found in".into(), lines(found.found_in)],
@@ -365,7 +374,7 @@ fn dry_run(args: &Args) -> anyhow::Result<u8> {
                     ["data dir".into(), found.data_dir.unwrap_or_else(none)],
                     ["archived".into(), lines(found.resources)],
                     ["not archived".into(), lines(not_archived)],
-                    ["backups".into(), args.backup_path.display().to_string()],
+                    ["backup dir".into(), args.backup_path.display().to_string()],
                     [
                         "schedule".into(),
                         lines(

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat cluster-backup`.
+//! `etcd-lifeboat backup`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::node::NodeArgs;
@@ -10,6 +10,7 @@ use crate::cli::stop::{Stop, UntilStopped};
 use crate::sandbox;
 use anyhow::Context;
 use backup_plan::history::Keep;
+use backup_plan::printable::counted;
 use backup_plan::record::{ON_DEMAND, Record, Trigger, is_origin, names_of};
 use backup_plan::space::warning;
 use backup_store::disk::Disk;
@@ -24,33 +25,41 @@ use std::time::{Duration, Instant};
 /// How long to wait before trying to get the lock again.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Make one proven backup now
+/// Take a verified backup now
 ///
-/// The backup has a snapshot of this node's etcd member and an archive of the node's control-plane files. The command reads
-/// the snapshot back from the disk and verifies it. The name of the backup's directory is the time.
+/// A backup consists of a snapshot of this node's etcd member and an archive of the node's
+/// control-plane files. The snapshot is read back from disk and verified. Each backup is stored in
+/// a directory named after the time it was taken.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  etcd-lifeboat cluster-backup --backup-dir /var/backups/etcd
-  etcd-lifeboat cluster-backup --backup-dir . --endpoints https://127.0.0.1:2379 \\
+  etcd-lifeboat backup
+  etcd-lifeboat backup --backup-dir . --endpoints https://127.0.0.1:2379 \\
       --cacert ca.crt --cert client.crt --key client.key --output json")]
 pub(crate) struct Args {
     /// Directory in which to create the backup
     #[arg(long, alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_dir: PathBuf,
-    /// Origin of the backup, such as the name of a Backup; retention counts the backups of each origin separately
+    /// Origin to record for the backup, such as the name of a Backup resource; retention is applied
+    /// to each origin separately
     #[arg(long, value_name = "NAME", default_value = ON_DEMAND)]
     origin: String,
-    /// Retention policy for the older backups of this origin, applied after this backup
-    #[arg(long = "type", value_enum, value_name = "TYPE", default_value = "None")]
+    /// Retention policy to apply to this origin once the backup is complete
+    #[arg(
+        long = "type",
+        value_enum,
+        value_name = "TYPE",
+        default_value = "None",
+        help_heading = "Retention"
+    )]
     kind: Type,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// How long to wait while another run uses the same directory, such as 10m
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::cli::duration::parse)]
+    /// How long to wait if another process has locked the backup directory
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::cli::duration::parse, help_heading = None)]
     lock_timeout: Duration,
     /// Output format
-    #[arg(short, long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table", help_heading = None)]
     output: Format,
     #[command(flatten)]
     node: NodeArgs,
@@ -63,7 +72,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     }
     if !is_origin(&args.origin) {
         output::error(&format!(
-            "--origin {:?} is not a valid name of a Backup: use lowercase letters, digits, - and .",
+            "--origin {:?} is not a valid Backup name: use only lowercase letters, digits, \
+             hyphens and dots",
             args.origin
         ));
         return Ok(exit_code::USAGE);
@@ -79,14 +89,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let repository = Repository::create(&args.backup_dir)?;
     if let Err(problem) = sandbox::write_only_below(&args.backup_dir) {
         output::error(&format!(
-            "cannot restrict writes to the directory of the backups: {problem}; continuing without this restriction"
+            "cannot restrict writes to the backup directory: {problem}; continuing without \
+             this restriction"
         ));
     }
     let runtime = runtime()?;
     let bar = Bar::new();
     let stop = {
         let _inside = runtime.enter();
-        Stop::on_signals().context("cannot listen for signals")?
+        Stop::on_signals().context("cannot install signal handlers")?
     };
     let maker = Maker {
         keep: Keep::newest(policy),
@@ -194,10 +205,10 @@ fn summary(path: &Path, record: &Record) -> String {
     let etcd = record.etcd.as_ref();
     let etcd = etcd.map_or_else(String::new, |name| format!("etcd {name}, "));
     let mut text = format!(
-        "{}\n{etcd}revision {}, {} keys, {}, verified: {}\n",
+        "{}\n{etcd}revision {}, {}, {}, verified: {}\n",
         path.display(),
         snapshot.revision,
-        snapshot.total_keys,
+        counted(snapshot.total_keys, "key"),
         output::bytes(snapshot.size_bytes),
         names_of(&record.verified, ", "),
     );
@@ -208,7 +219,7 @@ fn summary(path: &Path, record: &Record) -> String {
     }
     for missing in &record.archive_missing {
         text.push_str(&format!(
-            "warning: the archive of control-plane files is incomplete: {missing}\n"
+            "warning: the control-plane archive is incomplete: {missing}\n"
         ));
     }
     text

@@ -5,14 +5,14 @@ use crate::cli::output;
 use clap::Command;
 use clap_complete::Shell;
 
-/// Print the completion script for a shell
+/// Print a shell completion script
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat completions bash > /etc/bash_completion.d/etcd-lifeboat
   etcd-lifeboat completions zsh > /usr/local/share/zsh/site-functions/_etcd-lifeboat")]
 pub(crate) struct Args {
-    /// Name of the shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 

@@ -26,19 +26,21 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-const INTERRUPTED: &str = "interrupted; the incomplete copy was removed";
+const INTERRUPTED: &str = "interrupted; the partial download was removed";
 /// If a node sends nothing for this time, the export fails.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 const CHUNKS_WAITING: usize = 8;
 /// How long to wait for the sender's error message after receiving has failed.
 const COMPLAINT_WITHIN: Duration = Duration::from_secs(2);
 
-/// Copy a backup from a node's disk to this machine, and verify it here
+/// Download a backup from a node and verify it locally
 ///
-/// The backup comes through the API server. It is written into a new directory that only you can read, because it contains
-/// the keys of the cluster. In the namespace of the backup servers, you need permission to run commands in pods (get and
-/// create pods/exec) and to list pods and DaemonSets. You also need permission to get NodeBackups. The received backup must
-/// match the entry in the node's NodeBackup.
+/// The backup is streamed through the API server and must match its entry in the node's NodeBackup.
+/// Because it contains the cluster's private keys, it is written to a new directory that only you
+/// can read.
+///
+/// You need permission to get NodeBackups and, in the backup servers' namespace, to list pods and
+/// DaemonSets and to exec into pods (get and create on pods/exec).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -47,21 +49,22 @@ Examples:
   kubectl lifeboat export node-1/2025-01-01_000000 --unlisted
   kubectl lifeboat export node-1 --from-volume
 
-Exit codes: 0 copied and verified, 1 failed or damaged, 2 wrong usage.")]
+Exit codes: 0 downloaded and verified, 1 failure or corrupt backup, 2 usage error.")]
 pub(crate) struct Args {
-    /// Node, and name of the backup as `list` shows it [default: the newest proven backup of the node]; with NODE/etcd-NAME, the
-    /// newest of another etcd of the node
+    /// Node and backup name, as shown by `list`; NODE/etcd-NAME selects the newest backup of an
+    /// additional etcd on that node [default: the node's newest verified backup]
     #[arg(value_name = "NODE[/NAME]")]
     what: String,
-    /// Directory in which to create the directory of the backup
+    /// Directory to download the backup into
     #[arg(long, value_name = "DIR", default_value = ".")]
     to: PathBuf,
-    /// Export a backup even if the node's NodeBackup, which has only the newest 20, does not list it. The command then cannot
-    /// check that it received the backup that the node made
+    /// Export a backup that is not listed in the node's NodeBackup, which shows only the newest 20.
+    /// This skips the check that the download is the backup the node actually took
     #[arg(long)]
     unlisted: bool,
-    /// Read the copy on the volume of the node instead. If the node is lost, a pod on another node mounts its volume; first make sure
-    /// that the lost node is off, and delete its Node or give it the taint node.kubernetes.io/out-of-service
+    /// Read the backup from the node's volume instead of its disk. If the node is lost, a pod on
+    /// another node mounts the volume; first make sure that the lost node is powered off, then
+    /// delete its Node object or taint it with node.kubernetes.io/out-of-service
     #[arg(long)]
     from_volume: bool,
     #[command(flatten)]
@@ -71,14 +74,16 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let Some(backup) = BackupOnNode::parse(&args.what) else {
         output::error(&format!(
-            "{:?} is not the name of a node or backup: expected NODE or NODE/NAME, as `list` shows them",
+            "{:?} is not a valid node or backup name: expected NODE or NODE/NAME, as shown \
+             by `list`",
             args.what
         ));
         return Ok(exit_code::USAGE);
     };
     if args.from_volume && backup.etcd.is_some() {
         output::error(
-            "only the backups of the main etcd are copied to a volume: leave out --from-volume, or the name of the other etcd",
+            "only backups of the main etcd are copied to a volume: omit either \
+             --from-volume or the name of the additional etcd",
         );
         return Ok(exit_code::USAGE);
     }
@@ -99,7 +104,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 async fn export(args: &Args, backup: &BackupOnNode, bar: &Bar) -> anyhow::Result<u8> {
-    let stop = Stop::on_signals().context("cannot listen for signals")?;
+    let stop = Stop::on_signals().context("cannot install signal handlers")?;
     let arrived = fetch(args, backup, bar, &stop).await?;
     let name = arrived.name().to_string();
     let node = &backup.node;
@@ -112,7 +117,7 @@ async fn export(args: &Args, backup: &BackupOnNode, bar: &Bar) -> anyhow::Result
     if report.ok {
         let size = report.size_bytes.map(output::bytes).unwrap_or_default();
         output::print(&format!(
-            "{}: backup {name} of {node}, {size}, revision {}, proven here\n",
+            "{}: backup {name} from {node}, {size}, revision {}, verified locally\n",
             place.display(),
             report.revision.unwrap_or_default()
         ));
@@ -123,7 +128,8 @@ async fn export(args: &Args, backup: &BackupOnNode, bar: &Bar) -> anyhow::Result
     }
     output::print(&for_people(&name, &report));
     output::error(
-        "the backup is damaged on the node, not by the transfer: export another backup; the copy here was removed",
+        "the backup is corrupt on the node (the transfer was not at fault), so the download \
+         was removed; try another backup",
     );
     Ok(exit_code::FAILED)
 }
@@ -147,7 +153,7 @@ impl Expected {
         let asking = server_pods::node_backup(client, node);
         let found = tokio::time::timeout(ANSWER_WITHIN, asking)
             .await
-            .context("the API server does not answer")?
+            .context("the API server is not responding")?
             .map_err(anyhow::Error::msg)?;
         let status = found.and_then(|found| found.status).unwrap_or_default();
         let backups = match &backup.etcd {
@@ -166,14 +172,15 @@ impl Expected {
             Some(name) => backups.iter().find(|entry| entry.name == name),
             None => backups.first(),
         };
-        let what = name.unwrap_or("a proven backup");
+        let what = name.unwrap_or("any verified backup");
         let Some(entry) = entry else {
             let listed: Vec<_> = backups
                 .iter()
                 .map(|entry| output::one_line(&entry.name))
                 .collect();
             bail!(
-                "NodeBackup/{node} does not list {what}, so the command cannot check what it receives. It lists: {}. Use --unlisted to export without this check",
+                "NodeBackup/{node} does not list {what}, so the download cannot be checked \
+                 against it (listed backups: {}); pass --unlisted to skip this check",
                 if listed.is_empty() {
                     "none".into()
                 } else {
@@ -183,7 +190,8 @@ impl Expected {
         };
         let Some(sha256) = entry.sha256.clone() else {
             bail!(
-                "NodeBackup/{node} lists {} without its SHA-256, because the backup server is an older version. Update it, or use --unlisted to export without this check",
+                "NodeBackup/{node} lists {} without a SHA-256 because the backup server is \
+                 too old; upgrade the server, or pass --unlisted to skip this check",
                 entry.name
             );
         };
@@ -218,7 +226,10 @@ impl Expected {
         ] {
             ensure!(
                 expected == found,
-                "the received backup is not the one that NodeBackup/{node} lists: its {what} is {found:?}, expected {expected:?}. The copy here was removed. Find out who sent it: check the node and the pod of its backup server"
+                "the downloaded backup does not match the entry in NodeBackup/{node}: \
+                 expected {what} {expected:?}, found {found:?}. The download was removed. \
+                 Inspect the node and its backup server pod to find out where this data \
+                 came from"
             );
         }
         Ok(())
@@ -300,7 +311,7 @@ async fn fetch_from(
         .or(backup.name.as_deref());
     match fetch_once(client, args, backup, volume, name, bar).await {
         Err(error) if is_cut(&error) => {
-            bar.print(&format!("{}; trying again", output::with_causes(&error)));
+            bar.print(&format!("{}; retrying", output::with_causes(&error)));
             fetch_once(client, args, backup, volume, name, bar).await
         }
         fetched => fetched,
@@ -313,7 +324,7 @@ fn is_cut(error: &anyhow::Error) -> bool {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the connection to the API server was lost: {0}")]
+#[error("lost the connection to the API server: {0}")]
 struct ConnectionLost(#[from] io::Error);
 
 async fn fetch_once(
@@ -334,7 +345,7 @@ async fn fetch_once(
     let mut sender = server_pod::start(client, &pod, &directory, &command).await?;
     let stream = sender
         .stdout()
-        .context("the API server opened no output stream for the command")?;
+        .context("the API server did not open an output stream for the command")?;
     let ending = server_pod::ending(&mut sender);
     let (arrived, mut status) = receive(stream, &ending, args.to.clone(), bar.clone()).await;
     if status.is_none() {
@@ -383,7 +394,8 @@ async fn forward_chunks(
         let mut chunk = vec![0; CHUNK_BYTES];
         let count = tokio::select! {
             count = tokio::time::timeout(STALLED_AFTER, stream.read(&mut chunk)) => count
-                .with_context(|| format!("received no data for {} s: try again, or copy the backup from {REPOSITORY} on the node", STALLED_AFTER.as_secs()))?
+                .with_context(|| format!("no data received for {} s: try again, or copy the backup directly from \
+                 {REPOSITORY} on the node", STALLED_AFTER.as_secs()))?
                 .map_err(ConnectionLost)?,
             ended = ending.clone(), if status.is_none() => match ended {
                 Some(ended) => {

@@ -1,10 +1,11 @@
-//! `kubectl lifeboat gather`: what support needs to see, without secrets.
+//! `kubectl lifeboat support-bundle`: what support needs to see, without secrets.
 
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
 use anyhow::Context;
+use backup_plan::printable::counted;
 use backup_store::disk::durable_file;
 use cluster_api::group::Group;
 use cluster_api::resources;
@@ -31,19 +32,20 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const LOG_LINES: i64 = 5000;
 const LOG_BYTES: i64 = 4 << 20;
 
-/// Collect what is needed to find out what is wrong: custom resources, pods, events and logs
+/// Collect custom resources, pods, events and logs for troubleshooting
 ///
-/// The command writes text files into a new directory. It reads no Secrets and no ConfigMaps of others, and no files of the nodes. What it
-/// cannot read is listed in problems.txt.
+/// The bundle is a new directory of text files. The command does not read Secrets, other
+/// applications' ConfigMaps or files on the nodes. Anything that cannot be collected is listed in
+/// problems.txt.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  kubectl lifeboat gather
-  kubectl lifeboat gather --to /tmp
+  kubectl lifeboat support-bundle
+  kubectl lifeboat support-bundle --to /tmp
 
-Exit codes: 0 all was collected, 1 a part is missing, 2 wrong usage.")]
+Exit codes: 0 success, 1 incomplete bundle, 2 usage error.")]
 pub(crate) struct Args {
-    /// Directory in which to create the directory with the files
+    /// Directory in which to create the bundle
     #[arg(long, value_name = "DIR", default_value = ".")]
     to: PathBuf,
     #[command(flatten)]
@@ -116,7 +118,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let runtime = runtime()?;
     let client = runtime.block_on(args.cluster.client())?;
     durable_file::create_dir(&place)
-        .with_context(|| format!("cannot create the directory {}", place.display()))?;
+        .with_context(|| format!("cannot create directory {}", place.display()))?;
     let mut gathered = Gathered {
         place,
         problems: Vec::new(),
@@ -128,7 +130,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         problems,
         files,
     } = gathered;
-    output::print(&format!("{}: {files} files\n", place.display()));
+    let files = counted(files, "file");
+    output::print(&format!("{}: {files}\n", place.display()));
     if problems.is_empty() {
         return Ok(exit_code::DONE);
     }
@@ -164,7 +167,7 @@ async fn gather(client: &Client, gathered: &mut Gathered, now: Timestamp) -> any
     match client.apiserver_version().await {
         Ok(version) => writeln!(about, "Kubernetes {}", version.git_version)?,
         Err(error) => gathered.problems.push(format!(
-            "the version of Kubernetes: {}",
+            "cannot read the Kubernetes version: {}",
             api_error_message(&error)
         )),
     }
@@ -174,12 +177,13 @@ async fn gather(client: &Client, gathered: &mut Gathered, now: Timestamp) -> any
             let overview = overview.with_writes(operator::status::writes::observe(client).await);
             gathered.write("status.json", &output::json(&overview)?)?;
         }
-        Ok(Err(error)) => gathered
-            .problems
-            .push(format!("the status: {}", api_error_message(&error))),
+        Ok(Err(error)) => gathered.problems.push(format!(
+            "cannot read the backup status: {}",
+            api_error_message(&error)
+        )),
         Err(_) => gathered
             .problems
-            .push("the status: the API server does not answer".into()),
+            .push("cannot read the backup status: the API server is not responding".into()),
     }
     // Without an answer, there is no object to list either.
     let reading = tokio::time::timeout(ANSWER_WITHIN, read_group(client));
@@ -192,7 +196,9 @@ async fn gather(client: &Client, gathered: &mut Gathered, now: Timestamp) -> any
             match listed {
                 Ok(list) if list.is_empty() => {}
                 Ok(list) => gathered.write(&format!("{name}.yaml"), &yaml(&list)?)?,
-                Err(problem) => gathered.problems.push(format!("{name}: {problem}")),
+                Err(problem) => gathered
+                    .problems
+                    .push(format!("cannot list {name}: {problem}")),
             }
         }
     }
@@ -246,7 +252,7 @@ async fn list(
     let params = ListParams::default();
     let listing = all.list(&params);
     let listed = match tokio::time::timeout(ANSWER_WITHIN, listing).await {
-        Err(_) => Err("the API server does not answer".into()),
+        Err(_) => Err("the API server is not responding".into()),
         // Without its CRD there is none.
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => Ok(Vec::new()),
         Ok(Err(error)) => Err(api_error_message(&error)),
@@ -352,7 +358,7 @@ fn without_values(value: &mut Value) {
                 {
                     for variable in variables.iter_mut().filter_map(Value::as_object_mut) {
                         if let Some(value) = variable.get_mut("value") {
-                            *value = json!("(left out)");
+                            *value = json!("(redacted)");
                         }
                     }
                 }
@@ -382,9 +388,10 @@ async fn crds(client: &Client, group: Group, gathered: &mut Gathered) -> anyhow:
         match all.get_opt(&name).await {
             Ok(None) => {}
             Ok(Some(object)) => found.push(shown(&resource, "CustomResourceDefinition", object)),
-            Err(error) => gathered
-                .problems
-                .push(format!("CRD {name}: {}", api_error_message(&error))),
+            Err(error) => gathered.problems.push(format!(
+                "cannot read CRD {name}: {}",
+                api_error_message(&error)
+            )),
         }
     }
     if found.is_empty() {
@@ -406,14 +413,14 @@ async fn logs(
     let params = ListParams::default().labels(labels);
     let mut unlisted = |problem: String| {
         gathered.problems.push(format!(
-            "the logs of pods in namespace {namespace}: {problem}"
+            "cannot collect pod logs in namespace {namespace}: {problem}"
         ));
         Ok(())
     };
     let listed = match tokio::time::timeout(ANSWER_WITHIN, pods.list(&params)).await {
         Ok(Ok(listed)) => listed,
         Ok(Err(error)) => return unlisted(api_error_message(&error)),
-        Err(_) => return unlisted("the API server does not answer".into()),
+        Err(_) => return unlisted("the API server is not responding".into()),
     };
     for pod in listed {
         let name = pod.name_any();
@@ -444,12 +451,12 @@ async fn logs(
             match tokio::time::timeout(ANSWER_WITHIN, pods.logs(&name, &params)).await {
                 Ok(Ok(log)) => gathered.write(&format!("log-{name}{suffix}.txt"), &log)?,
                 Ok(Err(error)) => gathered.problems.push(format!(
-                    "the log of pod {name}: {}",
+                    "cannot read the logs of pod {name}: {}",
                     api_error_message(&error)
                 )),
-                Err(_) => gathered
-                    .problems
-                    .push(format!("the log of pod {name}: the node does not answer")),
+                Err(_) => gathered.problems.push(format!(
+                    "cannot read the logs of pod {name}: the node is not responding"
+                )),
             }
         }
     }

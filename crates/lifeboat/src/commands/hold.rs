@@ -7,20 +7,20 @@ use std::path::PathBuf;
 
 /// Protect a backup from automatic removal until you release it
 ///
-/// Retention does not remove a held backup and does not count it. It is also not removed to free disk space. `list` shows
-/// which backups are held.
+/// A held backup does not count toward retention limits and is never removed automatically, not
+/// even to free disk space. `list` shows which backups are held.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat hold 2026-11-22_031500
   etcd-lifeboat hold --release 2026-11-22_031500")]
 pub(crate) struct Args {
-    /// Name of the backup, as `list` shows it
+    /// Backup name, as shown by `list`
     name: String,
-    /// Release the backup, so that retention may remove it again
+    /// Release the hold, so that retention applies to the backup again
     #[arg(long)]
     release: bool,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
 }
@@ -30,10 +30,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let name = &args.name;
     let done = if args.release {
         repository.release(name)?;
-        "is released: retention may remove it"
+        "is released and subject to retention again"
     } else {
         repository.hold(name)?;
-        "is held: it is not removed automatically"
+        "is held and will not be removed automatically"
     };
     output::print(&format!("{name} {done}\n"));
     Ok(exit_code::DONE)

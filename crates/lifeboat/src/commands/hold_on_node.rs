@@ -10,19 +10,21 @@ use tokio::io::AsyncReadExt;
 
 const MAX_ANSWER_BYTES: u64 = 4096;
 
-/// Protect a backup of a node from automatic removal until you release it
+/// Protect a node's backup from automatic removal until you release it
 ///
-/// Retention does not remove a held backup and does not count it. It is also not removed to free disk space.
+/// A held backup does not count toward retention limits and is never removed automatically, not
+/// even to free disk space.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   kubectl lifeboat hold node-1/2026-11-22_031500
   kubectl lifeboat hold --release node-1/2026-11-22_031500")]
 pub(crate) struct Args {
-    /// Node and name of the backup, as `list` shows them; the name of a backup of another etcd begins with its directory
+    /// Node and backup name, as shown by `list`; a backup of an additional etcd includes its
+    /// directory, as in node-1/etcd-events/NAME
     #[arg(value_name = "NODE/NAME")]
     what: String,
-    /// Release the backup, so that retention may remove it again
+    /// Release the hold, so that retention applies to the backup again
     #[arg(long)]
     release: bool,
     #[command(flatten)]
@@ -36,7 +38,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         Some((backup, name))
     }) else {
         output::error(&format!(
-            "{:?} is not the name of a backup: expected NODE/NAME, as `list` shows them",
+            "{:?} is not a valid backup name: expected NODE/NAME, as shown by `list`",
             args.what
         ));
         return Ok(exit_code::USAGE);
@@ -55,10 +57,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let ending = server_pod::ending(&mut process);
         let status = tokio::time::timeout(ANSWER_WITHIN, ending)
             .await
-            .context("the node does not answer")?;
+            .context("the node is not responding")?;
         ensure!(
             status.is_some(),
-            "the connection to the API server was lost: run `list` to see whether the backup is held"
+            "lost the connection to the API server: run `list` to check whether the backup is held"
         );
         if let Some(complaint) = server_pod::complaint(&mut process, status, ANSWER_WITHIN).await {
             bail!("{node}: {complaint}");
@@ -66,7 +68,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let mut answer = String::new();
         if let Some(out) = process.stdout() {
             let reading = out.take(MAX_ANSWER_BYTES).read_to_string(&mut answer).await;
-            reading.context("cannot read the answer of the node")?;
+            reading.context("cannot read the node's response")?;
         }
         let etcd = backup.etcd.as_ref();
         let etcd = etcd.map_or_else(String::new, |etcd| format!("{etcd}/"));

@@ -2,6 +2,7 @@
 
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
+use backup_plan::printable::counted;
 use backup_plan::record::{Level, Record, SpaceRecord, names_of};
 use backup_plan::space::{fullness, warning};
 use backup_store::change_log::{ChangeLog, Reach};
@@ -22,9 +23,9 @@ const TIME: &str = "%Y-%m-%d %H:%M UTC";
 #[command(after_help = "\
 Examples:
   etcd-lifeboat list
-  etcd-lifeboat list --backup-path /var/backups/etcd --output json")]
+  etcd-lifeboat list --backup-dir /var/backups/etcd --output json")]
 pub(crate) struct Args {
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Output format
@@ -76,7 +77,7 @@ impl Listed {
             Kind::Partial => ("partial", None),
         };
         let what = match &entry.kind {
-            Kind::Backup(backup) if backup.record.damage.is_some() => "the disk has damaged backup",
+            Kind::Backup(backup) if backup.record.damage.is_some() => "disk corruption in backup",
             Kind::Backup(backup) if backup.record.incomplete.is_some() => {
                 "records are missing from backup"
             }
@@ -136,23 +137,26 @@ fn reach_of(repository: &Repository) -> String {
     let spans = entries.and_then(|entries| reach(repository, &entries));
     let mut spans = match spans {
         Ok(spans) => spans,
-        Err(problem) => return format!("What can be restored is unknown: {problem}\n"),
+        Err(problem) => return format!("Cannot determine the recovery window: {problem}\n"),
     };
     // A single moment is that of a backup, which has a line of its own.
     spans.retain(|span| span.from.revision < span.to.revision);
     let newest = spans.iter().rev().take(SHOWN).map(|span| {
         let (from, to) = (span.from.at.strftime(TIME), span.to.at.strftime(TIME));
-        format!("from {from} to {to}")
+        format!("{from} to {to}")
     });
-    let newest = newest.collect::<Vec<_>>().join(", and ");
+    let newest = newest.collect::<Vec<_>>().join(", ");
     match spans.len() {
         0 => String::new(),
         all => {
             let more = match all.saturating_sub(SHOWN) {
                 0 => String::new(),
-                more => format!("; and {more} earlier times"),
+                more => format!(" (plus {})", counted(more, "earlier range")),
             };
-            format!("`cluster-restore latest --to TIME` restores any moment {newest}{more}.\n")
+            format!(
+                "Recovery window: {newest}{more}. Restore to any point within it with \
+             `cluster-restore latest --at TIME`.\n"
+            )
         }
     }
 }
@@ -188,7 +192,7 @@ fn former_clusters(repository: &Repository, entries: &[Entry]) -> String {
         let newest = life.newest.clone().filter(|_| !life.is_running)?;
         Some(
             output::one_line(&format!(
-                "{newest} is the newest backup of an earlier life: {life}."
+                "{newest} is the last backup taken before etcd was reset or restored ({life})."
             )) + "\n",
         )
     });
@@ -207,13 +211,13 @@ fn change_log_of(repository: &Repository) -> String {
         })) => {
             let gaps = match gaps {
                 0 => String::new(),
-                gaps => format!(" Some are missing between (gaps: {gaps})."),
+                gaps => format!(" It has {}.", counted(gaps, "gap")),
             };
             let (since, until) = (since.strftime(TIME), until.strftime(TIME));
             let bytes = output::bytes(bytes);
-            format!("The change log has the changes from {since} to {until}, in {bytes}.{gaps}\n")
+            format!("The change log covers {since} to {until} and uses {bytes}.{gaps}\n")
         }
-        Err(problem) => format!("The change log cannot be read: {problem}\n"),
+        Err(problem) => format!("Cannot read the change log: {problem}\n"),
     }
 }
 
@@ -240,8 +244,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".into());
             let mut text = output::table(
                 [
-                    "NAME", "KIND", "ORIGIN", "REVISION", "SIZE", "WRITTEN", "OWN DISK",
-                    "VERIFIED", "HELD",
+                    "NAME",
+                    "KIND",
+                    "ORIGIN",
+                    "REVISION",
+                    "SIZE",
+                    "WRITTEN",
+                    "EXCLUSIVE",
+                    "VERIFIED",
+                    "HELD",
                 ],
                 listed.into_iter().map(|line| {
                     let name = match &line.etcd {
@@ -270,7 +281,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                 }),
             );
             text += &format!(
-                "All backups together use {} of the disk. OWN DISK is the space that becomes free if you remove only that backup.\n",
+                "Backups use {} of disk space in total. EXCLUSIVE is the space that \
+                 removing only that backup would free.\n",
                 output::bytes(used_bytes)
             );
             text += &space;

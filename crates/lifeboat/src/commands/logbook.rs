@@ -7,7 +7,7 @@ use backup_plan::logbook::event::{Because, Restore};
 use backup_plan::logbook::text::{date_of, days};
 use backup_plan::logbook::{At, Day, Event};
 use backup_plan::moment::moment;
-use backup_plan::printable::json_line;
+use backup_plan::printable::{counted, json_line};
 use backup_store::logbook::Logbook;
 use backup_store::repository::{DEFAULT_ROOT, Repository};
 use jiff::civil::Date;
@@ -17,9 +17,10 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Show what has happened to the backups and the etcd of this node, day by day, for 13 months
+/// Show a daily summary of this node's backups and etcd for the last 13 months
 ///
-/// Backups, failures and copies, how large etcd was, and when it was restored or got a new version. Days are in UTC, the newest one first.
+/// The summary covers backups, failures, off-site uploads, database size, restores and version
+/// changes. Days are in UTC and listed newest first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -27,13 +28,13 @@ Examples:
   etcd-lifeboat logbook --since 31d
   etcd-lifeboat logbook --output json")]
 pub(crate) struct Args {
-    /// Only what happened since this time: 31d (ago), yesterday, 2026-11-22
+    /// Show only entries since this time, such as 31d (ago), yesterday or 2026-11-22
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// Output format; JSON is one object a line
+    /// Output format; json prints one object per line
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
 }
@@ -49,14 +50,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     output::print(&match args.output {
         Format::Json => lines(&text, since),
         Format::Table if days.is_empty() => {
-            "Nothing has happened yet: the logbook begins with the next backup.\n".into()
+            "The logbook is empty. Recording starts with the next backup.\n".into()
         }
         Format::Table => table(&days, date_of(since)),
     });
     let damaged: u64 = days.values().map(|day| day.damaged_lines).sum();
     if damaged > 0 {
         output::note(&format!(
-            "Lines of the logbook that cannot be read, and are left out: {damaged}"
+            "skipped {} in the logbook",
+            counted(damaged, "unreadable line")
         ));
     }
     Ok(exit_code::DONE)
@@ -106,7 +108,7 @@ fn table(days: &BTreeMap<Date, Day>, since: Date) -> String {
     }
     rows.reverse();
     let header = [
-        "DAY", "BACKUPS", "FAILED", "COPIES", "SIZE", "GROWTH", "EVENTS",
+        "DAY", "BACKUPS", "FAILED", "UPLOADS", "SIZE", "GROWTH", "EVENTS",
     ];
     output::table(header, rows)
 }
@@ -123,17 +125,17 @@ fn growth(before: u64, now: u64) -> String {
 fn happened(day: &Day) -> Vec<String> {
     let mut all: Vec<String> = day.events.iter().map(told).collect();
     if day.more_events > 0 {
-        all.push(format!("{} more events", day.more_events));
+        all.push(counted(day.more_events, "more event"));
     }
     let reasons = day.failures.reasons.iter();
     let reasons: Vec<_> = reasons
         .map(|(reason, count)| format!("{reason} {count}×"))
         .collect();
     if !reasons.is_empty() {
-        all.push(format!("backups failed: {}", reasons.join(", ")));
+        all.push(format!("failed backups: {}", reasons.join(", ")));
     }
     if day.copies.failures > 0 {
-        all.push(format!("copies failed: {}×", day.copies.failures));
+        all.push(format!("failed uploads: {}", day.copies.failures));
     }
     all
 }
@@ -142,15 +144,18 @@ fn told(line: &Object) -> String {
     let known = At::<Event>::deserialize(&Value::Object(line.clone()));
     match known.map(|line| line.what) {
         Ok(Event::Version(version)) => {
-            format!("{} {} after {}", version.of, version.to, version.from)
+            format!(
+                "{} changed from {} to {}",
+                version.of, version.from, version.to
+            )
         }
         Ok(Event::Life(life)) => {
             let noticed = match life.because {
-                Because::OtherCluster => "another cluster ID",
-                Because::RevisionFell => "a lower revision",
-                Because::OtherData => "other data",
+                Because::OtherCluster => "cluster ID changed",
+                Because::RevisionFell => "revision decreased",
+                Because::OtherData => "data diverged",
             };
-            format!("etcd began again ({noticed})")
+            format!("etcd was reset or restored ({noticed})")
         }
         Ok(Event::Restore(restore)) => of_restore(&restore),
         // Of a later version.

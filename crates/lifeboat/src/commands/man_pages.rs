@@ -5,13 +5,13 @@ use anyhow::Context;
 use clap::Command;
 use std::path::PathBuf;
 
-/// Write the manual pages into a directory
+/// Write man pages to a directory
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat man-pages /usr/local/share/man/man1")]
 pub(crate) struct Args {
-    /// Directory for the manual pages; it must exist
+    /// Output directory; it must already exist
     dir: PathBuf,
 }
 
@@ -19,6 +19,6 @@ pub(crate) fn run(args: Args, command: Command) -> anyhow::Result<u8> {
     // The pages are the same on all architectures.
     let command = command.long_version(None);
     clap_mangen::generate_to(command, &args.dir)
-        .with_context(|| format!("cannot write the manual pages to {}", args.dir.display()))?;
+        .with_context(|| format!("cannot write man pages to {}", args.dir.display()))?;
     Ok(exit_code::DONE)
 }

@@ -8,17 +8,18 @@ use crate::cli::runtime::runtime;
 use cluster_api::group::Group;
 use operator::install::move_resources::Move;
 
-/// Move all Backups and EtcdBackups to the API group lifeboat.etcd.io, or back
+/// Move all Backups and EtcdBackups to the lifeboat.etcd.io API group, or back
 ///
-/// Earlier versions of the operator created both in API groups of OpenShift. Their CRDs can block an
-/// OpenShift upgrade, and other software can take them as proof that it runs on OpenShift. A CRD is
-/// deleted only if etcd-lifeboat created it, no other field manager owns its spec, and all its
-/// objects were copied.
+/// Earlier versions of the operator created both kinds in OpenShift's API groups. Those CRDs can
+/// block an OpenShift upgrade, and can mislead other software into assuming that it runs on
+/// OpenShift. A CRD is deleted only if etcd-lifeboat created it, no other field manager owns its
+/// spec, and all its objects have been copied.
 ///
-/// Backups continue during the move. If it is interrupted, run the same command again. You need
+/// Backups continue during the move. If the move is interrupted, rerun the command. You need
 /// cluster-admin permissions.
 ///
-/// Files that you apply later, for example with Argo CD, need the new apiVersion, which is lifeboat.etcd.io/v1alpha1.
+/// Manifests that you apply afterward, for example with Argo CD, must use the new apiVersion,
+/// lifeboat.etcd.io/v1alpha1.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -26,13 +27,13 @@ Examples:
   kubectl lifeboat move-resources
   kubectl lifeboat move-resources --back")]
 pub(crate) struct Args {
-    /// Move them back to the groups config.openshift.io and operator.openshift.io
+    /// Move the resources back to config.openshift.io and operator.openshift.io
     #[arg(long)]
     back: bool,
-    /// Only show what would be moved
+    /// Show what would be moved without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -64,7 +65,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
         for crd in &prepared.deleted_crds {
             output::note(&format!(
-                "the CRD {crd} is deleted after its objects have been copied"
+                "CRD {crd} will be deleted once its objects have been copied"
             ));
         }
         if args.dry_run {
@@ -72,9 +73,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
         let consent = Consent { is_given: args.yes };
         consent.ask_for(
-            "the word",
+            "the confirmation word",
             "move",
-            &format!("These objects move to {place}. Backups go on meanwhile."),
+            &format!("These objects will be moved to {place}. Backups continue during the move."),
         )?;
         prepared.run(&report_step).await?;
         output::print(&format!("all Backups and EtcdBackups are in {place}\n"));

@@ -19,9 +19,10 @@ use std::sync::Arc;
 
 /// Back up etcd on every control-plane node of a Kubernetes cluster
 ///
-/// The operator creates Backup/default at its first start, and a DaemonSet of backup servers for it. For each other Backup it
-/// creates a CronJob, and for each EtcdBackup one or more Jobs. It connects to the cluster with the service account of its
-/// pod, or with KUBECONFIG. Several replicas may run: one is active, and the others wait.
+/// On first start, the operator creates Backup/default and a DaemonSet of backup servers for it. It
+/// creates a CronJob for every other Backup, and one or more Jobs for each EtcdBackup. It connects
+/// to the cluster using its pod's service account or KUBECONFIG. You can run several replicas: one
+/// is active and the others are on standby.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -29,13 +30,13 @@ Examples:
   etcd-lifeboat operator --image registry.example/etcd-lifeboat:0.1.0 \\
       --feature-gates AutomatedEtcdBackup=false")]
 pub(crate) struct Args {
-    /// Image of the pods that the operator creates
+    /// Container image for the pods that the operator creates
     #[arg(long, value_name = "IMAGE")]
     image: String,
-    /// Feature gates; AutomatedEtcdBackup is on by default
+    /// Feature gates; AutomatedEtcdBackup is enabled by default
     #[arg(long, value_name = "NAME=BOOL[,…]", default_value = "")]
     feature_gates: String,
-    /// Controllers to run: * means all, -NAME turns one off
+    /// Controllers to run: * enables all of them, -NAME disables one
     #[arg(
         long,
         value_name = "NAME[,…]",
@@ -43,36 +44,39 @@ pub(crate) struct Args {
         allow_hyphen_values = true
     )]
     controllers: String,
-    /// Where the nodes have the files of etcd: static-pod, openshift, kubespray, rancher, microshift, kops, kops-container-os,
-    /// k0s or talos [default: detected from the cluster]. The label lifeboat.etcd.io/node-layout on a node overrides this for that node
+    /// Layout of etcd's files on the nodes: static-pod, openshift, kubespray, rancher, microshift,
+    /// kops, kops-container-os, k0s or talos. The lifeboat.etcd.io/node-layout label overrides this
+    /// for an individual node [default: detected from the cluster]
     #[arg(long, value_name = "LAYOUT")]
     node_layout: Option<String>,
-    /// Directory of the nodes that the pods see in addition, for the archive; the manifests must allow it
+    /// Additional host directory to mount into the pods for the control-plane archive; the
+    /// installed manifests must allow it
     #[arg(long, value_name = "DIR", value_parser = node_directory)]
     node_directory: Vec<String>,
-    /// Where the backups of Backup/default are stored, besides the disks of the nodes: auto, auto-pvc, hostPath or pvc. The annotation
-    /// lifeboat.etcd.io/storage on Backup/default overrides this
+    /// Where to store the backups of Backup/default in addition to the nodes' disks: auto,
+    /// auto-pvc, hostPath or pvc. The lifeboat.etcd.io/storage annotation on Backup/default
+    /// overrides this
     #[arg(long, value_name = "STORAGE", default_value = "auto")]
     storage: String,
-    /// Address of /metrics, /healthz and /readyz; port 0 selects a free port
+    /// Listen address for /metrics, /healthz and /readyz; port 0 selects a free port
     #[arg(long, value_name = "ADDRESS", default_value = LISTEN)]
     listen: SocketAddr,
     #[command(flatten)]
     secure_metrics: SecureMetricsArgs,
-    /// More flags for Jobs that make a backup
+    /// Extra flags for backup Jobs
     #[arg(long, value_name = "FLAG", hide = true, allow_hyphen_values = true)]
     backup_flag: Vec<String>,
-    /// More flags for the pods that copy backups to volumes
+    /// Extra flags for the pods that copy backups to volumes
     #[arg(long, value_name = "FLAG", hide = true, allow_hyphen_values = true)]
     volume_flag: Vec<String>,
-    /// More flags for the backup servers
+    /// Extra flags for the backup servers
     #[arg(long, value_name = "FLAG", hide = true, allow_hyphen_values = true)]
     server_flag: Vec<String>,
-    /// Name of this replica in the Lease [default: host name and process ID]
-    #[arg(long, value_name = "NAME", env = "POD_NAME")]
+    /// Identity of this replica in the leader election Lease [default: hostname and process ID]
+    #[arg(long, value_name = "NAME", env = "POD_NAME", help_heading = None)]
     identity: Option<String>,
-    /// Format of log lines
-    #[arg(long, value_enum, default_value = "text")]
+    /// Log format
+    #[arg(long, value_enum, default_value = "text", help_heading = None)]
     log_format: LogFormat,
 }
 
@@ -84,7 +88,7 @@ async fn connect() -> anyhow::Result<kube::Client> {
     if settings.is_in_cluster {
         // This client reloads the cluster's CA certificate when it is rotated.
         let config = kube::Config::incluster()?;
-        return operator::connect(config).context("cannot use the connection settings");
+        return operator::connect(config).context("cannot use the in-cluster connection settings");
     }
     let client = kubeconfig::Connection::new(settings)?.client().await?;
     Ok(operator::with_time_limits(client, None))
@@ -132,7 +136,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let runtime = runtime()?;
     let ended = runtime.block_on(async {
-        let stop = Stop::on_signals().context("cannot listen for signals")?;
+        let stop = Stop::on_signals().context("cannot install signal handlers")?;
         let client = connect().await?;
         let state = Arc::new(SharedState::default());
         let metrics = Arc::new(OperatorMetrics(state.clone()));
@@ -142,7 +146,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         }
         operator::run::run(client, options, state, stop.wait())
             .await
-            .context("the operator stops")?;
+            .context("the operator is shutting down")?;
         anyhow::Ok(stop.wanted())
     });
     // The process ends for any reason, because its remaining tasks must not write. The next process waits for the lease.

@@ -1,9 +1,10 @@
-//! `etcd-lifeboat prune-backups`.
+//! `etcd-lifeboat prune`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::retention::{DEFAULT_NUMBER, RetentionArgs, Type};
 use crate::cli::output::{self, Format};
 use backup_plan::history::Keep;
+use backup_plan::printable::counted;
 use backup_plan::retention::{Policy, Removal};
 use backup_store::progress::Silent;
 use backup_store::repository::{DEFAULT_ROOT, Repository};
@@ -12,38 +13,44 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Remove the backups that the retention policy does not keep
+/// Remove backups according to a retention policy
 ///
-/// The policy applies to each origin and each cluster separately. The newest verified backup always stays. Held backups and
-/// files that etcd-lifeboat did not make always stay, too.
-/// The newest backup of a former cluster stays for 13 months, or until you forget that cluster.
+/// The policy is applied to each origin and each cluster separately. The newest verified backup,
+/// held backups and files that etcd-lifeboat did not create are never removed.
+///
+/// The last two backups of a previous cluster are retained for 13 months, or until you remove them
+/// with --forget. This applies to the two most recent previous clusters and to the one with the
+/// most keys.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  etcd-lifeboat prune-backups --type RetentionNumber --max-number-of-backups 5 --dry-run
-  etcd-lifeboat prune-backups --type RetentionSize --max-size-of-backups-gb 20")]
+  etcd-lifeboat prune --type RetentionNumber --max-number-of-backups 5 --dry-run
+  etcd-lifeboat prune --type RetentionSize --max-size-of-backups-gb 20")]
 pub(crate) struct Args {
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// Retention policy [RetentionNumber keeps 15 backups by default, RetentionSize keeps 10 GiB]
+    /// Retention policy; by default, RetentionNumber keeps 15 backups and RetentionSize keeps 10
+    /// GiB
     #[arg(
         long = "type",
         value_enum,
         value_name = "TYPE",
-        required_unless_present = "forget"
+        required_unless_present = "forget",
+        help_heading = "Retention"
     )]
     kind: Option<Type>,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Remove all backups of a former cluster instead. BACKUP is one of them, as `list` shows it
-    #[arg(long, value_name = "BACKUP", conflicts_with = "kind")]
+    /// Remove all backups of a previous cluster instead of applying a policy. BACKUP is any backup
+    /// of that cluster, as shown by `list`
+    #[arg(long, value_name = "BACKUP", conflicts_with = "kind", help_heading = None)]
     forget: Option<String>,
-    /// Show what would be removed and why, but remove nothing
-    #[arg(long)]
+    /// Show what would be removed and why, without removing anything
+    #[arg(long, help_heading = None)]
     dry_run: bool,
     /// Output format
-    #[arg(short, long, value_enum, default_value = "table")]
+    #[arg(short, long, value_enum, default_value = "table", help_heading = None)]
     output: Format,
 }
 
@@ -130,7 +137,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             let lines = removals
                 .iter()
                 .map(|removal| format!("{done} {}: {}\n", removal.name, removal.reason));
-            lines.collect::<String>() + &format!("{} kept\n", kept.len())
+            lines.collect::<String>() + &format!("{} retained\n", counted(kept.len(), "backup"))
         }
     };
     output::print(&text);

@@ -1,4 +1,4 @@
-//! `etcd-lifeboat request-backup`: the command in the CronJob of a `Backup`.
+//! `kubectl lifeboat backup`. The CronJob of a `Backup` runs it as `etcd-lifeboat request-backup`.
 
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
@@ -11,25 +11,30 @@ use kube::api::{Api, ListParams};
 use operator::cluster::backup_request::{self, Owner, RequestOptions, RequestResult};
 use std::time::Duration;
 
-/// Create an EtcdBackup, and wait for its result
+/// Create an EtcdBackup and wait for the result
 ///
-/// In the pod of a Job, the EtcdBackup belongs to the Job and is deleted with it.
+/// When this command runs in a Job, the Job owns the EtcdBackup, which is deleted along with it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  etcd-lifeboat request-backup
-  etcd-lifeboat request-backup --pvc-name etcd-backups --timeout 1h")]
+  kubectl lifeboat backup
+  kubectl lifeboat backup --pvc-name etcd-backups --timeout 1h")]
 pub(crate) struct Args {
-    /// PersistentVolumeClaim to store the backup in [default: the disk of every control-plane node]
-    #[arg(long, value_name = "NAME", default_value = "")]
+    /// PersistentVolumeClaim to store the backup in [default: each control-plane node's disk]
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "",
+        hide_default_value = true
+    )]
     pvc_name: String,
-    /// The only node to back up [default: all control-plane nodes]
+    /// Back up only this node [default: all control-plane nodes]
     #[arg(long, value_name = "NAME", conflicts_with = "pvc_name")]
     node: Option<String>,
-    /// Name of the Backup that this backup belongs to
+    /// Name of the Backup resource that this backup belongs to
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
-    /// How long to wait for the result; the time that the EtcdBackup is pending counts, too
+    /// How long to wait for the result, including any time the EtcdBackup spends pending
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = crate::cli::duration::parse)]
     timeout: Duration,
     #[command(flatten)]
@@ -39,7 +44,7 @@ pub(crate) struct Args {
     #[arg(long, env = "MY_JOB_UID", hide = true)]
     job_uid: Option<String>,
     /// Name of the EtcdBackup [default: a generated name]
-    #[arg(long, value_name = "NAME", env = "MY_POD_NAME")]
+    #[arg(long, value_name = "NAME", env = "MY_POD_NAME", help_heading = None)]
     name: Option<String>,
 }
 
@@ -48,7 +53,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         (Some(name), Some(uid)) => Some(Owner { name, uid }),
         (None, None) => None,
         _ => {
-            output::error("--job-name and --job-uid must be used together: give both or neither");
+            output::error("--job-name and --job-uid must be used together");
             return Ok(exit_code::USAGE);
         }
     };
@@ -63,13 +68,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     let runtime = runtime()?;
     let (ended, copies) = runtime.block_on(async {
-        let stop = Stop::on_signals().context("cannot listen for signals")?;
+        let stop = Stop::on_signals().context("cannot install signal handlers")?;
         let client = args.cluster.client().await?;
         let nodes: Api<NodeBackup> = Api::all(client.clone());
         let report = |what: &str| eprintln!("{}", output::one_line(what));
         let requested = tokio::select! {
             requested = backup_request::run(client, &options, &report) => requested,
-            () = stop.wait() => bail!("interrupted: if the EtcdBackup was already created, it continues; `kubectl get etcdbackups` shows it"),
+            () = stop.wait() => bail!("interrupted; if the EtcdBackup was already created, it keeps running: check \
+             with `kubectl get etcdbackups`"),
         };
         let requested = requested.map_err(|error| {
             anyhow!(
@@ -90,7 +96,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             output::print(&format!("{name}: {}\n", output::one_line(&message)));
             if let Some(url) = copies {
                 output::note(&format!(
-                    "this backup is on the nodes. Copies in {url} have a schedule of their own, and `kubectl lifeboat status` shows the newest one"
+                    "this backup is stored on the nodes; off-site backups to {url} run on a \
+                     separate schedule (see `kubectl lifeboat status` for the latest one)"
                 ));
             }
             Ok(exit_code::DONE)

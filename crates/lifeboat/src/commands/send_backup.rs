@@ -7,18 +7,18 @@ use backup_store::transfer::send;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-/// Write a backup to standard output, as a tar archive of its directory
+/// Write a backup to standard output as a tar archive
 ///
-/// Keep the output secret: it contains the keys of the cluster.
+/// Treat the output as a secret: it contains the cluster's private keys.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat send-backup > newest.tar
   etcd-lifeboat send-backup 2026-11-22_031500 | ssh elsewhere tar x")]
 pub(crate) struct Args {
-    /// Name of the backup [default: the newest verified backup that this node made]
+    /// Backup name [default: the newest verified backup taken on this node]
     name: Option<String>,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
 }
@@ -36,7 +36,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     skipped.retain(|entry| entry.is_secondary && args.name.is_none());
     if let Some(imported) = describe_imported(&skipped) {
         output::note(&format!(
-            "skipped backups that this node did not make: {imported}; give a name to send one of them"
+            "skipped backups that were not taken on this node: {imported}; to send one of \
+             them, specify its name"
         ));
     }
     send(&repository, args.name.as_deref(), out.lock())?;

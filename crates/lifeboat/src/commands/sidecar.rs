@@ -11,10 +11,11 @@ use std::path::PathBuf;
 /// Manifests are a few KiB.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// Print etcd's static pod with a backup server in it
+/// Print etcd's static pod manifest with a backup server sidecar added
 ///
-/// The backup server is a container beside etcd. It makes no backups until Backup/default exists, and follows each change of it without a
-/// restart of etcd. The image must already be on the node. First run `sidecar-credential` on the node.
+/// The sidecar takes no backups until Backup/default exists, and picks up changes to it without
+/// restarting etcd. The image must already be present on the node. Run `sidecar-credential` on the
+/// node first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -22,14 +23,14 @@ Examples:
       --manifest /etc/kubernetes/manifests/etcd.yaml
   etcd-lifeboat sidecar --image registry.example/etcd-lifeboat:0.1.0 --kubeadm-patch")]
 pub(crate) struct Args {
-    /// Image of the backup server; it is never pulled
+    /// Container image for the backup server; it is never pulled
     #[arg(long, value_name = "IMAGE")]
     image: String,
-    /// Manifest of etcd's static pod
+    /// Path to etcd's static pod manifest
     #[arg(long, value_name = "FILE", required_unless_present = "kubeadm_patch")]
     manifest: Option<PathBuf>,
-    /// Print a patch instead, for a file named etcd+json.yaml in the directory that `kubeadm --patches` reads; kubeadm then adds
-    /// the container at each upgrade
+    /// Print a kubeadm patch instead. Save it as etcd+json.yaml in the directory passed to `kubeadm
+    /// --patches`, so that kubeadm adds the sidecar on every upgrade
     #[arg(long, conflicts_with = "manifest")]
     kubeadm_patch: bool,
 }
@@ -37,7 +38,8 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if args.image.is_empty() || args.image.contains(char::is_whitespace) {
         output::error(&format!(
-            "--image {:?} is not an image: use a name such as registry.example/etcd-lifeboat:0.1.0",
+            "--image {:?} is not a valid image reference: use a name such as \
+             registry.example/etcd-lifeboat:0.1.0",
             args.image
         ));
         return Ok(exit_code::USAGE);
@@ -48,9 +50,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             let bytes = read_small(&path, MAX_BYTES)
                 .with_context(|| format!("cannot read {}", path.display()))?;
             let text = String::from_utf8(bytes)
-                .with_context(|| format!("{} is not UTF-8 text", path.display()))?;
+                .with_context(|| format!("{} is not valid UTF-8", path.display()))?;
             let manifest: Value = serde_saphyr::from_str(&text)
-                .with_context(|| format!("{} is not YAML", path.display()))?;
+                .with_context(|| format!("{} is not valid YAML", path.display()))?;
             with_sidecar(manifest, &args.image).with_context(|| path.display().to_string())?
         }
     };

@@ -13,21 +13,24 @@ use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
-/// Create the credential of a backup server in etcd's static pod, on this node
+/// Create the credential for the backup server sidecar on this node
 ///
-/// A static pod has no service account. So this command asks the API server, with your rights, for a token of the service account
-/// etcd-lifeboat-sidecar that is bound to this node, and writes it beside the backups. The backup server renews it each day. A node that
-/// was off for 30 days needs a new one. You need permission to get Nodes, and to create serviceaccounts/token in the namespace of the
-/// operator.
+/// Static pods cannot use a service account, so this command uses your credentials to request a
+/// token for the etcd-lifeboat-sidecar service account, bound to this node, and stores it next to
+/// the backups. The backup server renews the token daily. If the node is down for 30 days, the
+/// token expires and you must rerun this command.
+///
+/// You need permission to get Nodes, and to create serviceaccounts/token in the operator's
+/// namespace.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat sidecar-credential --node-name node-1 --kubeconfig /etc/kubernetes/admin.conf")]
 pub(crate) struct Args {
-    /// Name of this node, as `kubectl get nodes` shows it
+    /// Name of this node, as shown by `kubectl get nodes`
     #[arg(long, value_name = "NAME")]
     node_name: String,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     #[command(flatten)]
@@ -42,7 +45,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let creating = Credential::create(&config, &client, namespace, &args.node_name);
         tokio::time::timeout(ANSWER_WITHIN, creating)
             .await
-            .context("the API server does not answer")?
+            .context("the API server is not responding")?
             .map_err(anyhow::Error::msg)
     })?;
     // The backup server connects directly, also if this command has used a proxy.
@@ -52,7 +55,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     });
     if let Err(problem) = direct {
         output::note(&format!(
-            "warning: the backup server uses no proxy, and may not reach the API server: {problem}"
+            "warning: the backup server does not use a proxy and may be unable to reach the \
+             API server: {problem}"
         ));
     }
     Repository::create(&args.backup_path)?;
@@ -62,7 +66,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         .store_credential(&credential)
         .with_context(|| format!("cannot write {}", path.display()))?;
     output::print(&format!(
-        "{}: a token for node {}, valid until {}; the backup server renews it\n",
+        "{}: token for node {}, valid until {}; the backup server renews it automatically\n",
         path.display(),
         args.node_name,
         credential.expires_at()

@@ -17,10 +17,10 @@ use std::time::Duration;
 /// A user must not wait for minutes.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
-/// Show the backups of each node of a cluster, and all problems
+/// Show the backup status of every node and report any problems
 ///
-/// The exit code is 1 if the newest verified backup of a node is stale, if a Backup has a problem,
-/// or if etcd does not accept writes.
+/// Exits with 1 if a node's newest verified backup is stale, a Backup reports a problem, or etcd
+/// does not accept writes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -120,11 +120,12 @@ pub(crate) fn list(args: Args) -> anyhow::Result<u8> {
 async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<Overview> {
     let read = tokio::time::timeout(ANSWER_WITHIN, overview::read_overview(client, now)).await;
     read.context(
-        "the API server does not answer; on a node, run `etcd-lifeboat list` to see its backups and `etcd-lifeboat space` to check whether etcd is full",
+        "the API server is not responding; on a node, run `etcd-lifeboat list` to see its \
+         backups and `etcd-lifeboat space` to check whether etcd is full",
     )?
     .map_err(|error| {
         let problem = operator::api_error_message(&error);
-        anyhow!("cannot read the state of the cluster: {problem}")
+        anyhow!("cannot read the cluster state: {problem}")
     })
 }
 
@@ -134,15 +135,15 @@ fn of_runbook(runbook: Option<&RunbookStatus>, now: Timestamp) -> String {
         return String::new();
     };
     let since = if runbook.changes.is_empty() {
-        "no control-plane node has changed since".into()
+        "no control-plane node has changed since then.".into()
     } else {
         format!(
-            "since then {}: write it again with `kubectl lifeboat runbook`",
+            "it is out of date ({}). Regenerate it with `kubectl lifeboat runbook`.",
             output::one_line(&runbook.changes.join(", "))
         )
     };
     let written = output::one_line(&age(&runbook.written_at, now));
-    format!("\nThe runbook was written {written}; {since}\n")
+    format!("\nThe runbook was generated {written}; {since}\n")
 }
 
 fn table(overview: &Overview, now: Timestamp) -> String {
@@ -150,7 +151,7 @@ fn table(overview: &Overview, now: Timestamp) -> String {
     // Only some clusters copy their backups elsewhere.
     let has_copies = overview.nodes.iter().any(|node| node.offsite.is_some());
     let mut header = vec!["NODE", "STATE", "VERIFIED", "REVISION", "SIZE", "KEPT"];
-    header.extend(has_copies.then_some("COPIED"));
+    header.extend(has_copies.then_some("UPLOADED"));
     header.extend(["NEXT", "PROBLEM"]);
     let rows = overview.nodes.iter().map(|node| {
         let newest = node.last_verified.as_ref();
@@ -181,7 +182,7 @@ fn former(overview: &Overview) -> String {
         let former = node.former_clusters.iter();
         former.map(|former| {
             format!(
-                "{} keeps {}, the newest backup of an earlier life: {}",
+                "{} retains {}, the last backup taken before etcd was reset or restored ({})",
                 node.node, former.newest_backup, former.description
             )
         })

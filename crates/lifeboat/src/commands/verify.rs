@@ -13,18 +13,18 @@ use backup_store::repository::DEFAULT_ROOT;
 use clap::ValueEnum;
 use std::path::{Path, PathBuf};
 
-/// Check that a snapshot is complete and restorable, and show its properties
+/// Verify that a snapshot is complete and restorable, and show its details
 ///
-/// SNAPSHOT is a backup directory, a snapshot file made by any tool, a copy of the db file of a stopped member, the name of a backup, or
-/// `latest`. The command only reads the file.
+/// SNAPSHOT can be a backup name, `latest`, a backup's directory, a snapshot file created by any
+/// tool, or a copy of a stopped member's db file. The file is never modified.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Levels (each level includes the levels above it):
-  trailer    the SHA-256 at the end of the file matches the file
-  structure  every page of the database is valid and in its place
-  content    every record is readable and consistent with the records before it
-  member     the member given by --against has the same data (HashKV);
-             it accepts no writes while it computes the hash, so do not use the leader
+Levels (each includes the preceding ones):
+  trailer    the SHA-256 at the end of the file matches its contents
+  structure  every database page is valid and correctly linked
+  content    every record is readable and consistent with the preceding records
+  member     the member given by --against holds the same data (HashKV); the member blocks
+             writes while it computes the hash, so do not use the leader
 
 Examples:
   etcd-lifeboat verify latest
@@ -35,19 +35,19 @@ Examples:
   etcd-lifeboat verify snapshot.db --against https://127.0.0.1:2379 \\
       --cacert ca.crt --cert client.crt --key client.key
 
-Exit codes: 0 verified, 1 damaged or not verified, 2 wrong usage.")]
+Exit codes: 0 verified, 1 corrupt or not verified, 2 usage error.")]
 pub(crate) struct Args {
-    /// Backup directory or snapshot file, name of a backup, `latest`, or the URL of copies off the node
+    /// Backup name, `latest`, a backup's directory, a snapshot file, or an off-site backup URL
     #[arg(value_name = "SNAPSHOT")]
     path: PathBuf,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// How much to check [default: content, or member with --against]; if you set structure, content or member here, the
-    /// file may have no trailer
+    /// Verification level; explicitly setting structure, content or member also accepts a file
+    /// without a trailer [default: content, or member with --against]
     #[arg(long, value_enum)]
     level: Option<LevelArg>,
-    /// Endpoint of a member to compare the data with
+    /// Endpoint of a running member to compare the snapshot against
     #[arg(long, value_name = "ENDPOINT")]
     against: Option<String>,
     /// Output format
@@ -124,14 +124,14 @@ impl Args {
             Some(endpoint) if level == LevelArg::Member => Some(endpoint.clone()),
             Some(_) => {
                 return Err(
-                    "--against needs --level member: leave --level out, or set it to member"
-                        .into(),
+                    "--against requires --level member: omit --level or set it to member".into(),
                 );
             }
             // Without --against, the endpoint is that of etcdctl.
             None if level == LevelArg::Member => {
                 Some(std::env::var("ETCDCTL_ENDPOINTS").map_err(|_| {
-                    "--level member needs the endpoint of a member: set --against ENDPOINT or ETCDCTL_ENDPOINTS"
+                    "--level member requires a member's endpoint: pass --against ENDPOINT \
+                     or set ETCDCTL_ENDPOINTS"
                 })?)
             }
             None => None,

@@ -49,40 +49,41 @@ impl Monitor for Progress {
     }
 }
 
-/// Copy each proven backup of this node to a volume
+/// Copy each of this node's verified backups to a volume
 ///
-/// The copies are proven again on the volume, and etcd is not asked for anything. Each day one copy is read again. The command runs until it is
-/// stopped by a signal.
+/// Each backup is verified again on the volume, and one backup is scrubbed (reread and checked)
+/// every day. The command never contacts etcd. It runs until it is stopped by a signal.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat volume-server --volume-path /mnt/backups --max-number-of-backups 50
   etcd-lifeboat volume-server --volume-path /mnt/backups --once")]
 pub(crate) struct Args {
-    /// Directory of the backups on the disk of the node
+    /// Backup directory on the node's disk
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// Directory of the volume
+    /// Directory where the volume is mounted
     #[arg(long, value_name = "DIR")]
     volume_path: PathBuf,
-    /// Retention policy on the volume
+    /// Retention policy for the volume
     #[arg(
         long = "type",
         value_enum,
         value_name = "TYPE",
-        default_value = "RetentionNumber"
+        default_value = "RetentionNumber",
+        help_heading = "Retention"
     )]
     kind: Type,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Name of the node, for its NodeBackup
-    #[arg(long, value_name = "NAME", env = "NODE_NAME")]
+    /// Name of the node whose NodeBackup receives the volume's status
+    #[arg(long, value_name = "NAME", env = "NODE_NAME", help_heading = None)]
     node_name: Option<String>,
-    /// Copy what is there now, and exit
-    #[arg(long)]
+    /// Copy the existing backups and exit
+    #[arg(long, help_heading = None)]
     once: bool,
-    /// Format of log lines
-    #[arg(long, value_enum, default_value = "text")]
+    /// Log format
+    #[arg(long, value_enum, default_value = "text", help_heading = None)]
     log_format: LogFormat,
 }
 
@@ -96,7 +97,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     if !args.volume_path.is_dir() {
         output::error(&format!(
-            "--volume-path {}: there is no such directory: mount the volume there first",
+            "--volume-path {}: no such directory; mount the volume there first",
             args.volume_path.display()
         ));
         return Ok(exit_code::FAILED);
@@ -104,7 +105,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     logging::start(args.log_format);
     if let Err(problem) = sandbox::write_only_below(&args.volume_path) {
         tracing::warn!(
-            "cannot restrict writes to the directory of the volume: {problem}; continuing without this restriction"
+            "cannot restrict writes to the volume directory: {problem}; continuing without \
+             this restriction"
         );
     }
     let runtime = runtime()?;
@@ -115,11 +117,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 async fn serve(args: &Args, policy: Policy) -> anyhow::Result<u8> {
-    let stop = Stop::on_signals().context("cannot listen for signals")?;
+    let stop = Stop::on_signals().context("cannot install signal handlers")?;
     let report = watch::Sender::new(VolumeStatus::default());
     if let (Some(node), Some(client)) = (&args.node_name, client_of_pod()) {
         let (node, report) = (node.clone(), report.subscribe());
-        beside::spawn("the NodeBackup", move || {
+        beside::spawn("NodeBackup status reporting", move || {
             volume_report::report_status(client.clone(), node.clone(), report.clone())
         });
     }
@@ -181,7 +183,7 @@ async fn copy_all(
         if let Some(problem) = &problem
             && *problem != reported
         {
-            tracing::error!("{problem}; trying again");
+            tracing::error!("{problem}; retrying");
         }
         reported = problem.clone().unwrap_or_default();
         status.problem = problem.or(status.problem);
@@ -242,7 +244,7 @@ fn copy(from: &Path, to: &Path, policy: Policy, monitor: &dyn Monitor) -> Result
 
 fn log(copied: &Copied) {
     for name in &copied.copied {
-        tracing::info!(backup = name, "copied to the volume and proven there");
+        tracing::info!(backup = name, "backup copied to the volume and verified");
     }
     for (name, reason) in &copied.removed {
         tracing::info!("removed {name} from the volume: {reason}");
@@ -259,7 +261,8 @@ fn volume_status(volume: &Path) -> VolumeStatus {
         let damage = entry.record()?.damage.as_ref()?;
         let name = &entry.name;
         Some(format!(
-            "the volume has damaged its copy of backup {name}, which no longer counts: {damage}. Check the disk of the volume"
+            "backup {name} is corrupt on the volume and no longer counts as verified: \
+             {damage}; check the volume's disk"
         ))
     });
     let (backups, kept) = newest_entries(&entries);

@@ -4,14 +4,15 @@ use backup_plan::restore::revision::Bump;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BumpArgs {
-    /// Begin at a higher revision, so that clients that watch read everything again: `auto`, or the number that is added to the last
-    /// revision of the snapshot. `auto` begins above the snapshot and all proven backups, with a margin
+    /// Bump the revision so that watch clients resync: `auto`, or a number to add to the snapshot's
+    /// last revision. `auto` picks a revision safely above the snapshot and all verified backups
     #[arg(long, value_name = "N|auto", conflicts_with = "bump_to_revision")]
     bump_revision: Option<String>,
-    /// Begin at this revision
+    /// Bump the revision to exactly this value
     #[arg(long, value_name = "REVISION")]
     bump_to_revision: Option<i64>,
-    /// Mark all earlier revisions as compacted; needed with --bump-revision N, as in etcdutl, and always done by `auto`
+    /// Mark all earlier revisions as compacted; required with --bump-revision N (as in etcdutl) and
+    /// implied by `auto`
     #[arg(long)]
     mark_compacted: bool,
 }
@@ -27,19 +28,20 @@ pub(crate) fn parse_bump(args: &BumpArgs) -> Result<Bump, String> {
     let number = match args.bump_revision.as_deref() {
         Some("auto") => return Ok(Bump::Auto),
         None => 0,
-        Some(text) => text
-            .parse::<u64>()
-            .map_err(|_| format!("--bump-revision {text:?} is neither a number nor auto"))?,
+        Some(text) => text.parse::<u64>().map_err(|_| {
+            format!("--bump-revision {text:?} is invalid: expected a number or auto")
+        })?,
     };
     match (number, args.mark_compacted) {
         (0, false) => Ok(Bump::None),
-        (0, true) => Err("--mark-compacted needs --bump-revision".into()),
+        (0, true) => Err("--mark-compacted requires --bump-revision".into()),
         (_, false) => Err(
-            "--bump-revision needs --mark-compacted: otherwise clients that watch would not notice"
+            "--bump-revision requires --mark-compacted, or watch clients would not notice \
+             the restore"
                 .into(),
         ),
         (number, true) => i64::try_from(number)
             .map(Bump::By)
-            .map_err(|_| format!("--bump-revision {number} is too high")),
+            .map_err(|_| format!("--bump-revision {number} is too large")),
     }
 }

@@ -12,14 +12,15 @@ use std::time::Duration;
 #[derive(Default, clap::Args)]
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct ClusterArgs {
-    /// Path of the kubeconfig [default: KUBECONFIG, else ~/.kube/config, else the cluster of this pod]
+    /// Path to the kubeconfig file [default: KUBECONFIG, then ~/.kube/config, then the in-cluster
+    /// configuration]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<String>,
-    /// Context of the kubeconfig [default: the current one]
+    /// Kubeconfig context to use [default: the current context]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
-    /// User or service account to impersonate. kubectl's other connection flags work too, such as
-    /// --as-group, --server, --token and --request-timeout
+    /// User or service account to impersonate. kubectl's other connection flags, such as
+    /// --as-group, --server, --token and --request-timeout, are also supported
     #[arg(long = "as", value_name = "USER")]
     as_user: Option<String>,
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectionArgs {
-    /// CA certificate to verify the member's certificate (PEM file)
+    /// CA certificate for verifying the member's certificate (PEM file)
     #[arg(
         long,
         value_name = "FILE",
@@ -24,7 +24,7 @@ pub(crate) struct ConnectionArgs {
         hide_env_values = true
     )]
     cert: Option<PathBuf>,
-    /// Private key of the client certificate (PEM file)
+    /// Private key for the client certificate (PEM file)
     #[arg(long, value_name = "FILE", env = "ETCDCTL_KEY", hide_env_values = true)]
     key: Option<PathBuf>,
     #[command(flatten)]
@@ -34,7 +34,7 @@ pub(crate) struct ConnectionArgs {
 /// The user of etcd, where etcd asks for one.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct UserArgs {
-    /// User of etcd, if it asks for one; the password can also be in ETCDCTL_PASSWORD
+    /// User name for etcd authentication; the password can also be set in ETCDCTL_PASSWORD
     #[arg(
         long,
         value_name = "NAME[:PASSWORD]",
@@ -49,7 +49,7 @@ impl ConnectionArgs {
     pub(crate) fn to_connection(&self, endpoint: String) -> Result<Connection, String> {
         let user = self.user.to_user()?;
         if self.cert.is_some() != self.key.is_some() {
-            return Err("--cert and --key must be used together: give both or neither".into());
+            return Err("--cert and --key must be used together".into());
         }
         Ok(Connection {
             endpoint,
@@ -74,7 +74,7 @@ impl UserArgs {
                 std::env::var("ETCDCTL_PASSWORD").map_err(|_| {
                     let flag =
                         ShellCommand::fragment().option("--user", format!("{user}:PASSWORD"));
-                    format!("--user {user} has no password: give {flag} or set ETCDCTL_PASSWORD")
+                    format!("--user {user} has no password: use {flag} or set ETCDCTL_PASSWORD")
                 })?,
             ),
         };

@@ -26,42 +26,47 @@ pub(crate) struct NodeRuns {
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Node")]
 pub(crate) struct NodeArgs {
-    /// Endpoint of this node's etcd member; of several endpoints, the one on this node is used [default: read from the node's files]
+    /// Endpoint of this node's etcd member; if several are given, the local one is used [default:
+    /// discovered from the node's files]
     #[arg(long, value_name = "ENDPOINT[,…]", env = "ETCDCTL_ENDPOINTS")]
     endpoints: Option<String>,
-    #[command(flatten)]
-    connection: ConnectionArgs,
-    /// Where the node's root directory is mounted
+    /// Path at which the node's root filesystem is mounted
     #[arg(long, value_name = "DIR", default_value = "/")]
     host_root: PathBuf,
-    /// Directory of the control-plane files to archive in each backup [default: found from the node's files]
+    /// Directory of control-plane files to archive with each backup [default: discovered from the
+    /// node's files]
     #[arg(long, value_name = "DIR")]
     config_dir: Option<PathBuf>,
-    /// Name of the node, for the record of each backup [default: the host name]
+    /// Node name to record in each backup's metadata [default: the hostname]
     #[arg(long, value_name = "NAME", env = "NODE_NAME")]
     node_name: Option<String>,
-    /// Source of the snapshot; file uses less CPU, but triggers etcd's alert etcdHighNumberOfFailedGRPCRequests
+    /// Snapshot source; `file` uses less CPU but triggers the etcdHighNumberOfFailedGRPCRequests
+    /// alert
     #[arg(long, value_enum, default_value = "auto")]
     source: Source,
-    /// Data directory of this node's etcd member [default: read from the node's files]
+    /// Data directory of this node's etcd member [default: discovered from the node's files]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Limit for reading the snapshot back and comparing it, in MiB per second; taking the snapshot has no limit
+    /// Bandwidth limit for reading back and comparing the snapshot, in MiB/s; taking the snapshot
+    /// is not throttled
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
     max_bandwidth: Option<u64>,
-    /// Free space to leave on the disk, in MiB [default: 15 % of the disk, at most 10 GiB]
+    /// Minimum free space to leave on the disk, in MiB [default: 15% of the disk, up to 10 GiB]
     #[arg(long, value_name = "MIB")]
     min_free: Option<u64>,
+    // Last, because its help heading would also apply to any flags that follow it.
+    #[command(flatten)]
+    connection: ConnectionArgs,
 }
 
 /// Source of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Source {
-    /// Currently always the stream.
+    /// Currently the same as `stream`.
     Auto,
-    /// The snapshot stream of the member.
+    /// Stream the snapshot from the member.
     Stream,
-    /// The file of the database. If it cannot be used, there is no backup.
+    /// Read the database file directly; the backup fails if the file cannot be used.
     File,
 }
 
@@ -194,7 +199,8 @@ impl NodeArgs {
             // One that is elsewhere is backed up where its members are.
             let Some(endpoint) = etcd.endpoints.iter().find(|endpoint| is_here(endpoint)) else {
                 not_backed_up.push(format!(
-                    "etcd {} has no member on this node, so it is not backed up here; {} says that it is at {}",
+                    "etcd {} has no member on this node and is not backed up here; \
+                     according to {}, it runs at {}",
                     etcd.name,
                     etcd.found_in,
                     etcd.endpoints.join(", ")
@@ -230,7 +236,10 @@ impl NodeArgs {
             .iter()
             .filter(|path| host_root.is_replaced(path));
         main.archive_missing.extend(replaced.map(|path| {
-            format!("{path}: the file was replaced after this pod started, and the archive has the earlier one: restart the pod")
+            format!(
+                "{path}: the file was replaced after this pod started, so the archive contains \
+             the old version; restart the pod"
+            )
         }));
         main.encryption = found.encryption;
         Ok(NodeRuns {
@@ -297,7 +306,7 @@ fn own_endpoint(endpoints: &str) -> Result<String, String> {
         .filter(|endpoint| !endpoint.is_empty())
         .collect();
     match all.as_slice() {
-        [] => Err("--endpoints is empty: give the endpoint of this node's member".into()),
+        [] => Err("--endpoints is empty: specify the endpoint of this node's member".into()),
         [only] => Ok((*only).to_string()),
         several => several
             .iter()
@@ -305,7 +314,8 @@ fn own_endpoint(endpoints: &str) -> Result<String, String> {
             .map(|endpoint| (*endpoint).to_string())
             .ok_or_else(|| {
                 format!(
-                    "none of {} is on this node: give only the endpoint of this node's member",
+                    "no endpoint in {} belongs to this node: specify only the endpoint of \
+                     this node's member",
                     ShellCommand::fragment().option("--endpoints", endpoints)
                 )
             }),

@@ -12,9 +12,9 @@ const DEFAULT_SIZE_GIB: u64 = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "PascalCase")]
 pub(crate) enum Type {
-    /// Keep the newest N backups, with N from --max-number-of-backups.
+    /// Keep the newest backups, up to --max-number-of-backups.
     RetentionNumber,
-    /// Keep the newest backups that fit into --max-size-of-backups-gb.
+    /// Keep the newest backups that fit within --max-size-of-backups-gb.
     RetentionSize,
     /// Keep all backups.
     None,
@@ -24,10 +24,11 @@ pub(crate) enum Type {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Retention")]
 pub(crate) struct RetentionArgs {
-    /// Number of backups to keep, with --type RetentionNumber
+    /// Number of backups to keep; requires --type RetentionNumber
     #[arg(long, alias = "maxNumberOfBackups", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     max_number_of_backups: Option<u64>,
-    /// Disk space that the kept backups may use together, in GiB, with --type RetentionSize; shared space counts once
+    /// Maximum total disk space for backups, in GiB, counting shared data once; requires --type
+    /// RetentionSize
     #[arg(long, alias = "maxSizeOfBackupsGb", value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..))]
     max_size_of_backups_gb: Option<u64>,
 }
@@ -37,7 +38,7 @@ impl RetentionArgs {
     pub(crate) fn policy(&self, kind: Type, default_number: u64) -> Result<Policy, String> {
         let misplaced = |flag: &str, kind: &str| {
             Err(format!(
-                "{flag} needs {}: leave it out or change --type",
+                "{flag} requires {}: remove the flag or change --type",
                 ShellCommand::fragment().option("--type", kind)
             ))
         };

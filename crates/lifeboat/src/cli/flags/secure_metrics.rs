@@ -7,7 +7,8 @@ use std::path::PathBuf;
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Metrics over TLS")]
 pub(crate) struct SecureMetricsArgs {
-    /// Also serve /metrics here, with TLS, to clients that the API server authorizes by their bearer token; port 0 selects a free port
+    /// Also serve /metrics over TLS on this address, to clients whose bearer token the API server
+    /// authorizes; port 0 selects a free port
     #[arg(
         long,
         value_name = "ADDRESS",
@@ -15,10 +16,11 @@ pub(crate) struct SecureMetricsArgs {
         overrides_with = "secure_listen_address"
     )]
     secure_listen_address: Option<SocketAddr>,
-    /// Certificate for it, in PEM. The file is read again every minute [default: the process makes one for itself]
+    /// TLS certificate (PEM file), reloaded every minute [default: a generated self-signed
+    /// certificate]
     #[arg(long, value_name = "FILE", requires_all = ["secure_listen_address", "tls_private_key_file"])]
     tls_cert_file: Option<PathBuf>,
-    /// Private key of this certificate, in PEM
+    /// Private key for --tls-cert-file (PEM file)
     #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
     tls_private_key_file: Option<PathBuf>,
 }

@@ -6,6 +6,7 @@ use super::report::Deletable;
 use crate::cli::ask::{Consent, report_step};
 use crate::cli::output::{self, one_line};
 use anyhow::{Context, anyhow, bail};
+use backup_plan::printable::counted;
 use backup_plan::space::Deletion;
 use futures::{StreamExt, stream};
 use kube::api::{
@@ -207,7 +208,7 @@ impl Flood {
             // What holds for each of hundreds holds for all.
             if !page.is_empty() && outcome.deleted == before && passes == 1 {
                 bail!(
-                    "no more {kind} can be deleted, after {}: {}",
+                    "cannot delete any more {kind} ({} deleted so far): {}",
                     outcome.deleted,
                     outcome.reasons()
                 );
@@ -295,15 +296,18 @@ pub(super) async fn delete(
         return Ok(floods);
     }
     consent.ask_for(
-        "the number of these objects",
+        "the number of objects",
         &objects.to_string(),
         &format!(
-            "This deletes {objects} objects, after a verified backup. {cluster}. Members that are nearly full are then defragmented one after another, and each does not answer for some seconds."
+            "This will take a verified backup and then delete {}. {cluster}. Members that are \
+             nearly full will then be defragmented one at a time, and each will be unresponsive \
+             for a few seconds.",
+            counted(objects, "object")
         ),
     )?;
     back_up
         .await
-        .context("there is no verified backup, so nothing was deleted")?;
+        .context("cannot take a verified backup, so nothing was deleted")?;
     let mut problems = Vec::new();
     for flood in &floods {
         let kind = flood.deletion.kind();
@@ -312,12 +316,13 @@ pub(super) async fn delete(
                 report_step(&format!("deleted {} {kind}", outcome.deleted));
                 if outcome.has_newer {
                     output::note(&format!(
-                        "{kind} that were written after the count were not deleted, because the backup may not contain them"
+                        "skipped {kind} that were written after counting, because the \
+                         backup may not contain them"
                     ));
                 }
                 if !outcome.failed.is_empty() {
                     output::note(&format!(
-                        "some {kind} are still there: {}",
+                        "some {kind} could not be deleted: {}",
                         outcome.reasons()
                     ));
                 }
@@ -331,7 +336,8 @@ pub(super) async fn delete(
     }
     for (who, command) in writers(&floods) {
         output::note(&format!(
-            "If {who} writes them, stop it as soon as etcd accepts writes, for example in another terminal:\n  {command}"
+            "If {who} creates these objects, stop it as soon as etcd accepts writes, for \
+             example from another terminal:\n  {command}"
         ));
     }
     Ok(floods)
@@ -353,7 +359,7 @@ fn table(floods: &[Flood], known: &[Deletable]) -> String {
             kind,
         ]
     });
-    output::table(["TO DELETE", "SIZE", "WITH FINALIZERS: STAY", "KIND"], rows)
+    output::table(["TO DELETE", "SIZE", "SKIPPED (FINALIZERS)", "KIND"], rows)
 }
 
 /// Says how to restore the objects.
@@ -361,19 +367,20 @@ pub(super) fn tell_way_back(floods: &[Flood]) {
     let kinds = floods.iter().filter(|flood| flood.deletion.comes_back);
     let lines: Vec<_> = kinds
         .map(|flood| {
-            let command = ShellCommand::new("kubectl lifeboat put-back").arg(flood.deletion.kind());
+            let command = ShellCommand::new("kubectl lifeboat restore").arg(flood.deletion.kind());
             format!("\n  {}", command.flag("-A"))
         })
         .collect();
     if !lines.is_empty() {
         output::note(&format!(
-            "\nTo restore the deleted objects when there is room for them:{}",
+            "\nTo restore the deleted objects once there is enough space:{}",
             lines.concat()
         ));
     }
     if floods.iter().any(|flood| !flood.deletion.comes_back) {
         output::note(
-            "\nEvents cannot be restored, but you can still read them as of a time before the deletion:\n  kubectl lifeboat get events -A --at 10m",
+            "\nEvents cannot be restored, but you can still view them as they were before \
+             the deletion:\n  kubectl lifeboat get events -A --at 10m",
         );
     }
 }

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct HowArgs {
-    /// Free space, and clear the alarm
+    /// Reclaim space and clear the NOSPACE alarm
     #[arg(long)]
     pub(super) free: bool,
-    /// Also delete all objects of this kind, such as policyreports.wgpolicyk8s.io, through the API server. Only kinds of which nothing is lost but a history: reports and
-    /// events. Those with finalizers stay. This also works before etcd is full
+    /// Also delete all objects of this kind, such as policyreports.wgpolicyk8s.io, through the API
+    /// server. Only reports and events are allowed, because they are just historical records.
+    /// Objects with finalizers are skipped. You can use this before etcd is full
     #[cfg(feature = "kubernetes")]
     #[arg(
         long,
@@ -19,22 +20,25 @@ pub(super) struct HowArgs {
         conflicts_with = "without_backup"
     )]
     pub(super) delete: Vec<String>,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long, requires = "free")]
     pub(super) yes: bool,
-    /// How long one member may stand still while it is defragmented, in seconds
+    /// Longest acceptable pause for a member while it is defragmented, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub(super) max_pause: u64,
-    /// The disk of each member has room for a defragmentation. Only an old etcd needs this, and the message says how much room
+    /// Confirm that every member's disk has enough free space for defragmentation. Needed only for
+    /// older etcd versions, in which case the command reports how much space is required
     #[arg(long)]
     pub(super) disks_have_room: bool,
-    /// Go on without a new backup, for example because the disk of the backups is full. The objects stay, but their old versions are lost
+    /// Continue without taking a new backup, for example if the backup disk is full. Current
+    /// objects are unaffected, but their old versions are lost
     #[arg(long, requires = "free")]
     pub(super) without_backup: bool,
-    /// How long to look for the alarm after the end
+    /// How long to watch for the alarm to return after space has been freed
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::cli::duration::parse, requires = "free")]
     pub(super) watch_for: Duration,
-    /// Quota of each member that does not publish it, in bytes [default: the local member's quota]
+    /// Quota to assume for members that do not report one, in bytes [default: the local member's
+    /// quota]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) quota: Option<u64>,
 }

@@ -21,14 +21,17 @@ const LOOKS_WITHIN: Duration = Duration::from_secs(300);
 /// A step tells when it begins, and a backup or a defragmentation of a large etcd takes minutes.
 const SILENT_AT_MOST: Duration = Duration::from_secs(1800);
 
-/// Show how full etcd is, and let a full etcd take writes again
+/// Show etcd's space usage, and recover from a NOSPACE alarm
 ///
-/// Runs `etcd-lifeboat space` in the pod of a backup server. In its namespace, you need permission to run commands in pods (get and create pods/exec) and to list
-/// pods and DaemonSets. If that does not work, run the same command as root on a control-plane node: there it always works.
+/// Runs `etcd-lifeboat space` in a backup server pod. In that pod's namespace, you need permission
+/// to list pods and DaemonSets and to exec into pods (get and create on pods/exec). If this fails,
+/// run the same command as root on a control-plane node, which always works.
 ///
-/// Without --free, the command changes nothing. With --free, it makes a proven backup, removes old versions of objects, defragments one member after another, and
-/// clears the alarm. With --delete, it also deletes objects, with your own rights. If it was stopped, run it again.
-/// On k0s it covers only one member: run it with --node for one controller after another.
+/// Without --free, nothing is changed. With --free, the command takes a verified backup, compacts
+/// old revisions, defragments the members one at a time and clears the alarm. With --delete, it
+/// also deletes objects using your credentials. If it is interrupted, run it again.
+///
+/// On k0s, the command handles only one member: run it with --node for each controller in turn.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -36,7 +39,7 @@ Examples:
   kubectl lifeboat space --free
   kubectl lifeboat space --free --delete policyreports.wgpolicyk8s.io
 
-Exit codes: 0 etcd accepts writes; 1 space has to be freed, or a step failed; 2 wrong usage.")]
+Exit codes: 0 etcd accepts writes, 1 space must be freed or a step failed, 2 usage error.")]
 pub(crate) struct Args {
     #[command(flatten)]
     how: HowArgs,
@@ -68,7 +71,7 @@ impl Asked<'_> {
         match said.complaint {
             _ if said.has_succeeded => Ok(()),
             Some(complaint) => bail!("{}: {complaint}", self.node),
-            None => bail!("{}: the command ended without a reason", self.node),
+            None => bail!("{}: the command failed without an error message", self.node),
         }
     }
 
@@ -79,7 +82,8 @@ impl Asked<'_> {
     async fn free(&self, how: &HowArgs) -> anyhow::Result<Report> {
         let said = self.said(&how.free_command(), SILENT_AT_MOST).await;
         let said = said.context(
-            "it is unknown how far this has come. Run the command again: it looks where etcd is",
+            "cannot determine how far the operation got; rerun the command to resume from \
+             etcd's current state",
         )?;
         report(said)
     }
@@ -93,11 +97,13 @@ fn report(said: Said) -> anyhow::Result<Report> {
             let is_old = complaint.contains("unrecognized subcommand");
             ensure!(
                 !is_old,
-                "its backup server is an older version, which cannot do this"
+                "the backup server is too old to support this command"
             );
             bail!(complaint)
         }
-        _ => report.context("its backup server is another version, whose answer is unknown here"),
+        _ => report.context(
+            "cannot parse the response of the backup server, which runs a different version",
+        ),
     }
 }
 
@@ -121,7 +127,8 @@ fn on_a_node(problem: &anyhow::Error, how: &HowArgs) -> anyhow::Error {
         .flag_if(how.free, "--free")
         .options("--delete", &how.delete);
     anyhow!(
-        "{}\nThis way needs the API server and a backup server that runs. Without them, run this as root on a control-plane node: {command}",
+        "{}\nThe plugin requires the API server and a running backup server. If either is \
+         unavailable, run this as root on a control-plane node: {command}",
         output::with_causes(problem)
     )
 }
@@ -176,7 +183,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             _ = tokio::signal::ctrl_c() => {
                 tell_way_back(&floods);
                 bail!(
-                    "{} goes on with what it has begun. See how far it is: kubectl lifeboat space",
+                    "interrupted, but the operation continues on {}; to check its progress, \
+                     run: kubectl lifeboat space",
                     asked.node
                 );
             }
@@ -219,7 +227,9 @@ fn confirm(consent: Consent, cluster: &str, report: &Report) -> anyhow::Result<(
     consent.ask(
         &output::one_line(&here),
         &format!(
-            "This changes the running etcd of this cluster, by the steps above. {cluster}. Clients that use only a member that does not answer wait, and lose leases that are shorter."
+            "This will apply the steps above to the cluster's live etcd. {cluster}. While a \
+             member is paused, clients connected only to that member will block, and leases \
+             shorter than the pause will expire."
         ),
     )
 }

@@ -24,8 +24,10 @@ pub(super) async fn connect(
 ) -> anyhow::Result<(Client, String)> {
     let admin = || platform.admin_kubeconfig().map(|path| root.target(path));
     let file = kubeconfig.map(Path::to_path_buf).or_else(admin);
-    let file = file
-        .context("this node has no kubeconfig at a known place: name one with --kubeconfig FILE")?;
+    let file = file.context(
+        "no kubeconfig found in the usual locations on this node: specify one with \
+         --kubeconfig FILE",
+    )?;
     let cluster = ClusterArgs::of_file(file);
     let client = cluster.client().await?;
     if kubeconfig.is_none()
@@ -33,9 +35,10 @@ pub(super) async fn connect(
     {
         let url = output::one_line(&local.url);
         match connect_at(&cluster, &local.url).await {
-            Ok(client) => return Ok((client, format!("Cluster of this node at {url}"))),
+            Ok(client) => return Ok((client, format!("This node's cluster at {url}"))),
             Err(problem) => output::note(&format!(
-                "cannot use the API server of this node at {url}: {}; using the address in the kubeconfig instead",
+                "cannot use this node's API server at {url}: {}; falling back to the \
+                 address in the kubeconfig",
                 output::with_causes(&problem)
             )),
         }
@@ -47,7 +50,7 @@ async fn connect_at(cluster: &ClusterArgs, url: &str) -> anyhow::Result<Client> 
     let client = cluster.client_at(url).await?;
     tokio::time::timeout(ANSWER_WITHIN, client.apiserver_version())
         .await
-        .context("it does not answer")?
+        .context("it is not responding")?
         .map_err(|error| anyhow!(operator::api_error_message(&error)))?;
     Ok(client)
 }

@@ -29,15 +29,18 @@ use std::path::PathBuf;
 
 const FREE: &str = "etcd-lifeboat space --free";
 
-/// Show how full etcd is, and let a full etcd take writes again
+/// Show etcd's space usage, and recover from a NOSPACE alarm
 ///
-/// Without --free, the command changes nothing: it shows the size and the quota of each member, what fills etcd, and what --free would do. Run it as
-/// root on a control-plane node, or beside a plain etcd.
+/// Run this command as root on a control-plane node or a standalone etcd host. Without --free, it
+/// changes nothing: it shows each member's database size and quota, what is using the space, and
+/// what --free would do.
 ///
-/// With --free, it makes a proven backup, removes old versions of objects, defragments one member after another, and clears the alarm. It deletes no object, unless
-/// you name its kind with --delete.
-/// If it was stopped, run it again. Where members accept clients only on their own nodes, as on k0s,
-/// it covers only the local member: run it on one node after another.
+/// With --free, it takes a verified backup, compacts old revisions, defragments the members one at
+/// a time and clears the alarm. No objects are deleted unless you specify their kind with --delete.
+/// If the command is interrupted, run it again.
+///
+/// If members accept only local client connections, as on k0s, the command handles only the local
+/// member: run it on each node in turn.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -46,18 +49,19 @@ Examples:
   etcd-lifeboat space --free --max-pause 30
   etcd-lifeboat space --free --delete policyreports.wgpolicyk8s.io
 
-Exit codes: 0 etcd accepts writes; 1 space has to be freed, or a step failed; 2 wrong usage.")]
+Exit codes: 0 etcd accepts writes, 1 space must be freed or a step failed, 2 usage error.")]
 pub(crate) struct Args {
     #[command(flatten)]
     how: HowArgs,
-    /// Kubeconfig with the right to delete these objects [default: the administrator's credentials on this node, with the node's own API server]
+    /// Kubeconfig with permission to delete the objects [default: this node's admin credentials and
+    /// its own API server]
     #[cfg(feature = "kubernetes")]
     #[arg(long, value_name = "FILE", requires = "delete")]
     kubeconfig: Option<PathBuf>,
-    /// Only make the proven backup from before objects are deleted. For `kubectl lifeboat space`
+    /// Only take the verified backup that precedes a deletion; used by `kubectl lifeboat space`
     #[arg(long, hide = true, conflicts_with = "free")]
     only_back_up: bool,
-    /// Directory of the backups
+    /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
     /// Output format

@@ -177,13 +177,14 @@ impl Report {
         }
         text += &self.caveats_text();
         if !self.delete_first.is_empty() {
-            text += "\nThe objects themselves fill etcd. This also deletes some of which nothing is lost but a history, and asks before it begins:\n";
+            text += "\nCurrent objects alone fill the database. The following command also deletes \
+             objects that are only historical records, and asks for confirmation first:\n";
             let command = ShellCommand::new(free).options("--delete", &self.delete_first);
             text += &format!("  {command}\n");
             return text;
         }
         if !self.refusals.is_empty() {
-            text += "\nFirst:\n";
+            text += "\nResolve these problems first:\n";
             for refusal in &self.refusals {
                 text += &format!("  - {}\n", one_line(refusal));
             }
@@ -191,11 +192,13 @@ impl Report {
             text += &format!("\nNext:\n  {free}\n");
         }
         if self.facts.is_nearly_full() && self.facts.is_nearly_full_of_objects() {
-            text += "\nMost of this space is used by current objects, so etcd remains nearly full until you delete some of them or raise the quota.\n";
+            text += "\nMost of this space is used by current objects, so etcd will remain nearly \
+             full until you delete some of them or raise the quota.\n";
             let kinds: Vec<_> = large_kinds(&self.facts, &self.deletable).collect();
             if cfg!(feature = "kubernetes") && !kinds.is_empty() {
                 let command = ShellCommand::new(free).options("--delete", kinds);
-                text += &format!("To delete those that hold only a history:\n  {command}\n");
+                text +=
+                    &format!("To delete objects that are only historical records:\n  {command}\n");
             }
         }
         text
@@ -209,7 +212,7 @@ pub(super) fn overview(facts: &Facts, asked: &str) -> String {
         members => format!("{members} members"),
     };
     format!(
-        "Cluster {:x}: {members}, asked at {}\n{}\n\n{}",
+        "Cluster {:x}: {members}, queried via {}\n{}\n\n{}",
         facts.cluster_id,
         one_line(asked),
         state(facts),
@@ -219,26 +222,27 @@ pub(super) fn overview(facts: &Facts, asked: &str) -> String {
 
 fn state(facts: &Facts) -> String {
     if facts.revision.is_none() {
-        return "The cluster has no quorum, so it refuses every write.".into();
+        return "The cluster has no quorum and is rejecting all writes.".into();
     }
     if let Some(alarm) = facts.alarms.first() {
         let member = one_line(&facts.name_of(alarm.member_id));
         let kind = one_line(&alarm.kind);
         return match facts.is_out_of_space() {
             true => format!(
-                "etcd is full and refuses every write: member {member} has the alarm {kind}."
+                "etcd is full and is rejecting all writes: member {member} has an active \
+                 {kind} alarm."
             ),
-            false => format!("Member {member} has the alarm {kind}."),
+            false => format!("Member {member} has an active {kind} alarm."),
         };
     }
     let mut serving = facts.serving();
     let is_any_unknown = facts.serving().count() < facts.members.len();
     if facts.is_nearly_full() {
-        "etcd takes writes, but is nearly full: soon it can refuse every write.".into()
+        "etcd accepts writes, but is nearly full and may soon start rejecting them.".into()
     } else if is_any_unknown || serving.any(|(_, serving)| serving.quota_bytes.is_none()) {
-        "etcd takes writes. How much room it has is unknown.".into()
+        "etcd accepts writes. Its remaining space could not be determined.".into()
     } else {
-        "etcd takes writes, and has room.".into()
+        "etcd accepts writes and has enough free space.".into()
     }
 }
 
@@ -246,14 +250,14 @@ fn members_table(facts: &Facts) -> String {
     let rows = facts.members.iter().map(|member| {
         let mut name = one_line(&facts.name_of(member.id));
         if member.is_here {
-            name += " (here)";
+            name += " (local)";
         }
         match &member.state {
             State::Serves(serving) => member_row(name, serving),
             State::Away { problem, .. } => {
                 let mut row = [const { String::new() }; 7];
                 let [first, second, ..] = &mut row;
-                (*first, *second) = (name, format!("does not answer: {}", one_line(problem)));
+                (*first, *second) = (name, format!("not responding: {}", one_line(problem)));
                 row
             }
         }
@@ -265,7 +269,7 @@ fn members_table(facts: &Facts) -> String {
         "SIZE",
         "IN USE",
         "QUOTA",
-        "FREE DISK",
+        "DISK FREE",
     ];
     output::table(header, rows)
 }
@@ -297,7 +301,7 @@ fn member_row(name: String, serving: &Serving) -> [String; 7] {
 
 fn objects_table(all: &[Used]) -> String {
     if all.is_empty() {
-        return "What fills etcd is unknown, because this node has no backup of it".into();
+        return "Cannot determine what is using the space, because this node has no backup of this etcd".into();
     }
     let rows = all.iter().take(SHOWN).map(|used| {
         [
@@ -317,7 +321,7 @@ fn objects_table(all: &[Used]) -> String {
         "OBJECTS",
         "SIZE",
         "WRITTEN",
-        "WHAT TO DO",
+        "ADVICE",
     ];
     output::table(header, rows)
 }
