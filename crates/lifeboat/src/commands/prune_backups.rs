@@ -15,8 +15,8 @@ use std::path::PathBuf;
 
 /// Remove backups according to a retention policy
 ///
-/// The policy is applied to each origin and each cluster separately. The newest verified backup,
-/// held backups and files that etcd-lifeboat did not create are never removed.
+/// The policy is applied to each origin separately. The newest verified backup, held backups and
+/// files that etcd-lifeboat did not create are never removed.
 ///
 /// The last two backups of a previous cluster are retained for 13 months, or until you remove them
 /// with --forget. This applies to the two most recent previous clusters and to the one with the
