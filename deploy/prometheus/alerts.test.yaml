@@ -1,13 +1,13 @@
-# Run by `promtool test rules`, and with the other tests.
+# Run with `promtool test rules alerts.test.yaml`. The test suite also runs this file.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 
 tests:
-  - name: no alert while everything works
+  - name: no alerts fire while everything is healthy
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_enabled{instance="node-1"}', values: '1x120'}
-      # A run every five minutes; a backup is stale when two more were due, and two minutes have passed.
+      # Backups run every five minutes and become stale two minutes after the second missed run.
       - {series: 'etcd_lifeboat_last_verified_timestamp_seconds{instance="node-1"}', values: '2+60x120'}
       - {series: 'etcd_lifeboat_stale_at_timestamp_seconds{instance="node-1"}', values: '720+60x120'}
       - {series: 'etcd_lifeboat_consecutive_failures{instance="node-1"}', values: '0x50 1x20 2x10 0x40'}
@@ -34,7 +34,7 @@ tests:
       - {eval_time: 75m, alertname: EtcdLifeboatClusterChanged}
       - {eval_time: 75m, alertname: EtcdLifeboatDown}
 
-  - name: one alert for a cluster when its etcd is full, or nearly full for five minutes
+  - name: one alert per cluster when etcd is at its quota, or close to it for five minutes
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_etcd_full{instance="node-1",cluster="a"}', values: '0x10 1x10 0x10'}
@@ -48,9 +48,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: a}
             exp_annotations: &full
-              summary: etcd is full, or can be full at any time
+              summary: etcd has reached its storage quota, or is about to
               description: >-
-                A full etcd refuses every write. Run etcd-lifeboat space on a control-plane node: it shows what fills etcd, and how etcd takes writes again.
+                etcd has raised the NOSPACE alarm, or its database is at 95% of the quota or more.
+                At the quota, etcd rejects writes. Run etcd-lifeboat space on a control-plane node
+                to see what is using the space and how to free it.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatetcdfull
       - {eval_time: 25m, alertname: EtcdLifeboatEtcdFull}
       - {eval_time: 43m, alertname: EtcdLifeboatEtcdFull}
       - eval_time: 47m
@@ -59,10 +62,10 @@ tests:
           - exp_labels: {severity: critical, cluster: b}
             exp_annotations: *full
 
-  - name: an alert a week before etcd is full
+  - name: fires a week before etcd is projected to reach its quota
     interval: 1m
     input_series:
-      # One hour and a week after the beginning.
+      # One week and one hour after the start of the test.
       - {series: 'etcd_lifeboat_etcd_full_at_timestamp_seconds{instance="node-1",resource="events",writer="kubelet"}', values: '608400x120'}
       - {series: 'etcd_lifeboat_etcd_full_at_timestamp_seconds{instance="node-2",resource="events",writer="kubelet"}', values: '608460x120'}
     alert_rule_test:
@@ -72,12 +75,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, resource: events, writer: kubelet}
             exp_annotations:
-              summary: etcd is full in 6d 23h 48m 0s, and refuses every write then
+              summary: etcd is projected to reach its storage quota in 6d 23h 48m 0s
               description: >-
-                What grows most is events, written by kubelet. Limit this program, or delete what you do not need.
-                etcd-lifeboat top on a control-plane node shows more.
+                At the quota, etcd rejects writes. The fastest-growing resource is events, written
+                by kubelet. Limit the client that writes it, or delete objects you no longer need.
+                For details, run etcd-lifeboat top on a control-plane node.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatetcdfullsoon
 
-  - name: an alert for copies that have stopped
+  - name: fires when off-site uploads stop
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_offsite_stale_at_timestamp_seconds{instance="node-1"}', values: '1200x60'}
@@ -88,12 +93,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: node-1 has no recent copy of its backups off the node
+              summary: node-1 has no recent off-site backup
               description: >-
-                Two copies were due since the newest one. The log of etcd-lifeboat on the node gives the reason for each failed try. The backups on the node are
-                not concerned.
+                At least two scheduled uploads were missed. Check the etcd-lifeboat logs on the node
+                for the cause. Local backups are not affected.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatcopiesstale
 
-  - name: alerts for damaged, removed and incomplete backups
+  - name: fires for corrupt, deleted and incomplete backups
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_failures_total{instance="node-1",reason="disk-corruption"}', values: '0x10 1x30'}
@@ -109,10 +115,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: node-1}
             exp_annotations:
-              summary: The newest backup of etcd on node-1 is not restorable
+              summary: The latest etcd backup on node-1 is not restorable
               description: >-
-                etcd has a CORRUPT alarm, or a downgrade is in progress. Earlier verified backups are retained. For a diagnosis,
-                run etcd-lifeboat cluster-restore on the node.
+                etcd has a CORRUPT alarm, or a downgrade is in progress. Earlier verified backups
+                are retained. For a diagnosis, run etcd-lifeboat cluster-restore on the node.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupnotrestorable
       - {eval_time: 12m, alertname: EtcdLifeboatBackupNotRestorable}
       - {eval_time: 10m, alertname: EtcdLifeboatBackupsUnreadable}
       - eval_time: 11m
@@ -120,47 +127,56 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: 3 backups of etcd on node-1 are damaged
+              summary: node-1 has unreadable etcd backups
               description: >-
-                Their record or files are damaged or missing. They do not count as backups. Check the disk. To see their names,
-                run etcd-lifeboat list on the node.
+                The metadata or files of 3 of the node's backups are corrupt or missing. These
+                backups are ignored. Check the disk, and run etcd-lifeboat list on the node to see
+                which backups are affected.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupsunreadable
       - {eval_time: 5m, alertname: EtcdLifeboatBackupsInMemory}
       - eval_time: 6m
         alertname: EtcdLifeboatBackupsInMemory
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: Backups of etcd on node-1 are in memory
+              summary: etcd backups on node-1 are stored on an in-memory filesystem
               description: >-
-                They are lost when the machine restarts. Mount a disk at the directory of the backups, or make it persistent in the configuration of the
-                operating system.
+                The backups will be lost when the node reboots. Mount a disk at the backup
+                directory, or configure the operating system to persist that directory.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupsinmemory
       - eval_time: 21m
         alertname: EtcdLifeboatArchiveIncomplete
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: Control-plane files are missing in the newest backup of etcd on node-1
+              summary: The latest etcd backup on node-1 is missing control-plane files
               description: >-
-                The snapshot is proven, but a restore on a new machine also needs the missing files. archive_missing in backup.json names them.
+                The snapshot is verified, but restoring it on a new machine also requires the
+                missing files. They are listed under archive_missing in the backup's backup.json.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatarchiveincomplete
       - eval_time: 12m
         alertname: EtcdLifeboatDiskCorruption
         exp_alerts:
           - exp_labels: {severity: critical, instance: node-1, reason: disk-corruption}
             exp_annotations:
-              summary: The disk for backups of etcd on node-1 corrupts data
+              summary: The etcd backup disk on node-1 is corrupting data
               description: >-
-                A snapshot that was read back from the disk differs from the data that the member sent. The member is not damaged. Check the disk, verify
-                the older backups on it, and store new backups on another disk.
+                A snapshot read back from disk did not match the data that etcd sent. The etcd
+                member itself is not corrupt. Check the disk, verify the existing backups on it, and
+                store new backups on a different disk.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatdiskcorruption
       - eval_time: 12m
         alertname: EtcdLifeboatBackupsRemovedForSpace
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: Proven backups of etcd were removed on node-1 to free disk space
+              summary: Verified etcd backups on node-1 were deleted to free disk space
               description: >-
-                The disk does not have enough space. Free some space, or keep fewer backups. To protect a backup from removal, run etcd-lifeboat hold NAME.
+                The backup disk is low on space. Free up space or retain fewer backups. To protect a
+                backup from deletion, run etcd-lifeboat hold NAME.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupsremovedforspace
 
-  - name: stale, ten minutes after the second missed run
+  - name: the stale alert fires ten minutes after the second missed run
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_last_verified_timestamp_seconds{instance="node-1"}', values: '3600x60'}
@@ -174,12 +190,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: node-1 has no recent proven backup of etcd
+              summary: node-1 has no recent verified etcd backup
               description: >-
-                The newest proven backup is from 1970-01-01 01:00:00 +0000 UTC,
-                and two runs were due since. The log of etcd-lifeboat on the node gives the reason for each failed run. /readyz shows the last reason.
+                At least two scheduled backups were missed. The latest verified backup is from
+                1970-01-01 01:00:00 +0000 UTC. Check the etcd-lifeboat logs on the node for the
+                cause. The /readyz endpoint reports the most recent error.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupstale
 
-  - name: one node without a recent backup is not critical, and all of them are
+  - name: stale backups are critical only when all nodes are affected
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_last_verified_timestamp_seconds{instance="node-1"}', values: '0x120'}
@@ -193,11 +211,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: No node has a proven backup of etcd from the last hour
+              summary: No node has taken a verified etcd backup in the last hour
               description: >-
-                The log of etcd-lifeboat on each node gives the reason for each failed run. /readyz shows the last reason.
+                Check the etcd-lifeboat logs on each node to see why backups are failing. The
+                /readyz endpoint reports the most recent error.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatnorecentbackup
 
-  - name: one Prometheus has many clusters, and one of them has no recent backup
+  - name: with several clusters, fires only for the one without a recent backup
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_last_verified_timestamp_seconds{cluster="a",instance="node-1"}', values: '2+60x120'}
@@ -211,11 +231,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: b}
             exp_annotations:
-              summary: No node has a proven backup of etcd from the last hour
+              summary: No node has taken a verified etcd backup in the last hour
               description: >-
-                The log of etcd-lifeboat on each node gives the reason for each failed run. /readyz shows the last reason.
+                Check the etcd-lifeboat logs on each node to see why backups are failing. The
+                /readyz endpoint reports the most recent error.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatnorecentbackup
 
-  - name: a node that never had a backup is stale
+  - name: a node that has never taken a backup is stale
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_last_verified_timestamp_seconds{instance="node-1"}', values: '0x30'}
@@ -226,12 +248,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: node-1 has no recent proven backup of etcd
+              summary: node-1 has no recent verified etcd backup
               description: >-
-                The newest proven backup is missing,
-                and two runs were due since. The log of etcd-lifeboat on the node gives the reason for each failed run. /readyz shows the last reason.
+                At least two scheduled backups were missed. The node has no verified backup. Check
+                the etcd-lifeboat logs on the node for the cause. The /readyz endpoint reports the
+                most recent error.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupstale
 
-  - name: another etcd of the node, ten minutes after the second missed run
+  - name: an additional etcd instance is stale ten minutes after the second missed run
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_other_etcd_stale_at_timestamp_seconds{instance="node-1",etcd="events"}', values: '660x60'}
@@ -243,11 +267,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1, etcd: events}
             exp_annotations:
-              summary: node-1 has no recent proven backup of etcd events
+              summary: node-1 has no recent verified backup of etcd instance events
               description: >-
-                This etcd has a part of the objects of Kubernetes. The log of etcd-lifeboat on the node gives the reason for each failed run.
+                This additional etcd instance stores a subset of the cluster's Kubernetes objects.
+                Check the etcd-lifeboat logs on the node to see why its backups are failing.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatotheretcdstale
 
-  - name: a server that is not enabled has no such time, and is not stale
+  - name: a disabled server exports no staleness deadline and is never stale
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_enabled{instance="node-1"}', values: '0x30'}
@@ -255,7 +281,7 @@ tests:
     alert_rule_test:
       - {eval_time: 30m, alertname: EtcdLifeboatBackupStale}
 
-  - name: failing, at the third failure in a row
+  - name: the failing alert fires after three consecutive failures
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_consecutive_failures{instance="node-1"}', values: '0 1 2 3 4 5 0'}
@@ -266,11 +292,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: Backups of etcd fail on node-1
-              description: 5 runs in a row failed. The log of etcd-lifeboat on the node gives the reason. Older backups are kept.
+              summary: etcd backups are failing on node-1
+              description: >-
+                The last 5 backup attempts failed. Check the etcd-lifeboat logs on the node for the
+                cause. Existing backups are retained.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupfailing
       - {eval_time: 6m, alertname: EtcdLifeboatBackupFailing}
 
-  - name: immediate alert for a damaged member
+  - name: fires immediately for a corrupt member
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_failures_total{instance="node-1",reason="damaged"}', values: '0x5 1x5'}
@@ -281,12 +310,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: node-1, reason: damaged}
             exp_annotations:
-              summary: The etcd member of node-1 has a damaged database
+              summary: The etcd member on node-1 has a corrupt database
               description: >-
-                A complete snapshot of this member has invalid content. Keep the older backups, and replace the member while the other members
-                have a quorum.
+                A snapshot from this member was received intact, but its contents failed
+                verification. Keep the older backups, and replace the member while the other members
+                still have quorum.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatmemberdamaged
 
-  - name: alert for not enough space, also before the first backup
+  - name: fires on low disk space, even before the first backup
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_disk_free_bytes{instance="node-1"}', values: '11e9x30'}
@@ -301,18 +332,22 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: The disk for backups of etcd on node-1 does not have enough space
+              summary: The etcd backup disk on node-1 is low on space
               description: >-
-                10.24GiB are free. This is not enough for the next backup and the reserve. Runs remove the oldest backups to free space. They
-                fail when only backups are left that must stay.
+                Only 10.24GiB is free, which is not enough for the next backup plus the reserve. The
+                oldest backups will be deleted to make room, and new backups will fail once nothing
+                more can be deleted.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatinsufficientspace
           - exp_labels: {severity: warning, instance: node-2}
             exp_annotations:
-              summary: The disk for backups of etcd on node-2 does not have enough space
+              summary: The etcd backup disk on node-2 is low on space
               description: >-
-                2GiB are free. This is not enough for the next backup and the reserve. Runs remove the oldest backups to free space. They
-                fail when only backups are left that must stay.
+                Only 2GiB is free, which is not enough for the next backup plus the reserve. The
+                oldest backups will be deleted to make room, and new backups will fail once nothing
+                more can be deleted.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatinsufficientspace
 
-  - name: immediate alert for another cluster, until the old backups are removed
+  - name: fires immediately after etcd is reset or restored, and resolves later
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_cluster_changed{instance="node-1"}', values: '0 1x10 0x10'}
@@ -322,13 +357,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: node-1 runs an etcd that was restored or emptied
+              summary: etcd on node-1 was reset or restored
               description: >-
-                The cluster was restored, or its data was deleted. The newest backup of before stays for 13 months, unless the disk gets full. New backups take
-                the places of the others. `list` on the node names it. This alert ends after a week.
+                The cluster was restored, or its data was deleted. The latest backup of the previous
+                cluster is retained for 13 months unless the disk fills up, while older ones are
+                pruned as new backups are taken. To find it, run etcd-lifeboat list on the node.
+                This alert resolves after a week.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatclusterchanged
       - {eval_time: 13m, alertname: EtcdLifeboatClusterChanged}
 
-  - name: alert only for the server that sends no metrics any more
+  - name: fires only for the server that stopped reporting metrics
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_enabled{instance="node-1"}', values: '1x10 stale'}
@@ -340,12 +378,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: node-1}
             exp_annotations:
-              summary: etcd-lifeboat on node-1 sends no metrics
+              summary: etcd-lifeboat on node-1 has stopped reporting metrics
               description: >-
-                Prometheus received its metrics within the last day, but receives none now. The server does not run, or Prometheus cannot reach it. It is
-                unknown whether this node still makes backups. Check the server on the node.
+                Prometheus scraped this backup server within the last day but is no longer receiving
+                its metrics. The server is down or unreachable, so the node may not be taking
+                backups. Check the backup server on the node.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatdown
 
-  - name: what the operator of a cluster says is not said twice, until it does not look any more
+  - name: the operator's alerts are not duplicated unless it stops evaluating backups
     interval: 1m
     input_series:
       - {series: 'etcd_lifeboat_enabled{instance="node-1",namespace="etcd-lifeboat"}', values: '1x10 stale'}
@@ -353,7 +393,7 @@ tests:
       - {series: 'etcd_lifeboat_stale_at_timestamp_seconds{instance="node-2",namespace="etcd-lifeboat"}', values: '720x200'}
       - {series: 'etcd_lifeboat_other_etcd_stale_at_timestamp_seconds{instance="node-2",namespace="etcd-lifeboat",etcd="events"}', values: '720x200'}
       - {series: 'etcd_lifeboat_operator_last_evaluation_timestamp_seconds{namespace="etcd-lifeboat"}', values: '0+60x100 6000x100'}
-      # A server without an operator, in the same Prometheus.
+      # A standalone server scraped by the same Prometheus.
       - {series: 'etcd_lifeboat_last_verified_timestamp_seconds{instance="other"}', values: '6000x200'}
       - {series: 'etcd_lifeboat_stale_at_timestamp_seconds{instance="other"}', values: '720x200'}
     alert_rule_test:
@@ -365,10 +405,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: other}
             exp_annotations:
-              summary: other has no recent proven backup of etcd
+              summary: other has no recent verified etcd backup
               description: >-
-                The newest proven backup is from 1970-01-01 01:40:00 +0000 UTC,
-                and two runs were due since. The log of etcd-lifeboat on the node gives the reason for each failed run. /readyz shows the last reason.
+                At least two scheduled backups were missed. The latest verified backup is from
+                1970-01-01 01:40:00 +0000 UTC. Check the etcd-lifeboat logs on the node for the
+                cause. The /readyz endpoint reports the most recent error.
+              runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupstale
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing",namespace="etcd-lifeboat"})
         eval_time: 124m

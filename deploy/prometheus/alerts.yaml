@@ -1,14 +1,21 @@
-# Alerts for etcd-lifeboat. `promtool test rules alerts.test.yaml` tests each alert.
+# Prometheus alerts for etcd-lifeboat backup servers.
+# To test them, run `promtool test rules alerts.test.yaml`.
 #
-# When a backup becomes stale comes from the schedule of each server. The comparison with the clock is made here, outside of the server.
+# Each server derives from its own schedule the time at which its backups become stale. The rules
+# compare that time with the Prometheus clock, so they also fire if the server is stuck.
+#
+# Each runbook_url is a path relative to the source tree. To link to your own copy of the manual:
+#
+#   sed -i '/^ *runbook_url/s| docs/| https://docs.example.com/etcd-lifeboat/|' alerts.yaml
 groups:
   - name: etcd-lifeboat
     rules:
-      # Where an operator looks after the backup servers of its namespace, its own alerts say whether backups are up to date. The alerts here say so
-      # for all other servers, and if the operator has not looked for 15 minutes. So one fault causes one alert.
+      # The operator has its own staleness alerts for the backup servers in its namespace. To avoid
+      # duplicates, the equivalent alerts below fire only for other servers, or when the operator
+      # has not evaluated backups for 15 minutes.
       - record: namespace:etcd_lifeboat_operator_evaluates
         expr: max by (cluster, namespace) (etcd_lifeboat_operator_last_evaluation_timestamp_seconds{namespace!=""}) > time() - 900
-      # All nodes of a cluster see the same etcd. So this is one alert, and not one for each node.
+      # All nodes share the same etcd, so this fires once per cluster instead of once per node.
       - alert: EtcdLifeboatEtcdFull
         expr: >-
           max by (cluster) (etcd_lifeboat_etcd_full) == 1
@@ -16,19 +23,25 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "etcd is full, or can be full at any time"
+          summary: etcd has reached its storage quota, or is about to
           description: >-
-            A full etcd refuses every write. Run etcd-lifeboat space on a control-plane node: it shows what fills etcd, and how etcd takes writes again.
+            etcd has raised the NOSPACE alarm, or its database is at 95% of the quota or more. At
+            the quota, etcd rejects writes. Run etcd-lifeboat space on a control-plane node to see
+            what is using the space and how to free it.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatetcdfull
       - alert: EtcdLifeboatEtcdFullSoon
         expr: min by (cluster, resource, writer) (etcd_lifeboat_etcd_full_at_timestamp_seconds) - time() < 7 * 86400
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "etcd is full in {{ $value | humanizeDuration }}, and refuses every write then"
+          summary: etcd is projected to reach its storage quota in {{ $value | humanizeDuration }}
           description: >-
-            What grows most is {{ $labels.resource }}{{ with $labels.writer }}, written by {{ . }}{{ end }}. Limit this program, or delete what you do not need.
-            etcd-lifeboat top on a control-plane node shows more.
+            At the quota, etcd rejects writes. The fastest-growing resource is
+            {{ $labels.resource }}{{ with $labels.writer }}, written by {{ . }}{{ end }}. Limit the
+            client that writes it, or delete objects you no longer need. For details, run
+            etcd-lifeboat top on a control-plane node.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatetcdfullsoon
       - alert: EtcdLifeboatNoRecentBackup
         expr: >-
           max by (cluster) (etcd_lifeboat_last_verified_timestamp_seconds unless on (cluster, namespace) namespace:etcd_lifeboat_operator_evaluates) <= time() - 3600
@@ -37,9 +50,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No node has a proven backup of etcd from the last hour"
+          summary: No node has taken a verified etcd backup in the last hour
           description: >-
-            The log of etcd-lifeboat on each node gives the reason for each failed run. /readyz shows the last reason.
+            Check the etcd-lifeboat logs on each node to see why backups are failing. The /readyz
+            endpoint reports the most recent error.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatnorecentbackup
       - alert: EtcdLifeboatBackupStale
         expr: >-
           etcd_lifeboat_last_verified_timestamp_seconds and (time() >= etcd_lifeboat_stale_at_timestamp_seconds)
@@ -48,10 +63,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has no recent proven backup of etcd"
+          summary: "{{ $labels.instance }} has no recent verified etcd backup"
           description: >-
-            The newest proven backup is {{ with $value }}from {{ . | humanizeTimestamp }}{{ else }}missing{{ end }},
-            and two runs were due since. The log of etcd-lifeboat on the node gives the reason for each failed run. /readyz shows the last reason.
+            At least two scheduled backups were missed. {{ with $value }}The latest verified backup
+            is from {{ . | humanizeTimestamp }}.{{ else }}The node has no verified backup.{{ end }}
+            Check the etcd-lifeboat logs on the node for the cause. The /readyz endpoint reports the
+            most recent error.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupstale
       - alert: EtcdLifeboatOtherEtcdStale
         expr: >-
           time() >= etcd_lifeboat_other_etcd_stale_at_timestamp_seconds
@@ -60,91 +78,109 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has no recent proven backup of etcd {{ $labels.etcd }}"
+          summary: >-
+            {{ $labels.instance }} has no recent verified backup of etcd instance {{ $labels.etcd }}
           description: >-
-            This etcd has a part of the objects of Kubernetes. The log of etcd-lifeboat on the node gives the reason for each failed run.
+            This additional etcd instance stores a subset of the cluster's Kubernetes objects. Check
+            the etcd-lifeboat logs on the node to see why its backups are failing.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatotheretcdstale
       - alert: EtcdLifeboatCopiesStale
         expr: time() >= etcd_lifeboat_offsite_stale_at_timestamp_seconds
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has no recent copy of its backups off the node"
+          summary: "{{ $labels.instance }} has no recent off-site backup"
           description: >-
-            Two copies were due since the newest one. The log of etcd-lifeboat on the node gives the reason for each failed try. The backups on the node are
-            not concerned.
+            At least two scheduled uploads were missed. Check the etcd-lifeboat logs on the node for
+            the cause. Local backups are not affected.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatcopiesstale
       - alert: EtcdLifeboatBackupFailing
         expr: etcd_lifeboat_consecutive_failures >= 3
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "Backups of etcd fail on {{ $labels.instance }}"
+          summary: etcd backups are failing on {{ $labels.instance }}
           description: >-
-            {{ $value }} runs in a row failed. The log of etcd-lifeboat on the node gives the reason. Older backups are kept.
+            The last {{ $value }} backup attempts failed. Check the etcd-lifeboat logs on the node
+            for the cause. Existing backups are retained.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupfailing
       - alert: EtcdLifeboatMemberDamaged
         expr: increase(etcd_lifeboat_failures_total{reason="damaged"}[1h]) > 0
         labels:
           severity: critical
         annotations:
-          summary: "The etcd member of {{ $labels.instance }} has a damaged database"
+          summary: The etcd member on {{ $labels.instance }} has a corrupt database
           description: >-
-            A complete snapshot of this member has invalid content. Keep the older backups, and replace the member while the other members
-            have a quorum.
+            A snapshot from this member was received intact, but its contents failed verification.
+            Keep the older backups, and replace the member while the other members still have
+            quorum.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatmemberdamaged
       - alert: EtcdLifeboatDiskCorruption
         expr: increase(etcd_lifeboat_failures_total{reason="disk-corruption"}[1h]) > 0
         labels:
           severity: critical
         annotations:
-          summary: "The disk for backups of etcd on {{ $labels.instance }} corrupts data"
+          summary: The etcd backup disk on {{ $labels.instance }} is corrupting data
           description: >-
-            A snapshot that was read back from the disk differs from the data that the member sent. The member is not damaged. Check the disk, verify
-            the older backups on it, and store new backups on another disk.
+            A snapshot read back from disk did not match the data that etcd sent. The etcd member
+            itself is not corrupt. Check the disk, verify the existing backups on it, and store new
+            backups on a different disk.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatdiskcorruption
       - alert: EtcdLifeboatBackupsRemovedForSpace
         expr: increase(etcd_lifeboat_backups_removed_for_space_total[1h]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "Proven backups of etcd were removed on {{ $labels.instance }} to free disk space"
+          summary: Verified etcd backups on {{ $labels.instance }} were deleted to free disk space
           description: >-
-            The disk does not have enough space. Free some space, or keep fewer backups. To protect a backup from removal, run etcd-lifeboat hold NAME.
+            The backup disk is low on space. Free up space or retain fewer backups. To protect a
+            backup from deletion, run etcd-lifeboat hold NAME.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupsremovedforspace
       - alert: EtcdLifeboatBackupsUnreadable
         expr: etcd_lifeboat_unreadable_backups > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} backups of etcd on {{ $labels.instance }} are damaged"
+          summary: "{{ $labels.instance }} has unreadable etcd backups"
           description: >-
-            Their record or files are damaged or missing. They do not count as backups. Check the disk. To see their names,
-            run etcd-lifeboat list on the node.
+            The metadata or files of {{ $value }} of the node's backups are corrupt or missing.
+            These backups are ignored. Check the disk, and run etcd-lifeboat list on the node to see
+            which backups are affected.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupsunreadable
       - alert: EtcdLifeboatBackupNotRestorable
         expr: etcd_lifeboat_not_restorable_backups > 0
         labels:
           severity: critical
         annotations:
-          summary: The newest backup of etcd on {{ $labels.instance }} is not restorable
+          summary: The latest etcd backup on {{ $labels.instance }} is not restorable
           description: >-
-            etcd has a CORRUPT alarm, or a downgrade is in progress. Earlier verified backups are retained. For a diagnosis,
-            run etcd-lifeboat cluster-restore on the node.
+            etcd has a CORRUPT alarm, or a downgrade is in progress. Earlier verified backups are
+            retained. For a diagnosis, run etcd-lifeboat cluster-restore on the node.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupnotrestorable
       - alert: EtcdLifeboatBackupsInMemory
         expr: etcd_lifeboat_backups_in_memory == 1
         labels:
           severity: warning
         annotations:
-          summary: "Backups of etcd on {{ $labels.instance }} are in memory"
+          summary: etcd backups on {{ $labels.instance }} are stored on an in-memory filesystem
           description: >-
-            They are lost when the machine restarts. Mount a disk at the directory of the backups, or make it persistent in the configuration of the
-            operating system.
+            The backups will be lost when the node reboots. Mount a disk at the backup directory, or
+            configure the operating system to persist that directory.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatbackupsinmemory
       - alert: EtcdLifeboatArchiveIncomplete
         expr: etcd_lifeboat_archive_complete == 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "Control-plane files are missing in the newest backup of etcd on {{ $labels.instance }}"
+          summary: The latest etcd backup on {{ $labels.instance }} is missing control-plane files
           description: >-
-            The snapshot is proven, but a restore on a new machine also needs the missing files. archive_missing in backup.json names them.
+            The snapshot is verified, but restoring it on a new machine also requires the missing
+            files. They are listed under archive_missing in the backup's backup.json.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatarchiveincomplete
       - alert: EtcdLifeboatInsufficientSpace
         expr: >-
           etcd_lifeboat_disk_free_bytes
@@ -153,19 +189,24 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The disk for backups of etcd on {{ $labels.instance }} does not have enough space"
+          summary: The etcd backup disk on {{ $labels.instance }} is low on space
           description: >-
-            {{ $value | humanize1024 }}B are free. This is not enough for the next backup and the reserve. Runs remove the oldest backups to free space. They
-            fail when only backups are left that must stay.
+            Only {{ $value | humanize1024 }}B is free, which is not enough for the next backup plus
+            the reserve. The oldest backups will be deleted to make room, and new backups will fail
+            once nothing more can be deleted.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatinsufficientspace
       - alert: EtcdLifeboatClusterChanged
         expr: etcd_lifeboat_cluster_changed == 1
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} runs an etcd that was restored or emptied"
+          summary: etcd on {{ $labels.instance }} was reset or restored
           description: >-
-            The cluster was restored, or its data was deleted. The newest backup of before stays for 13 months, unless the disk gets full. New backups take
-            the places of the others. `list` on the node names it. This alert ends after a week.
+            The cluster was restored, or its data was deleted. The latest backup of the previous
+            cluster is retained for 13 months unless the disk fills up, while older ones are pruned
+            as new backups are taken. To find it, run etcd-lifeboat list on the node. This alert
+            resolves after a week.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatclusterchanged
       - alert: EtcdLifeboatDown
         expr: >-
           last_over_time(etcd_lifeboat_enabled[1d]) unless etcd_lifeboat_enabled
@@ -174,7 +215,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "etcd-lifeboat on {{ $labels.instance }} sends no metrics"
+          summary: etcd-lifeboat on {{ $labels.instance }} has stopped reporting metrics
           description: >-
-            Prometheus received its metrics within the last day, but receives none now. The server does not run, or Prometheus cannot reach it. It is
-            unknown whether this node still makes backups. Check the server on the node.
+            Prometheus scraped this backup server within the last day but is no longer receiving its
+            metrics. The server is down or unreachable, so the node may not be taking backups. Check
+            the backup server on the node.
+          runbook_url: docs/runbooks/alerts.md#etcdlifeboatdown

@@ -51,15 +51,17 @@ pub fn schedule() -> Vec<Value> {
     let mut rules = vec![
         rule(
             "!self.matches('^(CRON_)?TZ=')",
-            "the schedule contains a time zone: set spec.etcd.timeZone instead",
+            "the schedule must not contain a time zone: set spec.etcd.timeZone instead",
         ),
         rule(
             "!self.startsWith('@') || self.matches('^@every .') || self.matches('^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$')",
-            "the schedule is not a known word: use @hourly, @daily, @weekly, @monthly, @yearly, @every 90s, or five fields such as 0 3 * * *",
+            "unknown schedule descriptor: use @hourly, @daily, @weekly, @monthly, @yearly, \
+             @every 90s, or a five-field cron expression such as 0 3 * * *",
         ),
         rule(
             format!("self == '' || {NO_FIELDS} || {five}"),
-            "the schedule needs five fields (minute, hour, day of the month, month, day of the week), such as 0 3 * * * for every day at 03:00",
+            "the schedule must have five fields (minute, hour, day of the month, month, day \
+             of the week), such as 0 3 * * * for every day at 03:00",
         ),
     ];
     rules.extend((0..).zip(FIELDS).map(|(index, (what, number, write))| {
@@ -89,6 +91,6 @@ pub fn time_zone() -> Vec<Value> {
         r"self.matches(r'(?i)^((etc/)?gmt[+-]?0|etc/gmt(\+([1-9]|1[0-2])|-([1-9]|1[0-4])))$')";
     vec![rule(
         format!("!{offset} || {name}"),
-        "the time zone is an offset, not a name: use a name such as Europe/Berlin, or UTC",
+        "the time zone must be an IANA name such as Europe/Berlin or UTC, not an offset",
     )]
 }

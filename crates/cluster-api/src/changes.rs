@@ -13,6 +13,5 @@ pub const CHANGES_WITHOUT: &str = "lifeboat.etcd.io/changes-without";
 pub fn changes_without(annotations: &BTreeMap<String, String>) -> Result<Vec<String>, String> {
     let kinds = annotations.get(CHANGES_WITHOUT);
     let prefixes = prefixes_of_kinds(kinds.map_or("", String::as_str));
-    prefixes
-        .map_err(|problem| format!("the annotation {CHANGES_WITHOUT} cannot be used: {problem}"))
+    prefixes.map_err(|problem| format!("invalid annotation {CHANGES_WITHOUT}: {problem}"))
 }

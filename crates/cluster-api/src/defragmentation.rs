@@ -15,6 +15,5 @@ pub fn defragment_between(
 ) -> Result<Option<Window>, String> {
     let text = annotations.get(DEFRAGMENT_BETWEEN);
     let window = text.map(|text| text.parse()).transpose();
-    window
-        .map_err(|problem| format!("the annotation {DEFRAGMENT_BETWEEN} cannot be used: {problem}"))
+    window.map_err(|problem| format!("invalid annotation {DEFRAGMENT_BETWEEN}: {problem}"))
 }

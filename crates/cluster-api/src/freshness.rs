@@ -54,9 +54,7 @@ pub fn judge(schedule: &Schedule, zone: &TimeZone, node: &NodeView<'_>, now: Tim
     let verified = reported.and_then(|reported| reported.last_verified.as_ref());
     match reported.map(|reported| reported.member) {
         Some(NodeMember::Learner) => {
-            return Verdict::NotApplicable(
-                "its etcd member is a learner: it has no vote yet".into(),
-            );
+            return Verdict::NotApplicable("its etcd member is a non-voting learner".into());
         }
         // A node that had one is not excused by what its files say today.
         Some(NodeMember::None) if verified.is_none() => {
@@ -64,7 +62,7 @@ pub fn judge(schedule: &Schedule, zone: &TimeZone, node: &NodeView<'_>, now: Tim
             let why = attempt.map(|attempt| attempt.message.as_str());
             let why = why.filter(|why| !why.is_empty());
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
-            return Verdict::NotApplicable(shortened(&format!("it has no etcd member{why}")));
+            return Verdict::NotApplicable(shortened(&format!("no etcd member on this node{why}")));
         }
         _ => {}
     }
@@ -90,10 +88,10 @@ fn why(node: &NodeView<'_>) -> String {
         .and_then(|reported| reported.last_verified.as_ref())
     {
         Some(newest) => format!(
-            "its newest proven backup finished at {}",
+            "the latest verified backup finished at {}",
             newest.finished_at
         ),
-        None => "it has no proven backup".to_string(),
+        None => "no verified backup".to_string(),
     };
     let attempt = node
         .reported
@@ -104,13 +102,14 @@ fn why(node: &NodeView<'_>) -> String {
     } else if let Some(failed) = failed {
         // Without a count, which would make it news each time.
         format!(
-            "its last run failed ({}): {}",
+            "the last attempt failed ({}): {}",
             failed.reason, failed.message
         )
     } else if let Some(problem) = node.reported.and_then(|reported| reported.problem.clone()) {
         problem
     } else {
-        "its backup server reports nothing new: its node is down, it hangs, or it cannot reach the API server"
+        "the backup server is not reporting: the node is down, or the server is stuck or \
+         cannot reach the API server"
             .into()
     };
     shortened(&format!("{has}; {reason}"))
@@ -120,10 +119,10 @@ fn why(node: &NodeView<'_>) -> String {
 fn why_other(etcd: &OtherEtcdStatus) -> String {
     let has = match &etcd.last_verified {
         Some(newest) => format!(
-            "its newest proven backup of etcd {} finished at {}",
+            "the latest verified backup of etcd instance {} finished at {}",
             etcd.name, newest.finished_at
         ),
-        None => format!("it has no proven backup of etcd {}", etcd.name),
+        None => format!("no verified backup of etcd instance {}", etcd.name),
     };
     let problem = etcd.problem.as_ref();
     let problem = problem.map_or_else(String::new, |problem| format!("; {problem}"));
@@ -178,17 +177,18 @@ pub fn sum_up(verdicts: &[(&str, Verdict)]) -> Judgement {
         (true, StatusReason::BackupsStale, listed(&stale))
     } else if fresh + pending.len() == 0 {
         let message = if not_applicable.is_empty() {
-            "nothing is backed up: no node has the role label control-plane, master or etcd".into()
+            "nothing is being backed up: no node has the control-plane, master or etcd role label"
+                .into()
         } else {
-            format!("nothing is backed up: {}", listed(&not_applicable))
+            format!("nothing is being backed up: {}", listed(&not_applicable))
         };
         (true, StatusReason::NoNodesCovered, message)
     } else if pending.is_empty() {
-        let message = format!("{} an up-to-date proven backup", has(fresh));
+        let message = format!("{} an up-to-date verified backup", has(fresh));
         (false, StatusReason::AsExpected, message)
     } else {
         let message = format!(
-            "{} an up-to-date proven backup; waiting for: {}",
+            "{} an up-to-date verified backup; waiting for {}",
             has(fresh),
             pending.join(", ")
         );
@@ -211,10 +211,10 @@ pub fn with_history_off(mut judged: Judgement, off: &[(&str, &str)]) -> Judgemen
     let named = off.iter().take(NODES_NAMED).map(|(node, _)| *node);
     let mut nodes = named.collect::<Vec<_>>().join(", ");
     if off.len() > NODES_NAMED {
-        nodes += &format!(" and {} more nodes", off.len() - NODES_NAMED);
+        nodes += &format!(" and {} more", off.len() - NODES_NAMED);
     }
     judged.message += &format!(
-        "; no hourly and daily backups are kept on {nodes}: {}",
+        "; hourly and daily backups are not being retained on {nodes}: {}",
         shortened(why)
     );
     judged
@@ -243,7 +243,7 @@ fn listed(problems: &[String]) -> String {
         .join(". ");
     match problems.len().saturating_sub(NODES_NAMED) {
         0 => named,
-        more => format!("{named}. And {more} more nodes"),
+        more => format!("{named} (and {more} more)"),
     }
 }
 

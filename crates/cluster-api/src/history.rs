@@ -21,7 +21,8 @@ pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, String
         number.map(Some).ok_or_else(|| {
             let text: String = text.chars().take(64).collect();
             format!(
-                "the annotation {key} is {text:?}: write a whole number from 0 to {MAX_PERIODS}"
+                "invalid value {text:?} for annotation {key}: expected an integer from 0 to \
+                 {MAX_PERIODS}"
             )
         })
     };

@@ -57,7 +57,7 @@ impl Storage {
         let mut all = Self::ALL.into_iter();
         all.find(|storage| storage.name() == name).ok_or_else(|| {
             format!(
-                "{:?} is not a storage: use one of {}",
+                "unknown storage type {:?}: use one of {}",
                 short(name),
                 Self::ALL.map(Storage::name).join(", ")
             )
@@ -105,7 +105,10 @@ impl Placement {
             None | Some("daemon-set") => Servers::DaemonSet,
             Some(SIDECAR) => Servers::Sidecar,
             Some(other) => {
-                let problem = format!("{:?} is not known: use daemon-set or sidecar", short(other));
+                let problem = format!(
+                    "unknown value {:?}: use daemon-set or sidecar",
+                    short(other)
+                );
                 return Err(wrong(SERVERS)(problem));
             }
         };
@@ -136,7 +139,7 @@ pub fn has_server_pods(annotations: &BTreeMap<String, String>) -> bool {
 }
 
 fn wrong(key: &str) -> impl Fn(String) -> String {
-    move |problem| format!("the annotation {key}: {problem}")
+    move |problem| format!("invalid annotation {key}: {problem}")
 }
 
 fn short(text: &str) -> String {
@@ -149,7 +152,7 @@ pub fn storage_class(name: &str) -> Result<String, String> {
         return Ok(name.into());
     }
     Err(format!(
-        "{:?} is not the name of a StorageClass: use a name that `kubectl get storageclasses` shows",
+        "{:?} is not a valid StorageClass name: choose one from `kubectl get storageclasses`",
         short(name)
     ))
 }
@@ -159,7 +162,8 @@ pub fn volume_size(text: &str) -> Result<String, String> {
     const LEAST_MIB: u64 = 100;
     let wrong = || {
         format!(
-            "{:?} is not the size of a volume: use a whole number with Mi, Gi or Ti, such as {DEFAULT_VOLUME_SIZE}, and at least {LEAST_MIB}Mi",
+            "{:?} is not a valid volume size: use an integer with the suffix Mi, Gi or Ti, \
+             such as {DEFAULT_VOLUME_SIZE} (minimum {LEAST_MIB}Mi)",
             short(text)
         )
     };
@@ -220,23 +224,30 @@ pub fn volumes(
     let class = class.or(around.default_class.as_deref());
     let none = |why: &str| Ok(Volumes::None(why.into()));
     match wish {
-        Storage::Auto => none("storage is auto: backups are only on the disks of the nodes"),
+        Storage::Auto => {
+            none("storage is set to auto: backups are stored only on the nodes' local disks")
+        }
         Storage::HostPath => {
-            none("storage is hostPath: backups are only on the disks of the nodes")
+            none("storage is set to hostPath: backups are stored only on the nodes' local disks")
         }
         Storage::Pvc => match class {
             Some(class) => Ok(Volumes::Class(class.into())),
             None => Err(format!(
-                "storage is pvc, but the cluster has no default StorageClass: set the annotation {STORAGE_CLASS}"
+                "storage is set to pvc, but the cluster has no default StorageClass; set \
+                 the annotation {STORAGE_CLASS}"
             )),
         },
         Storage::AutoPvc => match (&around.infrastructure, class) {
-            (None, _) => none("auto-pvc adds volumes only on OpenShift in a cloud"),
+            (None, _) => none("auto-pvc provisions volumes only for OpenShift on a cloud platform"),
             (Some(kind), _) if NO_CLOUD.contains(&kind.as_str()) => {
-                none("auto-pvc adds no volumes on an infrastructure without a cloud")
+                none("auto-pvc does not provision volumes on non-cloud platforms")
             }
-            (Some(_), _) if around.single_node => none("auto-pvc adds no volumes on a single node"),
-            (Some(_), None) => none("auto-pvc adds no volumes without a default StorageClass"),
+            (Some(_), _) if around.single_node => {
+                none("auto-pvc does not provision volumes on single-node clusters")
+            }
+            (Some(_), None) => {
+                none("auto-pvc does not provision volumes without a default StorageClass")
+            }
             (Some(_), Some(class)) => Ok(Volumes::Class(class.into())),
         },
     }

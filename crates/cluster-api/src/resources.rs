@@ -44,8 +44,9 @@ pub type Backup = InGroup<BackupDefinition>;
 /// An `EtcdBackup` of a cluster.
 pub type EtcdBackup = InGroup<EtcdBackupDefinition>;
 
-/// Backups of etcd on a schedule. The Backup named "default" stores them on the local disk of every control-plane node. Any other
-/// Backup stores them in a PersistentVolumeClaim, or on these disks too if pvcName is empty.
+/// The desired backup configuration. The Backup named "default" stores backups on the local disk of
+/// every control-plane node. Any other Backup stores them in a PersistentVolumeClaim, or on the
+/// local disks if pvcName is empty.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "config.openshift.io",
@@ -53,7 +54,8 @@ pub type EtcdBackup = InGroup<EtcdBackupDefinition>;
     kind = "Backup",
     root = "BackupDefinition",
     plural = "backups",
-    doc = "Backups of etcd on a schedule. The Backup named \"default\" stores them on the local disk of every control-plane node.",
+    doc = "Backup configures scheduled backups of etcd. The Backup named \"default\" stores them \
+     on the local disk of every control-plane node.",
     status = "BackupStatus",
     derive = "PartialEq",
     printcolumn = r#"{"name":"Schedule","type":"string","jsonPath":".spec.etcd.schedule"}"#,
@@ -66,55 +68,64 @@ pub type EtcdBackup = InGroup<EtcdBackupDefinition>;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct BackupSpec {
-    /// When etcd is backed up, where backups are stored, and how many are kept.
+    /// The schedule, storage location and retention policy for etcd backups.
     pub etcd: EtcdBackupPolicy,
 }
 
-/// When etcd is backed up, where backups are stored, and how many are kept.
+/// The schedule, storage location and retention policy for etcd backups.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EtcdBackupPolicy {
-    /// When backups are due: a cron schedule with five fields, or a descriptor such as @hourly. Default: every five minutes.
+    /// The backup schedule, as a five-field cron expression or a descriptor such as @hourly.
+    /// Defaults to every five minutes.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 512), extend("x-kubernetes-validations" = crate::admission::schedule()))]
     pub schedule: String,
-    /// The IANA time zone of the schedule, such as Europe/Berlin. Default: UTC.
+    /// The IANA time zone in which the schedule is interpreted, such as Europe/Berlin. Defaults to
+    /// UTC.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 64), extend("x-kubernetes-validations" = crate::admission::time_zone()))]
     pub time_zone: String,
-    /// Which backups are kept. Default: the newest 15; for the Backup named "default", the newest 3.
+    /// The policy that determines which backups are retained. The latest verified backup is always
+    /// retained. By default, the latest 15 backups are retained, or the latest 3 for the Backup
+    /// named "default".
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_policy: Option<RetentionPolicy>,
-    /// The PersistentVolumeClaim that stores the backups. It must be in the operator's namespace. If this field is empty, backups
-    /// are stored on the local disk of every control-plane node. The Backup named "default" cannot use this field.
+    /// The name of the PersistentVolumeClaim in which to store backups. The claim must be in the
+    /// operator's namespace. If this field is empty, backups are stored on the local disk of every
+    /// control-plane node. It must not be set on the Backup named "default".
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pvc_name: String,
 }
 
-/// Which backups are kept. The newest verified backup is always kept.
+/// The policy that determines which backups are retained. The latest verified backup is always
+/// retained. By default, the latest 15 backups are retained, or the latest 3 for the Backup named
+/// "default".
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct RetentionPolicy {
-    /// The limit: RetentionNumber for the number of backups, RetentionSize for their total size. Default: RetentionNumber.
+    /// The type of retention limit. RetentionNumber limits the number of backups, and RetentionSize
+    /// limits their total size. Defaults to RetentionNumber.
     pub retention_type: RetentionType,
-    /// The limit of retentionType RetentionNumber.
+    /// The limit that applies when retentionType is RetentionNumber.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_number: Option<RetentionNumber>,
-    /// The limit of retentionType RetentionSize.
+    /// The limit that applies when retentionType is RetentionSize.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_size: Option<RetentionSize>,
 }
 
-/// Which limit decides which backups are kept.
+/// The type of retention limit. RetentionNumber limits the number of backups, and RetentionSize
+/// limits their total size. Defaults to RetentionNumber.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RetentionType {
-    /// The default: the number of backups.
+    /// The default, which is the same as RetentionNumber.
     #[default]
     #[serde(rename = "")]
     Default,
-    /// The number of backups.
+    /// Limits the number of backups.
     RetentionNumber,
-    /// The total size of the backups.
+    /// Limits the total size of the backups.
     RetentionSize,
     /// A value of a later version. It can be read, so that one unknown `Backup` does not hide all others.
     #[serde(other)]
@@ -126,7 +137,8 @@ pub enum RetentionType {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RetentionNumber {
-    /// How many of the newest backups are kept. Default: 15; for the Backup named "default", 3.
+    /// The number of most recent backups to retain. Defaults to 15, or to 3 for the Backup named
+    /// "default".
     #[schemars(range(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_number_of_backups: Option<i32>,
@@ -136,31 +148,33 @@ pub struct RetentionNumber {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RetentionSize {
-    /// The newest backups are kept if they fit together in this size, in GiB. The newest backup is always kept. Default: 10.
+    /// The maximum total size of the retained backups, in GiB. The oldest backups are deleted
+    /// first, and the latest backup is always retained. Defaults to 10.
     #[schemars(range(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_size_of_backups_gb: Option<i32>,
 }
 
-/// The status of a Backup.
+/// The observed state of the Backup.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BackupStatus {
-    /// Conditions of the Backup. Degraded says whether its backups are up to date, and if not, why.
+    /// The current conditions of the Backup. The Degraded condition reports whether its backups are
+    /// up to date and, if they are not, why.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
-    /// When the next backup is due.
+    /// The time of the next scheduled backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_run: Option<String>,
-    /// When the operator last checked whether the backups are up to date. It checks every five minutes. The conditions describe
-    /// the state at this time.
+    /// The last time the operator checked whether the backups are up to date, which it does every
+    /// five minutes. The conditions reflect the state at that time.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub last_evaluated: Option<String>,
 }
 
-/// Requests one backup of etcd now.
+/// The specification of the on-demand backup.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "operator.openshift.io",
@@ -168,7 +182,8 @@ pub struct BackupStatus {
     kind = "EtcdBackup",
     root = "EtcdBackupDefinition",
     plural = "etcdbackups",
-    doc = "Requests one backup of etcd now. The status shows the result.",
+    doc = "EtcdBackup requests a single on-demand backup of etcd. The result is reported in its \
+     status.",
     status = "EtcdBackupStatus",
     derive = "PartialEq",
     printcolumn = r#"{"name":"Completed","type":"string","jsonPath":".status.conditions[?(@.type=='BackupCompleted')].status"}"#,
@@ -177,22 +192,24 @@ pub struct BackupStatus {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdBackupSpec {
-    /// The PersistentVolumeClaim that stores the backup. It must be in the operator's namespace. If this field is empty, the
-    /// backup is stored on the local disk of every control-plane node.
+    /// The name of the PersistentVolumeClaim in which to store the backup. The claim must be in the
+    /// operator's namespace. If this field is empty, the backup is stored on the local disk of
+    /// every control-plane node.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[x_kube(validation = Rule::new("self == oldSelf").message("pvcName is immutable once set"))]
     pub pvc_name: String,
 }
 
-/// The result of an EtcdBackup.
+/// The progress and result of the on-demand backup.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EtcdBackupStatus {
-    /// Conditions of the backup: BackupPending, BackupCompleted, BackupFailed or BackupSkipped.
+    /// The current conditions of the backup. The condition types are BackupPending,
+    /// BackupCompleted, BackupFailed and BackupSkipped.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
-    /// The Job that makes the backup.
+    /// A reference to the Job that takes the backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_job: Option<BackupJob>,
 }
@@ -200,22 +217,23 @@ pub struct EtcdBackupStatus {
 /// A reference to a Job.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct BackupJob {
-    /// Namespace of the Job.
+    /// The namespace of the Job.
     #[schemars(length(min = 1))]
     pub namespace: String,
-    /// Name of the Job.
+    /// The name of the Job.
     #[schemars(length(min = 1))]
     pub name: String,
 }
 
-/// The backups of one control-plane node, as the node reports them. Only the node itself writes this object.
+/// The spec is empty, because a NodeBackup only reports status.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "lifeboat.etcd.io",
     version = "v1alpha1",
     kind = "NodeBackup",
     plural = "nodebackups",
-    doc = "The backups of one control-plane node, as the node reports them.",
+    doc = "NodeBackup reports the state of the backups on one control-plane node. Its status is \
+     written by that node.",
     status = "NodeBackupStatus",
     derive = "PartialEq",
     derive = "Default",
@@ -228,284 +246,301 @@ pub struct BackupJob {
 #[serde(rename_all = "camelCase")]
 pub struct NodeBackupSpec {}
 
-/// What a node reports about its backups.
+/// The state of the node's backups, as reported by the node.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeBackupStatus {
-    /// Version of the backup server.
+    /// The version of the backup server.
     pub version: String,
-    /// The schedule that the backup server uses.
+    /// The schedule that the backup server is using.
     pub schedule: String,
-    /// The time zone of the schedule.
+    /// The time zone in which the schedule is interpreted.
     pub time_zone: String,
-    /// The role of the node in the etcd cluster.
+    /// The node's role in the etcd cluster.
     pub member: NodeMember,
-    /// The newest proven backup.
+    /// The latest verified backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_verified: Option<NodeBackupEntry>,
-    /// The last run that ended, successful or not.
+    /// The most recently finished backup attempt, whether or not it succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_attempt: Option<Attempt>,
-    /// What is wrong, as a text to read. Missing if nothing is wrong.
+    /// A human-readable description of the current problem. It is omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// When the next run is due, by the node's clock.
+    /// The time of the next scheduled backup, according to the node's clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_due: Option<String>,
-    /// How many proven backups the node has, with its history.
+    /// The number of verified backups on the node, including hourly and daily backups.
     pub kept: i64,
-    /// The history of the node: backups that stay longer, one an hour and one a day.
+    /// The hourly and daily backups that the node retains in addition to the most recent ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryStatus>,
-    /// The change log of the node. Missing if there is none.
+    /// The state of the node's change log. It is omitted if the node has no change log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change_log: Option<ChangeLogStatus>,
-    /// Former clusters of which the node keeps backups, because etcd was restored or emptied. At most 8.
+    /// The previous clusters, from before etcd was reset or restored, whose backups the node still
+    /// retains. At most 8 are listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub former_clusters: Vec<FormerClusterStatus>,
-    /// How many backups of the node have a damaged or missing record, or damaged or missing files.
+    /// The number of backups on the node whose metadata or files are corrupt or missing.
     pub unreadable: i64,
-    /// The newest backups of the node, at most 20.
+    /// The most recent backups on the node. At most 20 are listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 20))]
     pub backups: Vec<NodeBackupEntry>,
-    /// The copies of the backups on the volume of the node. Missing if the node has no volume.
+    /// The state of the node's backup volume. It is omitted if the node has no backup volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<VolumeStatus>,
-    /// The copies of the backups off the cluster. Missing if the node makes none.
+    /// The state of the node's off-site backups. It is omitted if the node does not upload backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offsite: Option<OffsiteStatus>,
-    /// What is known of the next upgrade of the cluster. Missing if it is not known yet.
+    /// The result of the pre-upgrade check for the next Kubernetes minor release. It is omitted
+    /// until the check has run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_upgrade: Option<UpgradeStatus>,
-    /// Other etcds of the node, each with a part of the objects of Kubernetes, at most 8.
+    /// Additional etcd instances on the node, each of which stores a subset of the Kubernetes
+    /// objects. At most 8 are listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub other_etcds: Vec<OtherEtcdStatus>,
 }
 
-/// The backups that a node keeps longer than the newest ones.
+/// The hourly and daily backups that a node retains in addition to the most recent ones.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HistoryStatus {
-    /// How many proven backups of the history the node has.
+    /// The number of verified hourly and daily backups on the node.
     pub kept: i64,
-    /// When the oldest of them was started, by the node's clock.
+    /// The start time of the oldest hourly or daily backup, according to the node's clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub oldest: Option<String>,
-    /// Why the node adds nothing to its history, if its disk is the reason.
+    /// The reason why the node is not retaining new hourly and daily backups. It is set only if the
+    /// backup disk is the cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_kept_because: Option<String>,
 }
 
-/// The cluster that ran before etcd was restored or emptied.
+/// A previous cluster, which existed before etcd was reset or restored.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FormerClusterStatus {
-    /// The name of its newest backup.
+    /// The name of the latest backup of the previous cluster.
     pub newest_backup: String,
-    /// What it was, as a text to read.
+    /// A human-readable description of the previous cluster.
     pub description: String,
-    /// Until when something of it is known, by the node's clock.
+    /// The last time the previous cluster is known to have been running, according to the node's
+    /// clock.
     #[schemars(extend("format" = "date-time"))]
     pub ended_at: String,
 }
 
-/// From when to when the change log of a node reaches.
+/// The time range that a node's change log covers.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ChangeLogStatus {
-    /// When the history begins, by the node's clock.
+    /// The start of the time range that the change log covers, according to the node's clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub since: Option<String>,
-    /// When the newest changes were read, by the node's clock.
+    /// The time at which the latest changes were read, according to the node's clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub until: Option<String>,
-    /// How often changes are missing between.
+    /// The number of gaps in the change log, during which changes were not recorded.
     pub gaps: i64,
-    /// Why it could not be continued the last time, as a text to read.
+    /// A human-readable description of why the last attempt to record changes failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
-/// The copies of the backups of a node on a volume.
+/// The state of a node's backup volume.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct VolumeStatus {
-    /// When the volume was last looked at, by the node's clock.
+    /// The last time the volume was checked, according to the node's clock.
     #[schemars(extend("format" = "date-time"))]
     pub checked_at: String,
-    /// The newest proven backup on the volume.
+    /// The latest verified backup on the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_copied: Option<NodeBackupEntry>,
-    /// How many proven backups the volume has.
+    /// The number of verified backups on the volume.
     pub kept: i64,
-    /// What is wrong, as a text to read. Missing if nothing is wrong.
+    /// A human-readable description of the current problem. It is omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The newest backups on the volume, at most 20.
+    /// The most recent backups on the volume. At most 20 are listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 20))]
     pub backups: Vec<NodeBackupEntry>,
 }
 
-/// The copies of the backups of a node off the cluster.
+/// The state of a node's off-site backups.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OffsiteStatus {
-    /// Where the copies are.
+    /// The URL of the off-site destination.
     pub url: String,
-    /// The newest backup that has a copy.
+    /// The latest backup that has been uploaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_copied: Option<OffsiteCopy>,
-    /// When the copies become stale by their schedule, by the node's clock.
+    /// The time at which the off-site backups become stale unless another one is uploaded,
+    /// according to the node's clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub stale_at: Option<String>,
-    /// The public key with which the node signs its copies, in hexadecimal.
+    /// The public key that verifies the node's signatures on its off-site backups, in hexadecimal.
     pub signer: String,
-    /// When a person last proved that the copies can be decrypted, with `etcd-lifeboat offsite verify`.
+    /// The last time `etcd-lifeboat offsite verify` confirmed that the off-site backups can be
+    /// decrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub decrypted_at: Option<String>,
-    /// When the node last looked whether the store still has everything, by its own clock.
+    /// The last time the node listed the destination to check for missing objects, according to the
+    /// node's clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub listed_at: Option<String>,
-    /// When the node last read some data of its copies back. Missing if never: its credentials may have no right to read.
+    /// The last time the node read back a sample of its off-site data. It is omitted if the node
+    /// has never done so, for example because its credentials lack read permission.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub read_at: Option<String>,
-    /// Which copies cannot come back, as a text to read. Missing if all can, or if that is known for 30 days.
+    /// A human-readable description of the off-site backups that are no longer restorable, or that
+    /// a bucket lifecycle rule will delete too early. A loss is reported for 30 days after it is
+    /// detected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
-    /// The newest copy of another server that copies to the same place under the same names. Missing if there was none on the last day.
+    /// The latest backup that another server uploaded to the same destination with this node's
+    /// identity. It is omitted if there was no such upload in the last day.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other_server: Option<String>,
-    /// What is wrong, as a text to read. Missing if nothing is wrong.
+    /// A human-readable description of the current problem. It is omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
-/// Whether something breaks the next upgrade of the cluster, by the newest backup of a node.
+/// The result of the pre-upgrade check, based on a node's latest backup.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct UpgradeStatus {
-    /// The next minor release of Kubernetes.
+    /// The next Kubernetes minor release, which the check was run against.
     pub to: String,
-    /// What blocks the upgrade, at most 10: the name of the check, and what it is about. `kubectl lifeboat upgrade-check` says what to do.
+    /// The findings that block the upgrade, each with the name of the check and the affected item.
+    /// At most 10 are listed. Run `kubectl lifeboat upgrade-check` to see how to fix them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 10))]
     pub blocked_by: Vec<String>,
-    /// When the node has looked, by its own clock.
+    /// The last time the check was run, according to the node's clock.
     #[schemars(extend("format" = "date-time"))]
     pub checked_at: String,
 }
 
-/// A copy of a backup off the cluster.
+/// An off-site backup.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OffsiteCopy {
-    /// Name of the backup.
+    /// The name of the backup.
     pub name: String,
     /// The etcd revision of the backup.
     pub revision: i64,
-    /// When it was copied, by the node's clock.
+    /// The time at which the backup was uploaded, according to the node's clock.
     #[schemars(extend("format" = "date-time"))]
     pub copied_at: String,
-    /// Until when the copy stays.
+    /// The time until which the off-site backup is retained.
     #[schemars(extend("format" = "date-time"))]
     pub expires_at: String,
-    /// How many bytes were sent for it. Missing if it was copied before the backup server started.
+    /// The number of bytes uploaded for this backup. It is omitted if the upload took place before
+    /// the backup server last started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sent_bytes: Option<i64>,
-    /// Identifier of the copies that share pages with it, in hexadecimal.
+    /// The ID of the series of incremental backups with which this backup shares pages, in
+    /// hexadecimal.
     pub lineage: String,
 }
 
-/// The backups of an etcd that has only a part of the objects of Kubernetes, such as events.
+/// The backups of an additional etcd instance that stores a subset of the Kubernetes objects, such
+/// as Events.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OtherEtcdStatus {
-    /// Name of the etcd, such as events.
+    /// The name of the etcd instance, such as events.
     pub name: String,
-    /// The newest proven backup of this etcd.
+    /// The latest verified backup of this etcd instance.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_verified: Option<NodeBackupEntry>,
-    /// How many proven backups of this etcd the node has.
+    /// The number of verified backups of this etcd instance on the node.
     pub kept: i64,
-    /// Whether the newest proven backup is too old, by the schedule and the node's clock.
+    /// Indicates whether the latest verified backup is stale, based on the schedule and the node's
+    /// clock.
     pub stale: bool,
-    /// What is wrong, as a text to read. Missing if nothing is wrong.
+    /// A human-readable description of the current problem. It is omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
-/// The role of a node in the etcd cluster.
+/// The node's role in the etcd cluster.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NodeMember {
-    /// The node has a voting member. Backups are taken from it.
+    /// The node runs a voting member, which is backed up.
     Voter,
-    /// The node has a learner: a member without a vote yet. No backups are taken from it.
+    /// The node runs a non-voting learner, which is not backed up.
     Learner,
-    /// The node has no member.
+    /// The node does not run an etcd member.
     None,
-    /// Unknown so far, or a value of a later version.
+    /// The role is not known yet, or was reported by a later version.
     #[default]
     #[serde(other)]
     Unknown,
 }
 
-/// A backup on a node.
+/// A backup stored on a node.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeBackupEntry {
-    /// Name of the backup and of its directory.
+    /// The name of the backup, which is also the name of its directory.
     pub name: String,
-    /// Name of the Backup that requested it, or on-demand.
+    /// The name of the Backup resource that requested this backup, or "on-demand".
     pub origin: String,
-    /// When the backup was proven, by the node's clock.
+    /// The time at which the backup was verified, according to the node's clock.
     #[schemars(extend("format" = "date-time"))]
     pub finished_at: String,
     /// The etcd revision of the backup.
     pub revision: i64,
-    /// Number of keys in the backup.
+    /// The number of keys in the backup.
     pub keys: i64,
-    /// Size of the snapshot, in bytes.
+    /// The size of the snapshot, in bytes.
     pub size_bytes: i64,
-    /// The etcd cluster id, in hexadecimal.
+    /// The etcd cluster ID, in hexadecimal.
     pub cluster_id: String,
-    /// The checks that the backup passed.
+    /// The verification checks that the backup passed.
     pub verified: Vec<String>,
-    /// Position of the backup in the order of the node's backups. A higher number is newer.
+    /// The sequence number of the backup on this node. Newer backups have higher numbers.
     pub sequence: i64,
-    /// SHA-256 of the snapshot, in hexadecimal.
+    /// The SHA-256 checksum of the snapshot, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
-    /// Whether the backup is held. A held backup is never removed automatically.
+    /// Indicates whether the backup is held. A held backup is never deleted automatically.
     pub held: bool,
 }
 
-/// A run: one attempt to make a backup.
+/// A single attempt to take a backup.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Attempt {
-    /// When the run began, by the node's clock.
+    /// The time at which the attempt started, according to the node's clock.
     #[schemars(extend("format" = "date-time"))]
     pub started_at: String,
-    /// Whether the run made a backup.
+    /// Indicates whether the attempt produced a backup.
     pub succeeded: bool,
-    /// Why the run failed, as one word.
+    /// A machine-readable reason for the failure.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// Why the run failed, as a text to read.
+    /// A human-readable description of the failure.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// How many runs in a row have failed, including this one.
+    /// The number of consecutive failed attempts, including this one.
     pub consecutive_failures: i64,
 }
 

@@ -18,7 +18,7 @@ pub fn source(annotations: &BTreeMap<String, String>) -> Result<Option<SnapshotS
         Some(other) => {
             let value: String = other.chars().take(64).collect();
             Err(format!(
-                "the annotation {SOURCE} is {value:?}: use stream, file or auto"
+                "invalid value {value:?} for annotation {SOURCE}: use stream, file or auto"
             ))
         }
     }

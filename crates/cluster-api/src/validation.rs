@@ -56,7 +56,8 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
     // The zone has a field of its own, as in a CronJob.
     if schedule.starts_with("TZ=") || schedule.starts_with("CRON_TZ=") {
         return invalid(format!(
-            "spec.etcd.schedule {schedule:?} contains a time zone: set spec.etcd.timeZone instead"
+            "spec.etcd.schedule {schedule:?} must not contain a time zone: set \
+             spec.etcd.timeZone instead"
         ));
     }
     let parsed = match Schedule::parse(&schedule) {
@@ -71,23 +72,27 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
     // Every date that exists occurs within the five years that are searched.
     if parsed.next_after(Timestamp::UNIX_EPOCH, &zone).is_none() {
         return invalid(format!(
-            "spec.etcd.schedule {schedule:?} is never due: no date matches it; change the day or the month"
+            "spec.etcd.schedule {schedule:?} would never run because no date matches it: \
+             change the day or the month"
         ));
     }
     if name == ON_DEMAND {
         return invalid(format!(
-            "metadata.name {name:?} is reserved for backups that are requested by hand: give this Backup another name"
+            "metadata.name {name:?} is reserved for on-demand backups: choose a different name"
         ));
     }
     if name == history_origin(DEFAULT_BACKUP) {
         return invalid(format!(
-            "metadata.name {name:?} is reserved for the history of Backup/default: give this Backup another name"
+            "metadata.name {name:?} is reserved for the hourly and daily backups of \
+             Backup/default: choose a different name"
         ));
     }
     let is_default = name == DEFAULT_BACKUP;
     if is_default && !etcd.pvc_name.is_empty() {
         return invalid(format!(
-            "spec.etcd.pvcName {:?}: Backup/default stores backups on the local disk of each node: remove pvcName, or give this Backup another name",
+            "spec.etcd.pvcName {:?} is not allowed on Backup/default, which stores backups \
+             on each node's local disk: remove pvcName or choose a different name for this \
+             Backup",
             etcd.pvc_name
         ));
     }
@@ -99,7 +104,8 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
     if !etcd.pvc_name.is_empty() && !is_origin(&etcd.pvc_name) {
         let short: String = etcd.pvc_name.chars().take(253).collect();
         return invalid(format!(
-            "spec.etcd.pvcName {short:?} is not a valid name of a PersistentVolumeClaim: use lowercase letters, digits, - and ."
+            "spec.etcd.pvcName {short:?} is not a valid PersistentVolumeClaim name: use \
+             only lowercase letters, digits, dashes and dots"
         ));
     }
     Ok(ValidBackup {
@@ -120,7 +126,7 @@ fn policy(
             .filter(|value| *value >= 1)
             .ok_or_else(|| {
                 InvalidBackup(format!(
-                    "spec.etcd.retentionPolicy.{field} is {value}, expected 1 or more"
+                    "spec.etcd.retentionPolicy.{field} must be at least 1, found {value}"
                 ))
             })
     };
@@ -153,7 +159,9 @@ fn policy(
             Ok(Policy::SizeBytes(gib.saturating_mul(1 << 30)))
         }
         RetentionType::Other => Err(InvalidBackup(
-            "spec.etcd.retentionPolicy.retentionType is not known to this version: use RetentionNumber or RetentionSize".into(),
+            "spec.etcd.retentionPolicy.retentionType is not supported by this version: use \
+             RetentionNumber or RetentionSize"
+                .into(),
         )),
         _ if retention.retention_size.is_some() => Err(misplaced("retentionSize", "RetentionSize")),
         _ => number(retention.retention_number.as_ref()).map(Policy::Number),

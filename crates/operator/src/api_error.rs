@@ -35,7 +35,7 @@ pub(crate) async fn answer_within<T>(
     let answer = tokio::time::timeout(limit, request).await;
     answer.unwrap_or_else(|_| {
         Err(kube::Error::Service(
-            "the API server does not answer".into(),
+            "the API server is not responding".into(),
         ))
     })
 }

@@ -13,7 +13,7 @@ pub(crate) fn checked(mut config: Config) -> Result<Config, WrongSetting> {
     if !matches!(url.scheme_str(), Some("http" | "https")) {
         let address = url.authority().map_or("ADDRESS:6443", |all| all.as_str());
         return Err(WrongSetting(format!(
-            "the server {url:?} is not the URL of an API server: write https://{address}"
+            "invalid API server URL {url:?}: use https://{address}"
         )));
     }
     if let Some(token) = &config.auth_info.token {
@@ -21,7 +21,9 @@ pub(crate) fn checked(mut config: Config) -> Result<Config, WrongSetting> {
         let token = token.expose_secret().trim();
         if !token.chars().all(|char| char.is_ascii_graphic()) {
             return Err(WrongSetting(
-                "the token contains a line break, or another character that no token has: copy it again, in one line".into(),
+                "the token contains a line break or another invalid character: paste it \
+                 again as a single line"
+                    .into(),
             ));
         }
         config.auth_info.token = Some(SecretString::from(token));

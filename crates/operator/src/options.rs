@@ -86,7 +86,8 @@ impl Controllers {
                 None if word == "*" => set.extend(Self::NAMES),
                 None => {
                     return Err(format!(
-                        "unknown controller {word:?}: expected * for all, or names of {}; a - before a name turns that controller off",
+                        "unknown controller {word:?}: expected * (all) or any of {}; prefix \
+                         a name with - to disable that controller",
                         Self::NAMES.join(", ")
                     ));
                 }

@@ -26,9 +26,9 @@ use tokio::task::JoinSet;
 #[non_exhaustive]
 pub enum OperatorError {
     /// Another replica can hold the lease now, so this one must not write.
-    #[error("the lease was lost: {0}")]
+    #[error("lost the lease: {0}")]
     LeaseLost(String),
-    #[error("a feature gate or a CRD of the cluster has changed: the operator must start again")]
+    #[error("a feature gate or CRD has changed; the operator must restart")]
     ClusterChanged,
 }
 
@@ -52,7 +52,7 @@ where
             Err(error) => api_error_message(&error),
         };
         if problem != reported {
-            tracing::warn!("{what} failed: {problem}; trying again until it succeeds");
+            tracing::warn!("{what} failed: {problem}; retrying");
             reported = problem;
         }
         tokio::time::sleep(delay).await;
@@ -84,7 +84,7 @@ pub async fn run(
         ready = wait_for_lease(&client, &options) => ready?,
         () = &mut stop => return Ok(()),
     };
-    tracing::info!("this replica holds the lease and is active");
+    tracing::info!("acquired the lease; this replica is now active");
     state.update(|state| state.leader = true);
     let context = Arc::new(Context::new(client, options, cluster, lease.clone(), state));
     tokio::select! {
@@ -102,7 +102,7 @@ pub async fn run(
 async fn wait_for_turn(client: &Client) -> ClusterInfo {
     let mut is_reported = false;
     loop {
-        let cluster = retry_until_success("reading the properties of the cluster", || {
+        let cluster = retry_until_success("reading the cluster configuration", || {
             cluster_info::read_cluster_info(client)
         })
         .await;
@@ -139,7 +139,7 @@ async fn wait_for_lease(
     let lease = Lease::acquire(client, &cluster.namespace, &options.identity, cluster.group).await;
     // It may have waited for days. What it read before must not decide which CRDs it creates.
     let read = || cluster_info::read_cluster_info(client);
-    if retry_until_success("reading the properties of the cluster", read).await == cluster {
+    if retry_until_success("reading the cluster configuration", read).await == cluster {
         Ok((cluster, Arc::new(lease)))
     } else {
         Err(OperatorError::ClusterChanged)
@@ -150,7 +150,7 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     let apply = || context.write(crds::apply_crds(&context.client, &context.cluster));
     retry_until_success("creating the CRDs", apply).await;
     let restore = || saved_backups::restore(&context);
-    retry_until_success("recreating the Backups of a previous CRD", restore).await;
+    retry_until_success("recreating Backups from their saved settings", restore).await;
     let is_own_group = context.cluster.group == Group::Lifeboat;
     if is_own_group {
         let mark = || context.write(crds::mark_own_group(&context.client));

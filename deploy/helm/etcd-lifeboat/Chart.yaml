@@ -1,6 +1,6 @@
 apiVersion: v2
 name: etcd-lifeboat
-description: Proven backups of etcd on every control-plane node, without configuration
+description: Automated, verified etcd backups on every control-plane node
 type: application
 version: 0.1.0
 appVersion: 0.1.0

@@ -1,19 +1,23 @@
-# Image of the operator and of the pods that it creates.
+# Image for the operator and the pods it creates.
 image: etcd-lifeboat:0.1.0
-# Take this image from another registry, such as a mirror: registry.example:5000/tools
+# Pull the image from a different registry, such as the mirror registry.example:5000/tools.
 registry: ""
-# Take exactly this image, whatever its tag is: sha256:...
+# Pin the image to a digest (sha256:...), which takes precedence over its tag.
 digest: ""
-# Secrets with which nodes pull the image, such as [{name: registry}]. They are in the operator's namespace.
+# Image pull Secrets in the operator's namespace, such as [{name: registry}].
 imagePullSecrets: []
-# Begin with the CRDs, so that your own Backups can follow at once. For every new installation.
+# Install the lifeboat.etcd.io CRDs. Set this to true for all new installations.
 crds: false
-# For OpenShift: add SecurityContextConstraints. Without crds, use the namespace openshift-etcd, as earlier versions did.
+# Install on OpenShift, adding SecurityContextConstraints. If crds is false, the operator runs in
+# the openshift-etcd namespace, as in earlier versions.
 openshift: false
-# For MicroShift: add SecurityContextConstraints.
+# Install on MicroShift, adding SecurityContextConstraints.
 microshift: false
-# Let Prometheus read the metrics of all backup servers and of the operator, with TLS. Add alerts and a dashboard. The cluster needs the CRDs of the
-# Prometheus operator.
+# Let Prometheus scrape the operator and all backup servers over TLS, and install alerts and a
+# Grafana dashboard. Requires the Prometheus Operator CRDs.
 monitoring: false
-# Directories of the nodes with files that the API server reads, outside of those that pods see, such as /srv/audit.
+# Base URL of the manual, used in the runbook_url annotation of each alert.
+docsUrl: docs
+# Additional host directories to mount, for API server files outside the default mounts, such as
+# /srv/audit.
 nodeDirectories: []

@@ -4,8 +4,9 @@ use crate::cli::exit_code;
 use crate::cli::output;
 use operator::cluster::node_layout::node_directory;
 use operator::install::manifests::{InstallOptions, Target, all};
+use operator::install::monitoring::parse_docs_url;
 
-/// Print the manifests of the operator, for `kubectl apply -f -`
+/// Print the Kubernetes manifests that install the operator
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -14,26 +15,31 @@ Examples:
   etcd-lifeboat manifests --image registry.example/etcd-lifeboat:0.1.0 --crds \\
       --node-directory /srv/audit")]
 pub(crate) struct Args {
-    /// Image of the operator and of the pods that it creates
+    /// Image for the operator and the pods it creates
     #[arg(long, value_name = "IMAGE")]
     image: String,
-    /// Begin with the CRDs, so that your own Backups can follow at once; for every new installation
+    /// Include the lifeboat.etcd.io CRDs; use this for all new installations
     #[arg(long)]
     crds: bool,
-    /// For OpenShift: add SecurityContextConstraints; without --crds, use the namespace openshift-etcd, as earlier versions did
+    /// Install on OpenShift, adding SecurityContextConstraints; without --crds, the operator runs
+    /// in the openshift-etcd namespace, as in earlier versions
     #[arg(long)]
     openshift: bool,
-    /// For MicroShift: add SecurityContextConstraints
+    /// Install on MicroShift, adding SecurityContextConstraints
     #[arg(long, conflicts_with = "openshift")]
     microshift: bool,
-    /// Let Prometheus read the metrics of all backup servers and of the operator, with TLS; add alerts and a dashboard. The cluster needs the
-    /// CRDs of the Prometheus operator
+    /// Let Prometheus scrape the operator and all backup servers over TLS, and include alerts and a
+    /// Grafana dashboard; requires the Prometheus Operator CRDs
     #[arg(long)]
     monitoring: bool,
-    /// Directory of the nodes with files that the API server reads, outside of those that pods see; repeat it for more
+    /// Base URL of the manual, used in each alert's runbook_url annotation [default: docs]
+    #[arg(long, value_name = "URL", requires = "monitoring", value_parser = parse_docs_url)]
+    docs_url: Option<String>,
+    /// Additional host directory to mount, for API server files outside the default mounts (can be
+    /// repeated)
     #[arg(long, value_name = "DIR", value_parser = node_directory)]
     node_directory: Vec<String>,
-    /// Secret in the operator's namespace with which nodes pull the image; repeat it for more
+    /// Image pull Secret in the operator's namespace (can be repeated)
     #[arg(long, value_name = "NAME")]
     image_pull_secret: Vec<String>,
 }
@@ -57,6 +63,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         monitoring: args.monitoring,
         node_directories: args.node_directory,
         image_pull_secrets: args.image_pull_secret,
+        docs_url: args.docs_url,
     };
     for object in all(&install) {
         output::print("---\n");
@@ -67,8 +74,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 
 fn legacy_warning(target: Target) -> &'static str {
     if target == Target::OpenShiftEtcd {
-        "without --crds, the operator runs in OpenShift's namespace openshift-etcd, and an existing installation keeps CRDs that can block an OpenShift upgrade; use --crds for a new installation, and run `kubectl lifeboat move-resources` for an existing one"
+        "without --crds, the operator runs in OpenShift's openshift-etcd namespace, and \
+         an existing installation keeps CRDs that can block an OpenShift upgrade; add --crds for \
+         a new installation, or run `kubectl lifeboat move-resources` to migrate an existing one"
     } else {
-        "without --crds, a new installation uses the deprecated API groups config.openshift.io and operator.openshift.io; add --crds, and run `kubectl lifeboat move-resources` for an existing installation"
+        "without --crds, a new installation uses the deprecated API groups config.openshift.io \
+         and operator.openshift.io; add --crds, and to migrate an existing installation, also run \
+         `kubectl lifeboat move-resources`"
     }
 }

@@ -118,7 +118,8 @@ fn problem_of(found: &CustomResourceDefinition, fields: &[&str]) -> Option<Strin
     });
     lacks.map(|field| {
         format!(
-            "the CRD {name} is of another owner and has no field {field} as this version needs it"
+            "the CRD {name} is managed by another component, and its field {field} is \
+             missing or has an incompatible type"
         )
     })
 }

@@ -48,7 +48,8 @@ pub(crate) async fn run(
     if nodes.is_empty() {
         let where_ = only.map_or_else(String::new, |node| format!(" on node {node}"));
         let message = format!(
-            "no backup server runs{where_} in namespace {namespace}, so there is no pod to copy for a Job; run `status` to see why"
+            "no backup server is running{where_} in namespace {namespace}, so there is no \
+             pod template for a backup Job; run `kubectl lifeboat status` to see why"
         );
         return Ok(RequestResult::NotCreated { message });
     }
@@ -58,7 +59,9 @@ pub(crate) async fn run(
     let mut failed = Vec::new();
     for (node, set) in &nodes {
         if deadline.is_some_and(|at| Instant::now() >= at) {
-            failed.push(format!("on {node}: not started, because the time was over"));
+            failed.push(format!(
+                "on {node}: timed out before the Job could be started"
+            ));
             continue;
         }
         let created = jobs
@@ -72,7 +75,7 @@ pub(crate) async fn run(
     }
     let made = nodes.len() - failed.len();
     let message = format!(
-        "{made} of {} nodes have a new proven backup in {REPOSITORY}{}",
+        "{made} of {} nodes have a new verified backup in {REPOSITORY}{}",
         nodes.len(),
         failed
             .iter()
@@ -98,7 +101,7 @@ async fn wait_for_end(
     let of_job = ListParams::default().labels(&format!("batch.kubernetes.io/job-name={name}"));
     loop {
         let Some(job) = jobs.get_opt(name).await? else {
-            return Ok(Err(format!("Job {name} was deleted before its end")));
+            return Ok(Err(format!("Job {name} was deleted before it finished")));
         };
         let status = job.status.unwrap_or_default();
         if status.succeeded.unwrap_or_default() > 0 {
@@ -115,7 +118,7 @@ async fn wait_for_end(
             let what = if ended {
                 format!("Job {name} failed")
             } else {
-                format!("Job {name} was not complete in time")
+                format!("Job {name} timed out")
             };
             return Ok(Err(match problem {
                 Some(problem) => format!("{what}: {problem}"),

@@ -64,12 +64,13 @@ pub async fn run(
             Handler::ThisOperator => {}
             Handler::Nobody { problem, .. } if !options.pvc_name.is_empty() => {
                 let message = format!(
-                    "{problem}, so a backup on a PersistentVolumeClaim cannot be requested: leave out --pvc-name to make a backup on the disks of the nodes"
+                    "{problem}, so a backup to a PersistentVolumeClaim cannot be requested; \
+                     omit --pvc-name to back up to the nodes' local disks"
                 );
                 return Ok(RequestResult::NotCreated { message });
             }
             Handler::Nobody { problem, namespace } => {
-                report(&format!("{problem}: asking by Jobs instead"));
+                report(&format!("{problem}; creating backup Jobs directly instead"));
                 let only = options.node.as_deref();
                 return backup_job::run(&client, &namespace, only, options.timeout, report).await;
             }
@@ -94,7 +95,7 @@ pub async fn run(
         let Ok(ended) =
             tokio::time::timeout(left, wait_for_end(&client, &mut group, &name, report)).await
         else {
-            let message = format!("not complete after {} s", options.timeout.as_secs());
+            let message = format!("timed out after {} s", options.timeout.as_secs());
             return Ok(RequestResult::Failed { name, message });
         };
         match ended {
@@ -105,7 +106,7 @@ pub async fn run(
                 if deadline.is_none_or(|at| Instant::now() + delay < at) =>
             {
                 report(&format!(
-                    "EtcdBackup {name}: {message}; trying again in {} s",
+                    "EtcdBackup {name}: {message}; retrying in {} s",
                     delay.as_secs()
                 ));
                 let requests: Api<EtcdBackup> = Api::all_with(client.clone(), &group);
@@ -121,7 +122,7 @@ pub async fn run(
             }
             Some((_, message)) => return Ok(RequestResult::Failed { name, message }),
             None => {
-                let message = "the EtcdBackup was deleted before its end".into();
+                let message = "the EtcdBackup was deleted before it finished".into();
                 return Ok(RequestResult::Failed { name, message });
             }
         }
@@ -214,7 +215,8 @@ async fn wait_for_outcome(
             event = events.next() => event?,
             () = &mut reaction_timeout, if !reaction_timeout.is_elapsed() => {
                 if reported.is_empty() {
-                    report("the operator has not processed the EtcdBackup yet: run `status` to see whether the operator works");
+                    report("the operator has not picked up the EtcdBackup yet; run `kubectl \
+                     lifeboat status` to check that the operator is running");
                 }
                 continue;
             }

@@ -33,12 +33,15 @@ pub const FEATURE_GATE: &str = "AutomatedEtcdBackup";
 /// The message for `Backup/default` while the feature gate is off.
 pub(crate) fn gate_off_message() -> String {
     format!(
-        "the feature gate {FEATURE_GATE} is off, so no backup servers run, and the backups on the nodes stay as they are: turn the gate on with --feature-gates={FEATURE_GATE}=true, or delete this Backup"
+        "the {FEATURE_GATE} feature gate is disabled, so no backup servers are running and \
+         existing backups are left untouched; enable it with \
+         --feature-gates={FEATURE_GATE}=true, or delete this Backup"
     )
 }
 
 /// The message for clusters whose control plane is hosted elsewhere.
-pub(crate) const EXTERNAL_CONTROL_PLANE: &str = "the control plane does not run on the nodes of this cluster: they have no etcd, so the operator makes no backups";
+pub(crate) const EXTERNAL_CONTROL_PLANE: &str = "this cluster has an externally hosted control plane and its nodes do not run etcd, so the \
+ operator takes no backups";
 
 /// The properties of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

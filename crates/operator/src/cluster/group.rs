@@ -102,7 +102,9 @@ where
     let found = all.list(&ListParams::default()).await;
     let ignored = |object: Lenient<K>| Ignored {
         problem: format!(
-            "{} {} has no effect, because this cluster has its Backups in another API group: create it with apiVersion {}, or move all of them with `kubectl lifeboat move-resources`",
+            "{} {} is ignored because this cluster uses a different API group for its \
+             Backups; recreate it with apiVersion {}, or migrate all resources with \
+             `kubectl lifeboat move-resources`",
             K::kind(&other),
             object.name_any(),
             K::api_version(&in_force)

@@ -82,7 +82,8 @@ pub(crate) fn must_wait(own: &str, working: &str) -> bool {
 /// What an operator logs while it waits, and what `status` shows.
 pub(crate) fn second_operator(working: &str, waiting: &str) -> String {
     format!(
-        "two operators are installed: the one in namespace {working} works, and the one in namespace {waiting} waits until the other one is uninstalled"
+        "two operators are installed: the one in namespace {working} is active, and the one \
+         in namespace {waiting} is on standby until the active one is uninstalled"
     )
 }
 

@@ -115,9 +115,9 @@ impl Lease {
                     }
                     continue;
                 }
-                Ok(Ok(false)) => return "another replica holds it now".into(),
+                Ok(Ok(false)) => return "another replica has acquired it".into(),
                 Ok(Err(error)) => api_error_message(&error),
-                Err(_) => "the API server does not answer".into(),
+                Err(_) => "the API server is not responding".into(),
             };
             if !self.is_held() {
                 return format!(
@@ -156,14 +156,15 @@ impl Lease {
         };
         let problem = match tokio::time::timeout(RENEW_INTERVAL, release).await {
             Ok(Ok(())) => {
-                tracing::info!("stopped by a signal; the lease is released");
+                tracing::info!("received a shutdown signal; released the lease");
                 return;
             }
             Ok(Err(error)) => api_error_message(&error),
-            Err(_) => "the API server does not answer".into(),
+            Err(_) => "the API server is not responding".into(),
         };
         tracing::warn!(
-            "stopped by a signal; cannot release the lease: {problem}; another replica takes it after {} s",
+            "received a shutdown signal; cannot release the lease: {problem}; another \
+             replica can take over after {} s",
             LEASE_DURATION.as_secs()
         );
     }

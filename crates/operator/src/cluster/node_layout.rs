@@ -55,20 +55,22 @@ impl Access {
 pub fn node_directory(path: &str) -> Result<String, String> {
     const MAX_BYTES: usize = 200;
     const NOT_FILES: [&str; 3] = ["/proc", "/sys", "/dev"];
-    let refused = |why: &str| Err(format!("the directory {path:?} cannot be mounted: {why}"));
+    let refused = |why: &str| Err(format!("cannot mount {path:?}: {why}"));
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
     let Some(parts) = path.strip_prefix('/').filter(|_| path.len() <= MAX_BYTES) else {
-        return refused("it must begin with / and have at most 200 characters");
+        return refused("the path must be absolute and at most 200 characters long");
     };
     if !path.chars().all(is_plain) {
-        return refused("it can have letters, digits, dots, dashes and underscores");
+        return refused(
+            "the path may contain only letters, digits, slashes, dots, dashes and underscores",
+        );
     }
     if parts.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        return refused("it must be a directory below /, without empty parts and without . and ..");
+        return refused("the path must not be / or contain empty, . or .. components");
     }
     let is_in = |dir: &&str| path == *dir || path.starts_with(&format!("{dir}/"));
     if NOT_FILES.iter().chain(&[REPOSITORY]).any(is_in) {
-        return refused("it has no files of the control plane");
+        return refused("it does not contain control-plane files");
     }
     Ok(path.into())
 }

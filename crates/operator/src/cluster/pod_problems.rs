@@ -10,7 +10,8 @@ use std::sync::Arc;
 const REMEDIES: [(&str, &str); 7] = [
     (
         "hostPath type check failed",
-        "the node has other files than its layout expects, see \"Node layouts\" in docs/platforms.md",
+        "the files on the node do not match its layout; see \"Node layouts\" in \
+         docs/reference/platforms.md",
     ),
     (
         "untolerated taint",
@@ -18,20 +19,22 @@ const REMEDIES: [(&str, &str); 7] = [
     ),
     (
         "security context constraint",
-        "apply the manifests for this cluster, with --openshift or --microshift",
+        "reapply the manifests with --openshift or --microshift",
     ),
     (
         "violates PodSecurity",
-        "give the namespace the label pod-security.kubernetes.io/enforce=privileged, as the manifests do",
+        "label the namespace with pod-security.kubernetes.io/enforce=privileged, as the \
+         manifests do",
     ),
     (
         "exceeded quota",
-        "raise the ResourceQuota of the namespace, or delete it",
+        "increase or delete the namespace's ResourceQuota",
     ),
     ("ErrImage", PUSH),
     ("ImagePullBackOff", PUSH),
 ];
-const PUSH: &str = "push the image to a registry from which the nodes can pull it, or apply the manifests with another --image";
+const PUSH: &str = "push the image to a registry that the nodes can pull from, or reapply the manifests with a \
+ different --image";
 
 /// After these words, admission lists every field of the pod, and every constraint of the cluster.
 const BEFORE_A_LIST: [&str; 2] = ["security context constraint", "violates PodSecurity"];
@@ -61,7 +64,7 @@ pub(crate) fn server_problem(
         .peekable();
     if own.peek().is_none() {
         let why = refused.map(|why| format!(": {why}")).unwrap_or_default();
-        return Some(format!("the backup server has no pod on this node{why}"));
+        return Some(format!("there is no backup server pod on this node{why}"));
     }
     // While a pod is replaced there are two pods. One pod without a problem is enough.
     let problems: Option<Vec<_>> = own.map(|pod| pod_problem(pod)).collect();
@@ -141,7 +144,7 @@ pub(crate) fn pod_problem(pod: &Pod) -> Option<String> {
     let message = unscheduled.message.as_deref().unwrap_or("no message");
     // After the first sentence, the scheduler says why it removes no other pod.
     let message = message.split(". ").next().unwrap_or_default();
-    Some(format!("pod {name} is not scheduled: {message}"))
+    Some(format!("pod {name} cannot be scheduled: {message}"))
 }
 
 #[cfg(test)]

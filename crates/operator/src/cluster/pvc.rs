@@ -18,6 +18,7 @@ pub(crate) async fn pvc_exists(
 /// The message for a missing PersistentVolumeClaim.
 pub(crate) fn pvc_missing_message(namespace: &str, field: &str, name: &str) -> String {
     format!(
-        "{field}: PersistentVolumeClaim {name:?} does not exist in namespace {namespace}; create it there, or remove pvcName to store backups on the disks of the nodes"
+        "{field}: PersistentVolumeClaim {name:?} not found in namespace {namespace}; create \
+         it, or remove pvcName to store backups on the nodes' local disks"
     )
 }

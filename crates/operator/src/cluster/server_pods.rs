@@ -32,7 +32,7 @@ pub async fn on_node(client: &Client, node: &str) -> Result<Option<ServerPod>, S
     let of_servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
     let namespace = read_namespace(client).await.map_err(|error| {
         format!(
-            "cannot find the namespace of the operator: {}",
+            "cannot determine the operator's namespace: {}",
             api_error_message(&error)
         )
     })?;
@@ -47,7 +47,7 @@ pub async fn on_node(client: &Client, node: &str) -> Result<Option<ServerPod>, S
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
     let (sets, _) = lenient::list(&sets, &of_servers)
         .await
-        .map_err(failed("the DaemonSets of backup servers"))?;
+        .map_err(failed("backup server DaemonSets"))?;
     let owners: Vec<_> = sets
         .iter()
         .filter(|set| set.name_any().starts_with(DAEMON_SET))
@@ -56,7 +56,7 @@ pub async fn on_node(client: &Client, node: &str) -> Result<Option<ServerPod>, S
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), namespace);
     let (pods, _) = lenient::list(&pods, &of_servers)
         .await
-        .map_err(failed("the pods of backup servers"))?;
+        .map_err(failed("backup server pods"))?;
     if let Some(pod) = pods.iter().find(|pod| serves(pod, node, &owners)) {
         return Ok(Some(ServerPod {
             namespace: namespace.into(),
@@ -86,7 +86,7 @@ async fn beside_etcd(client: &Client, node: &str) -> Result<Option<ServerPod>, S
         Err(error) => {
             let problem = api_error_message(&error);
             return Err(format!(
-                "cannot list the pods of etcd in namespace {ETCD_POD_NAMESPACE}: {problem}"
+                "cannot list etcd pods in namespace {ETCD_POD_NAMESPACE}: {problem}"
             ));
         }
     };
@@ -164,9 +164,8 @@ pub async fn nodes(client: &Client) -> Result<Vec<String>, String> {
     let (mut all, _) = match lenient::list(&all, &ListParams::default()).await {
         // Without its CRD there is no NodeBackup.
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Vec::new()),
-        listed => listed.map_err(|error| {
-            format!("cannot list the NodeBackups: {}", api_error_message(&error))
-        })?,
+        listed => listed
+            .map_err(|error| format!("cannot list NodeBackups: {}", api_error_message(&error)))?,
     };
     let newest = |node: &NodeBackup| {
         // The first entry is the newest backup that the node made. Imported ones may follow.

@@ -61,7 +61,7 @@ pub async fn not_fenced(client: &Client, node: &str) -> Result<Option<String>, k
     let mut conditions = status.conditions.iter().flatten();
     if conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True") {
         return Ok(Some(format!(
-            "Node {node} is still in the cluster, and Ready"
+            "Node {node} is still in the cluster and is Ready"
         )));
     }
     let taints = found.spec.and_then(|spec| spec.taints).unwrap_or_default();
@@ -93,7 +93,10 @@ pub async fn create(
         pod.containers.first()?.image.clone()
     });
     let image = image.ok_or_else(|| {
-        format!("DaemonSet {DAEMON_SET} does not exist in namespace {namespace}, so the image of the pod is unknown")
+        format!(
+            "cannot determine the image for the pod: DaemonSet {DAEMON_SET} not found in \
+         namespace {namespace}"
+        )
     })?;
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let created = pods
@@ -126,9 +129,10 @@ pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), 
             return Ok(());
         }
         if Instant::now() > deadline || phase.as_deref() == Some("Failed") {
-            let problem = pod_problem(&found).unwrap_or_else(|| "it does not start".into());
+            let problem = pod_problem(&found).unwrap_or_else(|| "it did not start".into());
             return Err(format!(
-                "pod {name} cannot read the volume: {problem}. A local volume can be read only on its own node"
+                "pod {name} cannot read the volume: {problem}; a local volume can only be \
+                 read on the node that hosts it"
             ));
         }
         tokio::time::sleep(LOOK_AGAIN).await;

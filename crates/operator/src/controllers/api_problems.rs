@@ -37,7 +37,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
             Ok(()) => Duration::MAX,
             Err(error) => {
                 tracing::warn!(
-                    "cannot write the condition {} of Backup/{DEFAULT_BACKUP}: {}",
+                    "cannot update the {} condition of Backup/{DEFAULT_BACKUP}: {}",
                     CONDITION.name(),
                     api_error_message(&error)
                 );
@@ -55,7 +55,9 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
 
 fn message(problem: &str) -> String {
     format!(
-        "{problem}: requests by EtcdBackup and each Backup other than {DEFAULT_BACKUP} have no effect; the backup servers on the nodes go on, and `kubectl lifeboat backup` starts its own Jobs"
+        "{problem}; EtcdBackups and all Backups except Backup/{DEFAULT_BACKUP} are ignored. \
+         The backup servers keep running, and `kubectl lifeboat backup` creates its Jobs \
+         directly"
     )
 }
 
@@ -87,7 +89,7 @@ async fn write_condition(context: &Context, cache: &Cache) -> Result<(), kube::E
             None => StatusReason::AsExpected,
         },
         message: problem.map_or_else(
-            || "the CRDs have all fields".into(),
+            || "the CRDs have all required fields".into(),
             |problem| message(problem),
         ),
     };

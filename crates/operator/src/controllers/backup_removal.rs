@@ -125,7 +125,7 @@ async fn delete_request(
 ) -> Result<(), kube::Error> {
     let name = request.name_any();
     tracing::info!(
-        "deleting EtcdBackup/{name}: its Job {:?} does not exist any more",
+        "deleting EtcdBackup/{name}: its Job {:?} no longer exists",
         missing.name
     );
     let requests: Api<EtcdBackup> = Api::all_with(context.client.clone(), &context.cluster.group);

@@ -162,7 +162,8 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
                 saved_backups::restore(context).await?;
                 if let Some(made) = create(context).await? {
                     let note = format!(
-                        "created Backup/{DEFAULT_BACKUP}: every control-plane node makes backups from now on"
+                        "created Backup/{DEFAULT_BACKUP}: automated backups are now enabled \
+                         on every control-plane node"
                     );
                     tracing::info!("{note}");
                     let object = made.object_ref(&context.cluster.group);
@@ -175,7 +176,8 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
             Decision::Store(memory) => {
                 if memory.opted_out {
                     let note = format!(
-                        "Backup/{DEFAULT_BACKUP} was deleted: automated backups are off; to turn them on, create Backup/{DEFAULT_BACKUP} again"
+                        "Backup/{DEFAULT_BACKUP} was deleted, so automated backups are \
+                         disabled; recreate Backup/{DEFAULT_BACKUP} to enable them"
                     );
                     tracing::warn!("{note}");
                     context

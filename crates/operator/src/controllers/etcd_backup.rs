@@ -198,7 +198,8 @@ async fn create_job(
     {
         let short: String = pvc.chars().take(MAX_NAME_CHARS).collect();
         let message = format!(
-            "spec.pvcName {short:?} is not a valid name of a PersistentVolumeClaim: use lowercase letters, digits, - and ."
+            "spec.pvcName {short:?} is not a valid PersistentVolumeClaim name: use only \
+             lowercase letters, digits, dashes and dots"
         );
         return write_outcome(context, request, Outcome::Failed, message, None).await;
     }
@@ -243,7 +244,7 @@ async fn create_job(
             }
         }
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 422) => {
-            let message = format!("the API server refused its Job: {}", status.message);
+            let message = format!("the API server rejected the backup Job: {}", status.message);
             return write_outcome(context, request, Outcome::Failed, message, None).await;
         }
         Err(error) => return Err(error),
@@ -282,11 +283,12 @@ async fn existing_job(
     let requests = cache.requests.state();
     if requests.iter().any(|other| other.uid() == controller) {
         let message = format!(
-            "Job {name} exists and belongs to another EtcdBackup: delete the other EtcdBackup, or create this one with another name"
+            "Job {name} already exists and belongs to another EtcdBackup; delete that \
+             EtcdBackup, or recreate this one under a different name"
         );
         return Ok(Err((Outcome::Failed, message)));
     }
-    let message = format!("waiting until Job {name} of an earlier EtcdBackup is deleted");
+    let message = format!("waiting for Job {name} from an earlier EtcdBackup to be deleted");
     Ok(Err((Outcome::Pending, message)))
 }
 
@@ -310,17 +312,18 @@ fn origin_and_policy(cache: &Cache, request: &EtcdBackup) -> Result<(String, Pol
     let refused = |why: &str| {
         let short: String = name.chars().take(MAX_NAME_CHARS).collect();
         Err(format!(
-            "the annotation {BACKUP_ANNOTATION} is {short:?}: {why}; remove the annotation, only the CronJob of a Backup sets it"
+            "invalid value {short:?} for annotation {BACKUP_ANNOTATION}: {why}; remove the \
+             annotation, which is reserved for a Backup's CronJob"
         ))
     };
     if !is_origin(name) {
-        return refused("this is not a valid name of a Backup");
+        return refused("not a valid Backup name");
     }
     if name == DEFAULT_BACKUP || name == ON_DEMAND {
         return refused("a Backup with this name does not create EtcdBackups");
     }
     let Some(backup) = cache.backups.get(&ObjectRef::<Backup>::new(name)) else {
-        return refused("this Backup does not exist");
+        return refused("Backup not found");
     };
     // If the Backup is invalid now, no backup is removed.
     let policy = validate(name, &backup.spec).map_or(Policy::None, |valid| valid.policy);

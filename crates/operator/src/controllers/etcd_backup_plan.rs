@@ -92,8 +92,9 @@ pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String
     }
     waiting.sort_by(|one, other| one.name.cmp(&other.name));
     if let Some(running) = current {
-        let message =
-            format!("waiting for EtcdBackup {running}: only one EtcdBackup runs at a time");
+        let message = format!(
+            "waiting for EtcdBackup {running} to finish: only one EtcdBackup can run at a time"
+        );
         let pending = waiting
             .into_iter()
             .map(|request| write_outcome(request, Outcome::Pending, message.clone()));
@@ -115,7 +116,8 @@ pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String
         },
     });
     let message = format!(
-        "skipped because EtcdBackup {} runs: only one EtcdBackup runs at a time; create a new EtcdBackup later",
+        "skipped because EtcdBackup {} is running and only one can run at a time; create a \
+         new EtcdBackup when it has finished",
         first.name
     );
     all.extend(
@@ -134,8 +136,10 @@ fn nodes_of_request(request: &RequestView, nodes: &[String]) -> Vec<String> {
 fn no_node_message(request: &RequestView) -> String {
     match &request.node {
         Some(node) => format!("{node} is not a control-plane node with a voting etcd member"),
-        None => "no node with a role label control-plane, master or etcd has a voting etcd member"
-            .into(),
+        None => {
+            "no node with the control-plane, master or etcd role label has a voting etcd member"
+                .into()
+        }
     }
 }
 
@@ -195,7 +199,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
         let places: Vec<_> = jobs.iter().map(|job| place(job)).collect();
         return write_outcome(
             Outcome::Completed,
-            format!("a proven backup was made by {}", places.join(", ")),
+            format!("backup taken and verified by {}", places.join(", ")),
         );
     }
     let mut message = if request.pvc.is_none() {
@@ -208,7 +212,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
     if jobs.iter().all(|job| job.pod_problem.is_none())
         && request.last_message.contains(&format!("{IS_RUNNING}: "))
     {
-        message += &format!(" (before: {})", request.last_message);
+        message += &format!(" (previous status: {})", request.last_message);
     }
     write_outcome(Outcome::Failed, message)
 }

@@ -77,7 +77,9 @@ async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), ku
         updated.metadata.managed_fields = None;
         let params = PostParams::default();
         match context.write(own.replace(&name, &params, &updated)).await {
-            Ok(_) => tracing::info!("updated Backup/{name} after a change of OpenShift's"),
+            Ok(_) => {
+                tracing::info!("updated Backup/{name} to match OpenShift's Backup of the same name")
+            }
             // It was changed or deleted meanwhile. The next poll sees that.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
             Err(error) => return Err(error),

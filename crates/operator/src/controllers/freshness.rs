@@ -364,11 +364,11 @@ fn evaluate_requests(
         );
     }
     if matches!(freshness, Freshness::Stale { .. }) {
-        let last = completed.map_or("no backup was made yet".to_string(), |at| {
-            format!("the newest is from {at}")
+        let last = completed.map_or("no backup has been taken yet".to_string(), |at| {
+            format!("the latest backup is from {at}")
         });
         let message = format!(
-            "two backups were due and none was made ({last}); look at the Jobs and pods of the CronJob"
+            "two scheduled backups were missed ({last}); check the CronJob's Jobs and pods"
         );
         return judged(true, StatusReason::BackupsStale, message);
     }
@@ -376,7 +376,7 @@ fn evaluate_requests(
         Some(_) => judged(
             false,
             StatusReason::AsExpected,
-            "the newest backup is up to date".into(),
+            "the latest backup is up to date".into(),
         ),
         None => judged(
             false,
@@ -440,7 +440,8 @@ async fn delete_old_node_backups(
             continue;
         }
         tracing::info!(
-            "deleting NodeBackup/{name}: its node does not exist, and its last report is more than a day old"
+            "deleting NodeBackup/{name}: its node no longer exists and has not reported for \
+             more than a day"
         );
         let all: Api<NodeBackup> = Api::all(context.client.clone());
         let params = DeleteParams::default();

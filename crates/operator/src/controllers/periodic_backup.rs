@@ -195,14 +195,14 @@ async fn apply_objects(
             return Ok(StatusUpdate::degraded(StatusReason::Invalid, problem));
         }
         if has_sidecars {
-            let message = "the containers in the static pods of etcd make the backups";
+            let message = "backups are taken by sidecars in the etcd static pods";
             return Ok(StatusUpdate::ready(valid, message.into()));
         }
         apply_servers(context, cache, valid, history, owner.as_ref())
             .await
-            .map(|()| format!("DaemonSet {DAEMON_SET} matches this Backup"))
+            .map(|()| format!("DaemonSet {DAEMON_SET} is up to date"))
     } else if let Some(problem) = &context.cluster.api_problems.etcd_backup {
-        let message = format!("no EtcdBackup can be requested for this Backup: {problem}");
+        let message = format!("cannot create EtcdBackups for this Backup: {problem}");
         return Ok(StatusUpdate::degraded(
             StatusReason::ApiNotSupported,
             message,
@@ -225,7 +225,7 @@ async fn apply_objects(
         context
             .apply(&cron_job)
             .await
-            .map(|()| format!("CronJob {} matches this Backup", cron_job_name(&name)))
+            .map(|()| format!("CronJob {} is up to date", cron_job_name(&name)))
     };
     match applied {
         Ok(message) => Ok(StatusUpdate::ready(valid, message)),

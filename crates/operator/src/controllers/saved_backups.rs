@@ -146,7 +146,7 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
             // One that is refused must not hold up the others.
             Err(error) if name != DEFAULT_BACKUP && is_refusal(&error) => {
                 let (settings, problem) = (json!(settings), api_error_message(&error));
-                tracing::warn!("cannot recreate Backup/{name} as {settings}: {problem}");
+                tracing::warn!("cannot recreate Backup/{name} with settings {settings}: {problem}");
                 context.state.count_error(NAME);
             }
             Err(error) => return Err(error),
@@ -186,7 +186,8 @@ async fn recreate(
     let mut note = format!("recreated Backup/{name} in {crd} with its previous settings");
     if let Some(uid) = followed {
         annotations.insert(FOLLOW_OPENSHIFT.into(), follow_only(&uid));
-        note += "; it follows the original in OpenShift's API group while that exists";
+        note +=
+            "; it follows the original in OpenShift's API group for as long as the original exists";
     }
     let all: Api<Backup> = Api::all_with(context.client.clone(), &group);
     let params = PostParams::default();
@@ -293,7 +294,7 @@ async fn read(context: &Context) -> Result<Option<Saved>, kube::Error> {
     let backups = data.get(BACKUPS_KEY).and_then(|text| {
         serde_json::from_str(text)
             .inspect_err(|error| {
-                tracing::warn!("ignoring the key {BACKUPS_KEY} of ConfigMap {CONFIG_MAP}: {error}");
+                tracing::warn!("ignoring key {BACKUPS_KEY} in ConfigMap {CONFIG_MAP}: {error}");
             })
             .ok()
     });
@@ -308,7 +309,8 @@ async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
     let (text, omitted) = encode(&saved.backups);
     if omitted > 0 {
         tracing::warn!(
-            "the settings of {omitted} Backups do not fit into ConfigMap {CONFIG_MAP}: they are lost if their CRD is deleted"
+            "ConfigMap {CONFIG_MAP} is too small for the settings of {omitted} of the \
+             Backups; those settings will be lost if the CRD is deleted"
         );
     }
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);

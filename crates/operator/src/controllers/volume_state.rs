@@ -54,12 +54,13 @@ pub(crate) fn node_state(
     }
     let is_late = |at: Timestamp| now.duration_since(at) > REPORTS_WITHIN;
     match (reported, since) {
-        (Some((_, at)), _) if is_late(at) => {
-            NodeState::Failed(format!("pod {pod_name} has reported nothing since {at:.0}"))
-        }
+        (Some((_, at)), _) if is_late(at) => NodeState::Failed(format!(
+            "pod {pod_name} has not reported its status since {at:.0}"
+        )),
         (Some(_), _) => NodeState::Works,
         (None, Some(since)) if is_late(since) => NodeState::Failed(format!(
-            "pod {pod_name} has never reported: look at it and at PersistentVolumeClaim {}",
+            "pod {pod_name} has never reported its status; check the pod and \
+             PersistentVolumeClaim {}",
             volume_claim_name(node)
         )),
         (None, _) => NodeState::Waits,
@@ -72,13 +73,16 @@ pub(crate) fn sum_up(
     problems: &BTreeMap<String, String>,
 ) -> (bool, StatusReason, String) {
     if problems.is_empty() && !waiting.is_empty() {
-        let message = format!("waiting for the volumes of: {}", waiting.join(", "));
+        let message = format!(
+            "waiting for the volumes of these nodes: {}",
+            waiting.join(", ")
+        );
         return (false, StatusReason::BackupPending, message);
     }
     if problems.is_empty() {
         let message = match nodes {
-            1 => "1 node has a volume for its backups".to_string(),
-            nodes => format!("{nodes} nodes have a volume for their backups"),
+            1 => "1 node has a backup volume".to_string(),
+            nodes => format!("{nodes} nodes have a backup volume"),
         };
         return (false, StatusReason::AsExpected, message);
     }
@@ -88,10 +92,11 @@ pub(crate) fn sum_up(
         .map(|(node, problem)| format!("{node}: {problem}"))
         .collect();
     if problems.len() > NODES_NAMED {
-        named.push(format!("and {} more nodes", problems.len() - NODES_NAMED));
+        named.push(format!("and {} more", problems.len() - NODES_NAMED));
     }
     let message = format!(
-        "the volumes of these nodes have a problem, so their newest backups may be only on the disks of the nodes: {}",
+        "the backup volumes of these nodes are unhealthy, so their latest backups may exist \
+         only on local disk: {}",
         named.join("; ")
     );
     (true, StatusReason::VolumeProblem, message)

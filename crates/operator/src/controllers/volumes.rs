@@ -161,7 +161,8 @@ async fn provide(
     let classes: Api<StorageClass> = Api::all(context.client.clone());
     let Some(found) = classes.get_opt(&class).await? else {
         return Ok(Provided::Impossible(format!(
-            "StorageClass {class:?} does not exist: create it, or name another one; `kubectl get storageclasses` shows them"
+            "StorageClass {class:?} not found; create it, or choose one from `kubectl get \
+             storageclasses`"
         )));
     };
     let volume = VolumeClass {
@@ -194,7 +195,10 @@ async fn provide(
                     .arg(&name)
                     .arg(format!("pvc/{}", volume_claim_name(node)));
                 let message = format!(
-                    "the volumes keep their StorageClass, size and access mode: to use other ones on {node}, run `{delete}`. This deletes the copies on its volume, and not the backups on its disk"
+                    "the StorageClass, size and access mode of an existing volume cannot be \
+                     changed; to recreate the volume for {node}, run `{delete}`. This \
+                     deletes the backups on the volume, but not those on the node's local \
+                     disk"
                 );
                 note.get_or_insert(message);
                 let known = sets.iter().find(|set| set.name_any() == name);
@@ -300,7 +304,8 @@ async fn delete_sets(
             continue;
         }
         tracing::info!(
-            "deleting StatefulSet {name}: its node has left, or volumes are no longer wanted; its PersistentVolumeClaim stays"
+            "deleting StatefulSet {name}: its node was removed or volumes were disabled; \
+             its PersistentVolumeClaim is retained"
         );
         let params = DeleteParams::background();
         ignore_not_found(context.write(sets.delete(&name, &params)).await)?;

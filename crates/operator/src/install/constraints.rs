@@ -228,6 +228,7 @@ mod tests {
             monitoring: true,
             node_directories: Vec::new(),
             image_pull_secrets: Vec::new(),
+            docs_url: None,
         });
         let operator = installed
             .into_iter()

@@ -3,7 +3,9 @@
 
 use crate::cluster::cluster_info::{KUBEADM_CONFIG, KUBEADM_NAMESPACE};
 use crate::install::constraints::constraints;
-use crate::install::monitoring::{SECURE_PORT_NAME, monitoring, openshift_discovery};
+use crate::install::monitoring::{
+    DEFAULT_DOCS_URL, SECURE_PORT_NAME, monitoring, openshift_discovery,
+};
 use crate::install::policies;
 use crate::install::rights::{
     agent_rules, granted, named, operator_rules, operator_rules_in_namespace, request_rules, rule,
@@ -65,6 +67,9 @@ pub struct InstallOptions {
     pub node_directories: Vec<String>,
     /// Secrets in the operator's namespace with which nodes pull the image.
     pub image_pull_secrets: Vec<String>,
+    /// The base of each alert's `runbook_url`, as returned by
+    /// [`parse_docs_url`](crate::install::monitoring::parse_docs_url). Defaults to `docs`.
+    pub docs_url: Option<String>,
 }
 
 const METRICS_PORT: u16 = 8080;
@@ -129,7 +134,8 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     ));
     all.extend(deployment(install));
     if install.monitoring {
-        all.extend(monitoring(home, target.is_openshift(), METRICS_PORT));
+        let docs = install.docs_url.as_deref().unwrap_or(DEFAULT_DOCS_URL);
+        all.extend(monitoring(home, target.is_openshift(), METRICS_PORT, docs));
         if target == Target::OpenShift {
             all.extend(openshift_discovery(home));
         }

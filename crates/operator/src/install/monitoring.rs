@@ -21,9 +21,30 @@ const DASHBOARD: &str = "etcd-lifeboat-dashboard";
 const SERVICE_CA: &str = "etcd-lifeboat-service-ca";
 const SERVER_ALERTS: &str = include_str!("../../../../deploy/prometheus/alerts.yaml");
 const DASHBOARD_JSON: &str = include_str!("../../../../deploy/grafana/dashboard.json");
+/// The manual has no public URL, so runbook links default to its path in the source tree.
+pub(crate) const DEFAULT_DOCS_URL: &str = "docs";
+/// The punctuation allowed in the manual's URL. The chart's `values.schema.json` has the same set.
+const URL_PUNCTUATION: &str = "._~:/%@+=-";
 
-/// Everything but the operator's own pod. `port` is that of its metrics without TLS.
-pub(crate) fn monitoring(home: &str, openshift: bool, port: u16) -> Vec<Value> {
+/// Validates the base URL of the manual and removes trailing slashes.
+///
+/// # Errors
+/// The URL is empty or contains a character that is not allowed. Prometheus expands annotations as
+/// templates, which rules out braces, and a path is appended, which rules out `?` and `#`.
+pub fn parse_docs_url(url: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || URL_PUNCTUATION.contains(c);
+    if url.is_empty() || !url.chars().all(is_allowed) {
+        return Err(format!(
+            "expected a URL without a query or fragment, containing only letters, digits and \
+             the characters {URL_PUNCTUATION}"
+        ));
+    }
+    Ok(url.trim_end_matches('/').into())
+}
+
+/// Everything but the operator's own pod. `port` is that of its metrics without TLS, and `docs` is
+/// the base URL of the manual.
+pub(crate) fn monitoring(home: &str, openshift: bool, port: u16, docs: &str) -> Vec<Value> {
     let mut all = vec![service(home, openshift, port), network_policy(home)];
     all.extend(reader(home));
     let review = json!([
@@ -47,8 +68,8 @@ pub(crate) fn monitoring(home: &str, openshift: bool, port: u16) -> Vec<Value> {
     all.extend([
         service_monitor(home, openshift),
         pod_monitor(home, openshift),
-        rules(home, APP, &alerts()),
-        rules(home, SERVERS, &server_alerts()),
+        rules(home, APP, &with_runbook_urls(alerts(), docs)),
+        rules(home, SERVERS, &with_runbook_urls(server_alerts(), docs)),
         dashboard(home),
     ]);
     all
@@ -200,6 +221,23 @@ fn rules(home: &str, name: &str, groups: &Value) -> Value {
     })
 }
 
+/// Links every alert to its section of the alert runbook.
+fn with_runbook_urls(mut spec: Value, docs: &str) -> Value {
+    let groups = spec.get_mut("groups").and_then(Value::as_array_mut);
+    let groups = groups.into_iter().flatten();
+    let rules = groups.filter_map(|group| group.get_mut("rules")?.as_array_mut());
+    for rule in rules.flatten() {
+        let name = rule.get("alert").and_then(Value::as_str);
+        if let Some(anchor) = name.map(str::to_lowercase)
+            && let Some(Value::Object(annotations)) = rule.get_mut("annotations")
+        {
+            let url = format!("{docs}/runbooks/alerts.md#{anchor}");
+            annotations.insert("runbook_url".into(), url.into());
+        }
+    }
+    spec
+}
+
 /// Grafana's sidecar looks for this label (grafana/helm-charts: charts/grafana/values.yaml, `sidecar.dashboards`).
 fn dashboard(home: &str) -> Value {
     json!({
@@ -256,24 +294,27 @@ fn alerts() -> Value {
             "max by (cluster) (etcd_lifeboat_operator_node_fresh) == 0 unless time() - max by (cluster) (etcd_lifeboat_operator_node_last_new_backup_timestamp_seconds) < 3600",
             "5m",
             "critical",
-            "No control-plane node has a proven backup of etcd from the last hour",
-            "The condition Degraded of Backup/default gives the reason for each node. To see it, run: kubectl lifeboat status",
+            "No control-plane node has taken a verified etcd backup in the last hour",
+            "Run kubectl lifeboat status, or check the Degraded condition of \
+             Backup/default, to see the cause on each node.",
         ),
         alert(
             "EtcdLifeboatNodeStale",
             "etcd_lifeboat_operator_node_fresh == 0",
             "5m",
             "warning",
-            "{{ $labels.node }} has no recent proven backup of etcd",
-            "The condition Degraded of Backup/default gives the reason. To see it, run: kubectl lifeboat status",
+            "{{ $labels.node }} has no recent verified etcd backup",
+            "Run kubectl lifeboat status, or check the Degraded condition of \
+             Backup/default, to see the cause.",
         ),
         alert(
             "EtcdLifeboatBackupDegraded",
             "etcd_lifeboat_operator_backup_fresh == 0 or etcd_lifeboat_operator_backup_reconciled == 0",
             "5m",
             "warning",
-            "Backup {{ $labels.backup }} does not make backups as specified",
-            "The conditions of the Backup give the reason. To see them, run: kubectl lifeboat status",
+            "Backup {{ $labels.backup }} is degraded",
+            "Backups are not being taken as configured. Run kubectl lifeboat status, or \
+             check the conditions of the Backup, to see the cause.",
         ),
         alert(
             "EtcdLifeboatNoNodesCovered",
@@ -281,55 +322,64 @@ fn alerts() -> Value {
             "15m",
             "critical",
             "No control-plane node has an etcd member to back up",
-            "Either no node has a role label control-plane, master or etcd, or no node with such a label has a voting etcd member.",
+            "Either no node has the control-plane, master or etcd role label, or none of \
+             the labeled nodes runs a voting etcd member.",
         ),
         alert(
             "EtcdLifeboatEvaluationStale",
             &format!("time() - max by (cluster) ({evaluated}) > 900 or absent({evaluated})"),
             "5m",
             "warning",
-            "The operator of etcd-lifeboat does not evaluate the backups of etcd",
-            "The operator has not evaluated the backups of the nodes for 15 minutes. The log of the operator gives the reason.",
+            "The etcd-lifeboat operator has stopped checking etcd backups",
+            "The operator has not checked whether the nodes' backups are up to date for 15 \
+             minutes. See the operator logs for the cause.",
         ),
         alert(
             "EtcdLifeboatUnreadableObjects",
             "etcd_lifeboat_operator_unreadable_objects > 0",
             "5m",
             "warning",
-            "The operator of etcd-lifeboat cannot read {{ $value }} objects of the cluster",
-            "The operator ignores these objects and works with all others. The log of the operator names them and gives the reason.",
+            "The etcd-lifeboat operator cannot read {{ $value }} of the objects it watches",
+            "The operator skips unreadable objects and continues to process the others. See \
+             the operator logs for their names and the cause.",
         ),
         alert(
             "EtcdLifeboatVolumeProblem",
             "etcd_lifeboat_operator_volume_copied == 0",
             "15m",
             "warning",
-            "The backups of etcd on {{ $labels.node }} are not copied to its volume",
-            "The backups on the disk of the node go on. The condition VolumesDegraded of Backup/default gives the reason. To see it, run: kubectl lifeboat status",
+            "etcd backups on {{ $labels.node }} are not being copied to the node's backup volume",
+            "Backups to the node's local disk are not affected. Run kubectl lifeboat \
+             status, or check the VolumesDegraded condition of Backup/default, to see the \
+             cause.",
         ),
         alert(
             "EtcdLifeboatApiNotSupported",
             "etcd_lifeboat_operator_unsupported_crds > 0",
             "5m",
             "warning",
-            "{{ $value }} CRDs of another owner lack what etcd-lifeboat writes",
-            "The backup servers on the nodes go on. Requests by EtcdBackup, and each Backup other than default, have no effect. The log of the operator names the CRDs and the fields.",
+            "etcd-lifeboat is incompatible with {{ $value }} of the installed backup CRDs",
+            "A CRD managed by another component lacks required fields, so EtcdBackups and \
+             all Backups except Backup/default are ignored. The backup servers keep \
+             running. See the operator logs for the affected CRDs and fields.",
         ),
         alert(
             "EtcdLifeboatOptedOut",
             "etcd_lifeboat_operator_opted_out == 1",
             "15m",
             "warning",
-            "Backup/default was deleted: there are no automated backups of etcd",
-            "To turn automated backups on again, create a Backup with the name default.",
+            "Automated etcd backups are disabled because Backup/default was deleted",
+            "To re-enable automated backups, create a Backup named default.",
         ),
         alert(
             "EtcdLifeboatOperatorDown",
             &format!("(max by (cluster) ({leader}) or absent({leader})) unless max by (cluster) (etcd_lifeboat_operator_leader == 1)"),
             "15m",
             "warning",
-            "The operator of etcd-lifeboat is down",
-            "The nodes continue to make backups, but the backups are not evaluated, and changes to a Backup have no effect. Look at Deployment etcd-lifeboat-operator.",
+            "The etcd-lifeboat operator is down",
+            "The nodes are still taking backups, but the operator is not checking them or \
+             applying changes to Backup resources. Check the etcd-lifeboat-operator \
+             Deployment.",
         ),
     ]}]})
 }
@@ -345,5 +395,40 @@ mod tests {
         let alerts = rules.iter().filter(|rule| rule["alert"].is_string());
         let named = SERVER_ALERTS.matches("- alert: ").count();
         assert!(named > 0 && alerts.count() == named);
+    }
+
+    #[test]
+    fn the_rule_file_has_the_default_runbook_urls() {
+        let linked = with_runbook_urls(server_alerts(), DEFAULT_DOCS_URL);
+        assert_eq!(linked, server_alerts());
+    }
+
+    #[test]
+    fn every_alert_links_to_its_runbook_under_the_docs_url() {
+        let docs = parse_docs_url("https://docs.example/v1/").unwrap();
+        let objects = monitoring("home", false, 8080, &docs);
+        let alerts: Vec<_> = objects
+            .iter()
+            .filter_map(|object| object["spec"]["groups"].as_array())
+            .flatten()
+            .flat_map(|group| group["rules"].as_array().unwrap())
+            .filter_map(|rule| Some((rule["alert"].as_str()?, &rule["annotations"])))
+            .collect();
+        // Both the servers' and the operator's alerts.
+        assert!(alerts.len() > SERVER_ALERTS.matches("- alert: ").count());
+        for (name, annotations) in alerts {
+            let anchor = name.to_lowercase();
+            assert_eq!(
+                annotations["runbook_url"],
+                format!("https://docs.example/v1/runbooks/alerts.md#{anchor}")
+            );
+        }
+    }
+
+    #[test]
+    fn the_docs_url_cannot_contain_templates_or_yaml_syntax() {
+        for url in ["", "a/{{.}}", "a\nb: c", "a\"b", "a b", "a?b", "a#b"] {
+            assert!(parse_docs_url(url).is_err(), "{url:?}");
+        }
     }
 }

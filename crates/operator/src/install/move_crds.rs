@@ -231,11 +231,12 @@ impl Crds {
 }
 
 fn still_terminating(name: &str) -> String {
-    format!("the CRD {name} is still being deleted: its status conditions show why")
+    format!("the CRD {name} is still being deleted; check its status conditions for the cause")
 }
 
 fn changed_meanwhile(name: &str) -> MoveError {
     MoveError(format!(
-        "another client changed the CRD {name} during the move, so it was not deleted: run this command again"
+        "the CRD {name} was not deleted because another client modified it during the \
+         migration; rerun this command"
     ))
 }

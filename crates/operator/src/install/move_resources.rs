@@ -19,6 +19,7 @@ use crate::cluster::group::read_group;
 use crate::cluster::lease;
 use crate::cluster::legacy_crds::{Ownership, crd_names};
 use crate::names::{MOVE_MANAGER, REQUEST_ACCOUNT};
+use backup_plan::printable::counted;
 use cluster_api::group::Group;
 use cluster_api::resources::{BACKUP_ANNOTATION, Backup, EtcdBackup};
 use cluster_api::settings::{FOLLOW_OPENSHIFT, follows, is_setting};
@@ -86,7 +87,9 @@ impl Move {
         // On OpenShift, adding --crds would install a second operator, so the move creates them.
         if !is_openshift && plan.crds.ownership(&own).await?.is_none() {
             return Err(MoveError(format!(
-                "the CRD {own} does not exist: install this version with `etcd-lifeboat manifests --image IMAGE --crds | kubectl apply -f -`, or with the value crds=true of the chart, and try again"
+                "the CRD {own} does not exist; install this version with `etcd-lifeboat \
+                 manifests --image IMAGE --crds | kubectl apply -f -` or with the chart \
+                 value crds=true, then try again"
             )));
         }
         match to {
@@ -95,7 +98,11 @@ impl Move {
         }
         // Without this, it is of an earlier version, which knows only one group.
         if lease::group(&plan.client, &plan.namespace).await?.is_none() {
-            return Err(MoveError("the active operator does not have this version yet, or does not work: run `kubectl lifeboat status`, and try again when the new version is active".into()));
+            return Err(MoveError(
+                "the operator is not running or has not been upgraded to this version; check \
+             `kubectl lifeboat status`, and try again once the new version is active"
+                    .into(),
+            ));
         }
         for (resource, _) in &plan.resources {
             let objects = plan.list(resource, false).await?;
@@ -124,18 +131,24 @@ impl Move {
             match ownership {
                 Ownership::Ours => self.deleted_crds.push(name),
                 Ownership::Shared(manager) if is_leftover => self.notes.push(format!(
-                    "the CRD {name} and its objects are not deleted, because the field manager {manager:?} owns its spec; if nothing else needs them, run `{}` after the move",
+                    "the CRD {name} and its objects are retained because field manager \
+                     {manager:?} owns its spec; if nothing else needs them, run `{}` after \
+                     the migration",
                     ShellCommand::new("kubectl delete crd").arg(&name)
                 )),
                 Ownership::Shared(manager) => self.notes.push(format!(
-                    "the CRD {name} and its objects are not deleted, because the field manager {manager:?} owns its spec"
+                    "the CRD {name} and its objects are retained because field manager \
+                     {manager:?} owns its spec"
                 )),
                 Ownership::Foreign if is_openshift => self.notes.push(format!(
-                    "the CRD {name} and its objects are not deleted, because etcd-lifeboat did not create it"
+                    "the CRD {name} and its objects are retained because the CRD was not \
+                     created by etcd-lifeboat"
                 )),
                 Ownership::Foreign => {
                     return Err(MoveError(format!(
-                        "the CRD {name} was not created by the operator of etcd-lifeboat, so its objects stay where they are: create those that you need with apiVersion {}",
+                        "cannot migrate the objects of the CRD {name} because it was not \
+                         created by the etcd-lifeboat operator; recreate the objects you \
+                         need with apiVersion {}",
                         Backup::api_version(&Group::Lifeboat)
                     )));
                 }
@@ -148,22 +161,27 @@ impl Move {
         let refused = |why: String| {
             let hint = if is_openshift {
                 format!(
-                    "; to follow OpenShift's own Backup/default, annotate ours with {FOLLOW_OPENSHIFT}=true"
+                    "; to follow OpenShift's Backup/default, annotate the Backup/default in \
+                     lifeboat.etcd.io with {FOLLOW_OPENSHIFT}=true"
                 )
             } else {
                 String::new()
             };
-            Err(MoveError(format!("cannot move back: {why}{hint}")))
+            Err(MoveError(format!("cannot migrate back: {why}{hint}")))
         };
         if is_openshift && is_openshift_gate_on(&self.client).await? {
-            return refused("OpenShift's feature gate AutomatedEtcdBackup is on, so its own operator handles these groups".into());
+            return refused(
+                "the AutomatedEtcdBackup feature gate is enabled, so OpenShift's own operator \
+             manages the legacy API groups"
+                    .into(),
+            );
         }
         for name in crd_names(self.to) {
             if !matches!(
                 self.crds.ownership(&name).await?,
                 None | Some(Ownership::Ours)
             ) {
-                return refused(format!("the CRD {name} has another owner"));
+                return refused(format!("the CRD {name} is managed by another component"));
             }
         }
         if is_openshift {
@@ -191,9 +209,9 @@ impl Move {
         }
         let copies = self.copy_all(false).await?;
         self.give_to_copies(&copies, false).await?;
-        report(&format!("copied {} objects", copies.len()));
+        report(&format!("copied {}", counted(copies.len(), "object")));
         self.crds.switch(self.to).await?;
-        report("the copies are in force; waiting until the operator works with them");
+        report("switched to the target API group; waiting for the operator to pick up the change");
         self.wait_for_operator().await?;
         self.make_originals_read_only().await?;
         // What was created or changed since the first pass.
@@ -234,7 +252,7 @@ impl Move {
             ..PostParams::default()
         };
         let problem = format!(
-            "the API server has not applied the CRD {}.{}: run this command again",
+            "the API server has not applied the CRD {}.{} yet; rerun this command",
             resource.plural, resource.group
         );
         wait_until(&problem, || async {
@@ -275,7 +293,8 @@ impl Move {
                     && self.to == Group::Lifeboat
                 {
                     return Err(MoveError(format!(
-                        "{} {name} has the finalizer {finalizer:?}, which would keep its CRD from being deleted: remove the finalizer, and try again",
+                        "{} {name} has the finalizer {finalizer:?}, which would block \
+                         deletion of its CRD; remove the finalizer and try again",
                         from.kind
                     )));
                 }
@@ -319,7 +338,8 @@ impl Move {
             }
             if !is_follower && copied != Some(&of_copy) {
                 return Err(MoveError(format!(
-                    "{} {name} exists in both API groups, and they differ: delete the one that you do not want with `kubectl delete`, and try again",
+                    "{} {name} exists in both API groups with different settings; remove \
+                     the unwanted one with `kubectl delete` and try again",
                     resource.kind
                 )));
             }
@@ -463,7 +483,8 @@ impl Move {
     }
 
     async fn wait_for_operator(&self) -> Result<(), MoveError> {
-        let problem = "the operator does not work with the copies yet, so the originals were not deleted: run `kubectl lifeboat status` to see why, and then this command again";
+        let problem = "the operator has not switched to the target API group yet, so the original objects \
+         were not deleted; run `kubectl lifeboat status` to see why, then rerun this command";
         wait_until(problem, || async {
             if read_group(&self.client).await? != self.to {
                 return Err(MoveError(problem.into()));
@@ -490,14 +511,15 @@ impl Move {
                 match write(all.delete(&copied.name, &params)).await {
                     Err(kube::Error::Api(status)) if status.code == 409 => {
                         return Err(MoveError(format!(
-                            "{} {} was changed during the move, so it was not deleted: run this command again",
+                            "{} {} was not deleted because it was modified during the \
+                             migration; rerun this command",
                             copied.from.kind, copied.name
                         )));
                     }
                     deleted => ignore_not_found(deleted)?,
                 }
             }
-            report("deleted the originals");
+            report("deleted the original objects");
             return Ok(());
         }
         // A backup server of an earlier version takes a deleted `Backup` for the wish to have no backups. When the API server does not serve

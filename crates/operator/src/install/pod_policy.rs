@@ -156,7 +156,8 @@ impl PodPolicy<'_> {
                     "[variables.container.image].all(image, image == '{repository}' || ((image.startsWith('{repository}:') || image.startsWith('{repository}@')) && !image.substring(size('{repository}')).contains('/')))"
                 ),
                 &format!(
-                    "must use an image of {repository}: to use another image, apply the manifests with that image"
+                    "must use an image from {repository}; to use a different image, reapply \
+                     the manifests with that image"
                 ),
             ),
             rule(
@@ -170,14 +171,15 @@ impl PodPolicy<'_> {
                 &format!(
                     "variables.args.filter(arg, !(arg in {exact_flags} || (!arg.contains('$') && {prefixes}.exists(flag, arg.startsWith(flag))))).size() == 1"
                 ),
-                "must not have flags other than those that the operator sets, or refer to variables in them",
+                "must use only the flags that the operator sets, without variable references",
             ),
             rule(
                 &format!(
                     "variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) && has(variable.valueFrom.fieldRef) && {sources}.exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))"
                 ),
                 &format!(
-                    "must have no environment variables except {}, each with its usual fieldRef",
+                    "must not set environment variables other than {}, each with its \
+                     standard fieldRef",
                     names.join(", ")
                 ),
             ),
@@ -235,13 +237,14 @@ impl PodPolicy<'_> {
                 &format!(
                     "variables.volumes.all(volume, ({is_host_path}) || ({is_secret}) || ({is_claim}))"
                 ),
-                "can mount only the directories of etcd on its node, its own Secrets and, in a Job, a PersistentVolumeClaim",
+                "may mount only the node's etcd directories, its own Secrets and, in a Job, \
+                 a PersistentVolumeClaim",
             ),
             rule(
                 &format!(
                     "object.kind != 'StatefulSet' || variables.volumes.all(volume, volume.?hostPath.?path.orValue('') == '{REPOSITORY}')"
                 ),
-                "that runs volume-server can mount only the directory of the backups and its own volume",
+                "that runs volume-server may mount only the backup directory and its own volume",
             ),
             // A claim template replaces the pod's volume of the same name. Its other fields and
             // its annotations can select the storage that the backups are copied to.
@@ -250,7 +253,7 @@ impl PodPolicy<'_> {
                     "dyn(object).spec.?volumeClaimTemplates.orValue([]).all(claim, claim.metadata.name == '{VOLUME}' && claim.metadata.?annotations.orValue({{}}).all(key, key == '{NODE_ANNOTATION}') && {})",
                     has_only("claim.spec", &claim_fields)
                 ),
-                "can claim only a new, empty volume of a StorageClass",
+                "may claim only a new, empty volume from a StorageClass",
             ),
             rule(
                 &format!(
@@ -267,14 +270,14 @@ impl PodPolicy<'_> {
                 &format!(
                     "variables.mounts.all(mount, ({is_own_claim}) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == ({mount_path})))"
                 ),
-                "must mount each volume at its usual mountPath",
+                "must mount each volume at its standard mountPath",
             ),
             rule(
                 &format!(
                     "variables.mounts.all(mount, mount.?readOnly.orValue(false) || mount.mountPath in {})",
                     json!([REPOSITORY, PVC_MOUNT, VOLUME_MOUNT])
                 ),
-                "must mount all volumes read-only, except the directory of the backups",
+                "must mount all volumes read-only, except the backup directory",
             ),
         ]
     }
@@ -290,7 +293,7 @@ fn privilege_rules() -> Vec<Value> {
     vec![
         rule(
             &format!("{of_pod}.?seccompProfile.?type.orValue('') == 'RuntimeDefault'"),
-            "must have the seccomp profile RuntimeDefault",
+            "must use the RuntimeDefault seccomp profile",
         ),
         only_fields(
             of_pod,
@@ -305,7 +308,7 @@ fn privilege_rules() -> Vec<Value> {
             &format!(
                 "{of_pod}.?seLinuxOptions.orValue({{}}).all(field, field == 'type' && {of_pod}.seLinuxOptions.type == 'spc_t')"
             ),
-            "can set only the SELinux type spc_t",
+            "may set no SELinux option other than the type spc_t",
         ),
         rule(
             &format!(
@@ -321,7 +324,8 @@ fn privilege_rules() -> Vec<Value> {
                 )
             ),
             &format!(
-                "must be unprivileged, must have a read-only root filesystem, and can add only the capability {READ_CAPABILITY}"
+                "must be unprivileged, must have a read-only root filesystem, and may add \
+                 only the {READ_CAPABILITY} capability"
             ),
         ),
         rule(
@@ -343,13 +347,13 @@ fn privilege_rules() -> Vec<Value> {
             &format!(
                 "object.kind != 'DaemonSet' || [variables.pod.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])].all(terms, terms.size() > 0 && terms.all(term, term.?matchExpressions.orValue([]).exists(label, label.key in {roles} && label.operator == 'Exists')))"
             ),
-            "that runs backup-server must require a control-plane node",
+            "that runs backup-server must have a required node affinity for control-plane nodes",
         ),
     ]
 }
 
 fn rule(expression: &str, requirement: &str) -> Value {
-    json!({"expression": expression, "message": format!("a pod of etcd-lifeboat {requirement}")})
+    json!({"expression": expression, "message": format!("an etcd-lifeboat pod {requirement}")})
 }
 
 /// CEL for "this object has no fields but these". A policy sees objects as maps.
@@ -362,7 +366,8 @@ fn only_fields(object: &str, fields: &[&str]) -> Value {
     json!({
         "expression": has_only(object, fields),
         "messageExpression": format!(
-            "'a pod of etcd-lifeboat must not set ' + string({object}.filter(field, !(field in {}))[0])",
+            "'an etcd-lifeboat pod must not set ' + string({object}.filter(field, !(field \
+             in {}))[0])",
             json!(fields)
         ),
     })

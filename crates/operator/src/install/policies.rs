@@ -77,7 +77,7 @@ fn own_node_only(home: &str) -> [Value; 2] {
             }],
             "validations": [validation(
                 &expression,
-                "a backup server can write only the NodeBackup of its own node",
+                "a backup server may write only its own node's NodeBackup",
             )],
         }),
     )
@@ -102,7 +102,7 @@ fn own_token_only(home: &str) -> [Value; 2] {
                 &format!(
                     "has(object.spec.boundObjectRef) && object.spec.boundObjectRef.kind == 'Node' && {node}"
                 ),
-                "a backup server in a static pod can renew only the token of its own node",
+                "a backup server sidecar may renew only its own node's token",
             )],
         }),
     )
@@ -147,7 +147,8 @@ fn asked_by_a_backup(home: &str, earlier: Option<&str>) -> [Value; 2] {
             ],
             "validations": [validation(
                 "variables.now == variables.before",
-                &format!("only the CronJob of a Backup can set the annotation {BACKUP_ANNOTATION}: remove the annotation"),
+                &format!("only a Backup's CronJob may set the annotation {BACKUP_ANNOTATION}; remove \
+                 the annotation"),
             )],
         }),
     )
@@ -169,7 +170,7 @@ fn no_conversion(home: &str) -> [Value; 2] {
             "matchConditions": [{"name": "the-operator", "expression": user(home, OPERATOR_ACCOUNT)}],
             "validations": [validation(
                 "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'",
-                "a CRD that the operator of etcd-lifeboat writes must not have a conversion webhook",
+                "a CRD written by the etcd-lifeboat operator must not have a conversion webhook",
             )],
         }),
     )
@@ -202,7 +203,8 @@ fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
     );
     // For whoever reads the manifests before they are applied.
     let capabilities = format!(
-        "Pods of backup servers have no capability, except {READ_CAPABILITY} where another user than root owns files of etcd: {}.",
+        "Backup server pods drop all capabilities. They add {READ_CAPABILITY} only on \
+         platforms where a non-root user owns the etcd files: {}.",
         NodeLayout::read_capability_for()
     );
     if let Some(metadata) = policy.get_mut("metadata").and_then(Value::as_object_mut) {

@@ -178,6 +178,7 @@ fn objects() -> Vec<Value> {
         monitoring: false,
         node_directories: Vec::new(),
         image_pull_secrets: Vec::new(),
+        docs_url: None,
     });
     let is_deployment = |object: &Value| object.pointer("/kind") == Some(&json!("Deployment"));
     let operator = installed.into_iter().filter(is_deployment);

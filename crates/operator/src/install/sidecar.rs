@@ -127,18 +127,21 @@ pub fn with_sidecar(mut manifest: Value, image: &str) -> Result<Value, NotSuppor
     let text = |path: &str| manifest.pointer(path).and_then(Value::as_str);
     if text("/kind") != Some("Pod") {
         return refused(
-            "this is not the manifest of a Pod: give the manifest of etcd, such as /etc/kubernetes/manifests/etcd.yaml",
+            "not a Pod manifest: specify the etcd static pod manifest, such as \
+             /etc/kubernetes/manifests/etcd.yaml",
         );
     }
     if text("/metadata/namespace") == Some("openshift-etcd") {
         return refused(
-            "this is a manifest of OpenShift, whose own operator writes it again: use the DaemonSet, which the operator of etcd-lifeboat creates",
+            "this manifest is managed by OpenShift's etcd operator, which would overwrite \
+             the change; use the DaemonSet created by the etcd-lifeboat operator instead",
         );
     }
     let host_network = manifest.pointer("/spec/hostNetwork");
     if host_network != Some(&Value::Bool(true)) {
         return refused(
-            "the pod does not use the network of the node (spec.hostNetwork), so the API server and etcd's loopback address are out of reach",
+            "the pod does not use the host network (spec.hostNetwork), so the sidecar could \
+             not reach the API server or etcd's loopback address",
         );
     }
     let Some(containers) = manifest

@@ -14,13 +14,13 @@ pub(crate) fn stale(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Optio
         return None;
     }
     let newest = match &copies.last_copied {
-        Some(last) => format!("the newest copy is from {}", last.copied_at),
-        None => "there is no copy".into(),
+        Some(last) => format!("the latest upload was at {}", last.copied_at),
+        None => "nothing has been uploaded yet".into(),
     };
     let why = copies.problem.as_ref();
     let why = why.map_or(String::new(), |why| format!(": {why}"));
     Some(format!(
-        "{node}: the copies in {} are stale, {newest}{why}",
+        "{node}: off-site backups in {} are stale ({newest}){why}",
         copies.url
     ))
 }
@@ -29,7 +29,7 @@ pub(crate) fn stale(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Optio
 pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let lost = copies.lost.as_ref()?;
     Some(format!(
-        "{node}: in {}, {lost}; `{}` shows which ones do",
+        "{node}: {}: {lost}; run `{}` to see which backups are restorable",
         copies.url,
         ShellCommand::new("etcd-lifeboat offsite list").arg(&copies.url)
     ))
@@ -39,7 +39,9 @@ pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
 pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let newest = copies.other_server.as_ref()?;
     Some(format!(
-        "{node}: another server copies to {} under the names of this one, last {newest}: if it is of another cluster, give each cluster a place of its own",
+        "{node}: another backup server is uploading to {} with this node's identity (latest \
+         backup: {newest}); if it belongs to another cluster, give each cluster its own \
+         bucket or prefix",
         copies.url
     ))
 }
@@ -65,10 +67,11 @@ pub(crate) fn untried_key<'c>(
         None => "yet".into(),
     };
     Some(format!(
-        "the private key of the copies in {url} was not tried {since}: run `{}` where the private key is",
+        "the private key for the off-site backups in {url} has not been tested {since}; run \
+         `{}` on the machine that holds the key",
         ShellCommand::new("etcd-lifeboat offsite verify")
             .arg(url)
-            .flag("--key FILE")
+            .flag("--offsite-key FILE")
     ))
 }
 

@@ -93,7 +93,7 @@ impl Events {
         };
         let recorder = self.recorder(object, reason, note);
         if let Err(error) = recorder.publish(&event, object).await {
-            tracing::warn!("cannot write an event: {}", api_error_message(&error));
+            tracing::warn!("cannot publish an event: {}", api_error_message(&error));
         }
     }
 }

@@ -35,17 +35,19 @@ impl Operator {
         }
         if self.is_new() && matches!(self.deployment, Some(None)) {
             return Some(format!(
-                "the operator is not installed: namespace {} has no Deployment {OPERATOR_APP}; apply the output of `etcd-lifeboat manifests`",
+                "the operator is not installed: Deployment {OPERATOR_APP} not found in \
+                 namespace {}; apply the output of `etcd-lifeboat manifests`",
                 self.namespace
             ));
         }
         let why = self.reason(pods);
         let effect = if self.is_new() {
-            "Until it works, there are no scheduled backups"
+            "Scheduled backups will not start until it is running"
         } else {
-            "The nodes continue to make backups, but changes to a Backup have no effect"
+            "The nodes are still taking backups, but changes to Backup resources are not \
+             being applied"
         };
-        Some(format!("the operator does not work: {why}. {effect}"))
+        Some(format!("the operator is unavailable: {why}. {effect}"))
     }
 
     /// What its Deployment and its pods say, and what to do.
@@ -78,7 +80,7 @@ impl Operator {
                 Some(at) => format!("its lease was last renewed at {at:.0}"),
                 None => "no replica has ever held its lease".into(),
             });
-        with_remedy(&why).unwrap_or_else(|| format!("{why}; look at Deployment {OPERATOR_APP}"))
+        with_remedy(&why).unwrap_or_else(|| format!("{why}; check Deployment {OPERATOR_APP}"))
     }
 }
 

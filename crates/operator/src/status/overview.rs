@@ -37,7 +37,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Without such a node, the operator cannot run either, so nobody else says this.
-const NO_CONTROL_PLANE_NODE: &str = "no node has the role label control-plane, master or etcd, so no pod can run beside etcd: if the control plane runs on machines that are not nodes, as with k0s by default, run `etcd-lifeboat backup-server` as a service there, as docs/plain-etcd.md describes it";
+const NO_CONTROL_PLANE_NODE: &str = "no node has the control-plane, master or etcd role label, so backup servers cannot be \
+ scheduled next to etcd; if the control-plane machines are not Kubernetes nodes (the \
+ default in k0s), run `etcd-lifeboat backup-server` on them as a service (see \
+ docs/how-to/systemd.md)";
 
 /// The backups of a cluster. Scripts depend on its JSON.
 #[derive(Debug, Clone, Serialize)]
@@ -248,7 +251,9 @@ impl Objects {
             && nodes.iter().any(|row| row.state == "pending")
         {
             problems.push(
-                "no node has a proven backup yet. The first ones exist some minutes after the installation".into(),
+                "no node has a verified backup yet; the first backups are taken within a \
+                 few minutes of installation"
+                    .into(),
             );
         }
         let copies = || nodes.iter().filter_map(|row| row.offsite.as_ref());
@@ -289,7 +294,8 @@ impl Objects {
             // The operator creates it.
             None if self.operator.as_ref().is_some_and(Operator::is_new) => {}
             None => problems.push(
-                "Backup/default does not exist: no scheduled backups are made on the disks of the nodes; create a Backup with the name default"
+                "Backup/default does not exist, so scheduled backups to the nodes' local \
+                 disks are disabled; create a Backup named default to enable them"
                     .to_string(),
             ),
         }
@@ -334,7 +340,7 @@ impl Objects {
             };
             let verdict = match &schedule {
                 Some(schedule) if has_role => judge(schedule, &zone, &view, now),
-                _ => Verdict::NotApplicable("it is not a control-plane node".into()),
+                _ => Verdict::NotApplicable("not a control-plane node".into()),
             };
             rows.push(row(&view, verdict));
         }
@@ -395,7 +401,8 @@ fn outdated_evaluation(backup: &Backup, now: Timestamp) -> Option<String> {
     let age = now.duration_since(evaluated_at.parse::<Timestamp>().ok()?);
     (age > RENEWED_WITHIN).then(|| {
         format!(
-            "Backup {DEFAULT_BACKUP} was last evaluated at {evaluated_at}: its conditions may be out of date; look at Deployment {OPERATOR_APP}"
+            "Backup {DEFAULT_BACKUP} was last evaluated at {evaluated_at}, so its \
+             conditions may be out of date; check Deployment {OPERATOR_APP}"
         )
     })
 }

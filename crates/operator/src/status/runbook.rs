@@ -190,19 +190,19 @@ fn changes(before: &[RunbookNode], now: &[RunbookNode]) -> Vec<String> {
     for node in now {
         let name = &node.name;
         match named(before, name) {
-            None => changes.push(format!("{name} is new")),
+            None => changes.push(format!("{name} was added")),
             Some(old) if old.address != node.address => {
-                changes.push(format!("{name} has another address"));
+                changes.push(format!("the address of {name} changed"));
             }
             Some(old) if old.version != node.version => {
-                changes.push(format!("{name} has another version"));
+                changes.push(format!("the Kubernetes version of {name} changed"));
             }
             Some(_) => {}
         }
     }
     for node in before {
         if named(now, &node.name).is_none() {
-            changes.push(format!("{} is gone", node.name));
+            changes.push(format!("{} was removed", node.name));
         }
     }
     let more = changes.len().saturating_sub(MAX_CHANGES);

@@ -74,10 +74,15 @@ impl SharedState {
         let key = format!("{kind}/{name}");
         self.update(|state| match problem {
             Some((_, problem)) => {
-                if state.unreadable.insert(key.clone(), problem.clone()).as_ref() != Some(&problem)
+                if state
+                    .unreadable
+                    .insert(key.clone(), problem.clone())
+                    .as_ref()
+                    != Some(&problem)
                 {
                     tracing::error!(
-                        "cannot read {key}, so it is ignored: {problem}; look at the object with kubectl get -o yaml"
+                        "ignoring unreadable object {key}: {problem}; inspect it with \
+                         kubectl get -o yaml"
                     );
                 }
             }

@@ -30,7 +30,7 @@ pub(crate) fn blocked<'n>(
         number => format!("{number} findings block"),
     };
     Some(format!(
-        "{number} the upgrade to Kubernetes {to}: `kubectl lifeboat upgrade-check` says what to do"
+        "{number} the upgrade to Kubernetes {to}; run `kubectl lifeboat upgrade-check` for details"
     ))
 }
 

@@ -46,7 +46,10 @@ impl EtcdWrites {
     pub(super) fn problem(self) -> Option<String> {
         (self == EtcdWrites::Refused).then(|| {
             format!(
-                "etcd is not accepting writes: its revision has not changed for {} s, so the status of the nodes and of the operator is out of date. The usual cause is a full etcd (NOSPACE alarm). Run `kubectl lifeboat space`, or `etcd-lifeboat space` as root on a control-plane node",
+                "etcd is not accepting writes: its revision has not changed for {} s, so \
+                 the node and operator status is out of date. The usual cause is that etcd \
+                 has exceeded its quota (NOSPACE alarm). Run `kubectl lifeboat space`, or \
+                 `etcd-lifeboat space` as root on a control-plane node",
                 MAX_SILENCE.as_secs()
             )
         })
@@ -54,7 +57,10 @@ impl EtcdWrites {
 
     pub(super) fn warning(self) -> Option<String> {
         (self == EtcdWrites::Unknown).then(|| {
-            "it is unknown whether etcd accepts writes: the operator's Lease is not being renewed, or cannot be read. If etcd is full, this status is out of date. To check, run `kubectl lifeboat space`".into()
+            "cannot determine whether etcd accepts writes: the operator's Lease is not \
+             being renewed or cannot be read. If etcd has exceeded its quota, this status \
+             is out of date. To check, run `kubectl lifeboat space`"
+                .into()
         })
     }
 }
