@@ -18,7 +18,7 @@ pub struct SystemdMachine {
     dir: ScratchDir,
     network: Arc<PrivateNetwork>,
     programs: PathBuf,
-    cgroup: PathBuf,
+    cgroups: Vec<PathBuf>,
     process: Option<Child>,
 }
 
@@ -39,8 +39,9 @@ impl SystemdMachine {
         std::fs::write(dir.path().join("boot.sh"), BOOT).unwrap();
         let mounts: String = mounts.iter().map(|place| format!("{place}\n")).collect();
         std::fs::write(dir.path().join("mounts"), mounts).unwrap();
+        let name = dir.path().file_name().unwrap();
         Some(SystemdMachine {
-            cgroup: own_cgroup().join(dir.path().file_name().unwrap()),
+            cgroups: own_cgroups().iter().map(|own| own.join(name)).collect(),
             dir,
             network: network.clone(),
             programs: programs.into(),
@@ -63,10 +64,13 @@ impl SystemdMachine {
 
     /// Switches it on, and waits until systemd answers.
     pub fn switch_on(&mut self) {
-        std::fs::create_dir_all(&self.cgroup).unwrap();
+        let mut enter = String::new();
+        for cgroup in &self.cgroups {
+            std::fs::create_dir_all(cgroup).unwrap();
+            enter += &format!("echo $$ > {}/cgroup.procs && ", cgroup.display());
+        }
         let script = format!(
-            "echo $$ > {}/cgroup.procs && exec setpriv --pdeathsig KILL unshare -C -m -p -u -i --fork --kill-child bash {} {} {}",
-            self.cgroup.display(),
+            "{enter}exec setpriv --pdeathsig KILL unshare -C -m -p -u -i --fork --kill-child bash {} {} {}",
             self.dir.path().join("boot.sh").display(),
             self.dir.path().display(),
             self.programs.display(),
@@ -116,9 +120,9 @@ impl SystemdMachine {
         let _ = process.wait();
         let deadline = Instant::now() + Duration::from_secs(10);
         // The kernel takes a moment to end them.
-        while std::fs::exists(&self.cgroup).unwrap_or(false) && Instant::now() < deadline {
+        while self.cgroups.iter().any(|cgroup| cgroup.exists()) && Instant::now() < deadline {
             let _ = Command::new("find")
-                .arg(&self.cgroup)
+                .args(&self.cgroups)
                 .args(["-depth", "-type", "d", "-exec", "rmdir", "{}", "+"])
                 .stderr(Stdio::null())
                 .status();
@@ -157,17 +161,22 @@ impl Drop for SystemdMachine {
     }
 }
 
-/// The cgroup of this process in the hierarchy of systemd.
-fn own_cgroup() -> PathBuf {
-    if Path::new(CGROUPS).join("cgroup.controllers").exists() {
-        return CGROUPS.into();
+/// The cgroups of this process in the hierarchies in which systemd tracks its units.
+///
+/// On a host with both cgroup versions, these are two. If machines shared either, one could remove
+/// the cgroup of a unit that another is just starting, which then fails with status 219/CGROUP.
+fn own_cgroups() -> Vec<PathBuf> {
+    let root = Path::new(CGROUPS);
+    if root.join("cgroup.controllers").exists() {
+        return vec![root.into()];
     }
     let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let own = own
-        .lines()
-        .find_map(|line| line.split_once(":name=systemd:"));
-    let path = own.map_or("/", |(_, path)| path);
-    Path::new(CGROUPS)
-        .join("systemd")
-        .join(path.trim_start_matches('/'))
+    let cgroup = |(hierarchy, controller): (&str, &str)| {
+        let line = own.lines().find_map(|line| line.split_once(controller));
+        let path = line.map_or("", |(_, path)| path.trim_start_matches('/'));
+        root.join(hierarchy).join(path)
+    };
+    let mut hierarchies = vec![("systemd", ":name=systemd:")];
+    hierarchies.extend(root.join("unified").exists().then_some(("unified", "0::")));
+    hierarchies.into_iter().map(cgroup).collect()
 }
