@@ -23,12 +23,11 @@ const DIGEST_DIGITS: usize = 64;
 pub const ON_DEMAND: &str = "on-demand";
 
 /// What a record says of data in the API v2 of etcd. Other versions compare this stored text, so it
-/// must not change; display it with [`not_backed_up_text`].
+/// must not change; display it with [`Record::omissions`].
 pub const V2_DATA: &str = "etcd has data in its old API v2. No snapshot contains it, and etcd 3.6 does not start with it. If a program still needs it, let that program keep it elsewhere. Else delete it";
 
 /// The display text for an entry of [`Record::not_backed_up`].
-#[must_use]
-pub fn not_backed_up_text(stored: &str) -> &str {
+fn not_backed_up_text(stored: &str) -> &str {
     match stored {
         V2_DATA => {
             "etcd contains legacy v2 API data, which snapshots do not include and which prevents \
@@ -176,6 +175,11 @@ pub enum RecordError {
 }
 
 impl Record {
+    /// What the backup does not contain, worded for display.
+    pub fn omissions(&self) -> impl Iterator<Item = &str> {
+        self.not_backed_up.iter().map(|one| not_backed_up_text(one))
+    }
+
     /// What was written to the disk for this backup, in bytes: without the pages that it shares with another one.
     #[must_use]
     pub fn written_on_disk_bytes(&self) -> u64 {

@@ -229,10 +229,10 @@ fn a_disk_that_fills_up_in_mid_run_is_told_and_the_run_after_it_succeeds() {
     assert_all_whole(&repository);
     assert!(names(&repository, "backup").contains(&before[0]));
 
-    let made = agent.log().matches("backup made").count();
+    let made = agent.log().matches("backup completed").count();
     std::fs::remove_file(&filler).unwrap();
     wait_until("a backup after the disk has room again", || {
-        (agent.log().matches("backup made").count() > made).then_some(())
+        (agent.log().matches("backup completed").count() > made).then_some(())
     });
     assert_eq!(agent.terminate(), Some(0));
     assert_all_whole(&repository);
@@ -270,17 +270,17 @@ fn a_service_of_the_node_gives_way_to_the_server_in_a_pod_and_takes_over_when_th
     let repository = dir.path().join("backups");
     let often = ["--schedule", "@every 1s"];
     let service = Agent::start(&server, &repository, &often);
-    service.wait_for("backup made");
+    service.wait_for("backup completed");
     let log_dir = TempDir::new().unwrap();
     let in_pod = |command: &mut Command| {
         command.env("KUBERNETES_SERVICE_HOST", "127.0.0.1");
     };
     let mut pod = Agent::start_as(in_pod, &server, &repository, log_dir.path(), &often);
-    pod.wait_for("backup made");
+    pod.wait_for("backup completed");
     let log = service.wait_for("another backup server makes the backups of this node");
     assert_eq!(pod.terminate(), Some(0));
     wait_until("that the service goes on", || {
-        let made = |log: &str| log.matches("backup made").count();
+        let made = |log: &str| log.matches("backup completed").count();
         (made(&service.log()) > made(&log)).then_some(())
     });
 }
@@ -303,7 +303,7 @@ fn a_service_that_cannot_reach_etcd_gives_way_to_the_server_in_a_pod_that_can() 
         command.env("KUBERNETES_SERVICE_HOST", "127.0.0.1");
     };
     let pod = Agent::start_as(in_pod, &server, &repository, log_dir.path(), &often);
-    pod.wait_for("backup made");
+    pod.wait_for("backup completed");
     service.wait_for("another backup server makes the backups of this node");
 }
 
@@ -321,7 +321,7 @@ fn a_bug_in_what_a_server_does_beside_its_backups_ends_none_of_them() {
     let often = ["--schedule", "@every 1s"];
     let mut agent = Agent::start_as(with_bugs, &server, &repository, dir.path(), &often);
     wait_until("backups", || {
-        (agent.log().matches("backup made").count() > 2).then_some(())
+        (agent.log().matches("backup completed").count() > 2).then_some(())
     });
     let log = agent.log();
     for work in ["the change log", "health checks and metrics"] {
@@ -347,7 +347,7 @@ fn a_server_that_could_not_lock_the_repository_at_its_start_locks_it_later() {
     let often = ["--schedule", "@every 1s"];
     let agent = Agent::start(&server, &repository, &often);
     agent.wait_for("cannot take the lock of the server");
-    agent.wait_for("backup made");
+    agent.wait_for("backup completed");
     std::fs::remove_file(&in_the_way).unwrap();
     wait_until("the lock", || in_the_way.is_file().then_some(()));
     let log_dir = TempDir::new().unwrap();
@@ -446,7 +446,7 @@ fn certificates_that_rotate_between_runs_are_read_again() {
     agent.wait_for("the member may not accept the client certificate");
     std::fs::copy(&pki.client_cert, &cert).unwrap();
     std::fs::copy(&pki.client_key, &key).unwrap();
-    agent.wait_for("backup made");
+    agent.wait_for("backup completed");
     assert_eq!(agent.terminate(), Some(0));
 }
 

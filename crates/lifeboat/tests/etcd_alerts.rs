@@ -47,7 +47,7 @@ fn documented_override(dir: &Path) -> PathBuf {
 
 fn wait_for_backups(agent: &Agent, count: usize) {
     wait_until("more backups", || {
-        (agent.log().matches("backup made").count() >= count).then_some(())
+        (agent.log().matches("backup completed").count() >= count).then_some(())
     });
 }
 
@@ -82,7 +82,7 @@ fn only_the_file_source_triggers_an_alert_and_the_documented_override_silences_i
     // Restarts are part of normal operation. The log continues in the same file.
     for start in 1..=2 {
         let mut agent = Agent::start(&server, &repository, &flags);
-        let before = agent.log().matches("backup made").count();
+        let before = agent.log().matches("backup completed").count();
         wait_for_backups(&agent, before + 2);
         for round in 0..2 {
             let value = format!("value-{start}-{round}");
@@ -102,7 +102,7 @@ fn only_the_file_source_triggers_an_alert_and_the_documented_override_silences_i
             assert!(got.contains(&value), "{got}");
         }
         // Between two backups. A stop in the middle of the stream has its own test.
-        wait_for_backups(&agent, agent.log().matches("backup made").count() + 1);
+        wait_for_backups(&agent, agent.log().matches("backup completed").count() + 1);
         assert_eq!(agent.terminate(), Some(0));
     }
     prometheus.wait_for_scrape();

@@ -414,7 +414,7 @@ fn what_can_not_be_removed_and_what_is_no_lock_are_reported_and_do_not_stop_back
         logs.path(),
         &["--schedule", "@every 2s"],
     );
-    let log = agent.wait_for("backup made");
+    let log = agent.wait_for("backup completed");
     assert!(log.contains("2020-01-01_000000"), "{log}");
     assert_eq!(agent.terminate(), Some(0));
     set_immutable(&stuck, false);

@@ -151,7 +151,7 @@ fn after_a_restart_the_newest_proven_backup_is_known_at_once() {
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let mut agent = Agent::start(&server, &repository, &["--schedule", "@yearly"]);
-    agent.wait_for("backup made");
+    agent.wait_for("backup completed");
     agent.terminate();
     let again = TempDir::new().unwrap();
     let flags = ["--schedule", "@yearly"];
@@ -222,7 +222,7 @@ fn a_port_that_somebody_else_has_is_told_and_backups_go_on() {
         child,
         log: log_path,
     };
-    let log = agent.wait_for("backup made");
+    let log = agent.wait_for("backup completed");
     assert!(
         log.contains("cannot listen on") && log.contains("--listen"),
         "{log}"
@@ -253,9 +253,9 @@ fn connections_that_say_nothing_do_not_use_up_the_files_that_backups_need() {
     let silent: Vec<_> = (0..100)
         .map(|_| std::net::TcpStream::connect(address).unwrap())
         .collect();
-    let before = agent.log().matches("backup made").count();
+    let before = agent.log().matches("backup completed").count();
     wait_until("two more backups", || {
-        (agent.log().matches("backup made").count() >= before + 2).then_some(())
+        (agent.log().matches("backup completed").count() >= before + 2).then_some(())
     });
     assert!(
         !agent.log().contains("Too many open files"),
@@ -343,7 +343,7 @@ fn a_real_prometheus_reads_a_real_server_and_its_alerts_follow() {
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     let mut agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
-    agent.wait_for("backup made");
+    agent.wait_for("backup completed");
     let log = agent.wait_for("metrics on http://");
     let target = log.split("metrics on http://").nth(1).unwrap();
     let prometheus = Prometheus::start(dir.path(), target.split('/').next().unwrap());

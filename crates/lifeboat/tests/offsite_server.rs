@@ -49,7 +49,7 @@ fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_ba
     let log = agent.wait_for("cannot copy the newest backup off the node");
     assert!(log.contains("mount the disk"), "{log}");
     wait_until("more backups", || {
-        (agent.log().matches("backup made").count() > 2).then_some(())
+        (agent.log().matches("backup completed").count() > 2).then_some(())
     });
     assert_eq!(
         metric(
@@ -137,9 +137,9 @@ fn a_mistyped_setting_of_the_store_is_named_and_backups_go_on() {
     let agent = Agent::start_as(with_mistake, &server, &repository, dir.path(), &flags);
     let log = agent.wait_for("AWS_ENDPOINT_URL is \"127.0.0.1:1\"");
     assert!(log.contains("http://127.0.0.1:1 if it has no TLS"), "{log}");
-    let before = agent.log().matches("backup made").count();
+    let before = agent.log().matches("backup completed").count();
     wait_until("more backups", || {
-        (agent.log().matches("backup made").count() > before + 1).then_some(())
+        (agent.log().matches("backup completed").count() > before + 1).then_some(())
     });
 }
 
@@ -174,9 +174,9 @@ fn a_full_store_is_reported_and_fills_nothing_else() {
     let agent = Agent::start(&server, &dir.path().join("backups"), &flags);
     let log = agent.wait_for("is full");
     assert!(log.contains("backups on the node continue"), "{log}");
-    let before = agent.log().matches("backup made").count();
+    let before = agent.log().matches("backup completed").count();
     wait_until("more backups", || {
-        (agent.log().matches("backup made").count() > before).then_some(())
+        (agent.log().matches("backup completed").count() > before).then_some(())
     });
     assert_eq!(agent.get("/readyz").0, 200);
     std::fs::remove_file(others).unwrap();

@@ -326,7 +326,7 @@ spec:
     }
     let log = names.iter().find(|name| name.starts_with("log-")).unwrap();
     let log = std::fs::read_to_string(place.join(log)).unwrap();
-    assert!(log.contains("backup made"), "{log}");
+    assert!(log.contains("backup completed"), "{log}");
     // Where a person may not read, that is said.
     let token = cluster.kubectl_ok(&["-n", "default", "create", "token", "default"]);
     let poor = cluster.kubeconfig_with_token(token.trim());

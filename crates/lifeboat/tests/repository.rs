@@ -418,7 +418,7 @@ fn backups_that_a_restart_of_the_machine_would_lose_are_reported(
         "{record}"
     );
     let agent = Agent::start(&server, &repository, &["--schedule", "@every 1s"]);
-    agent.wait_for("backup made");
+    agent.wait_for("backup completed");
     let metric = format!("etcd_lifeboat_backups_in_memory {}", u8::from(is_lost));
     wait_until(&metric, || {
         agent.get("/metrics").1.contains(&metric).then_some(())

@@ -335,7 +335,11 @@ fn of_two_servers_on_a_node_one_works_and_the_other_says_so_and_takes_over() {
     let sidecar = Sidecar::start(&place.root, &place.name);
     sidecar.wait_for("another backup server makes the backups of this node: waiting until it ends");
     std::thread::sleep(Duration::from_secs(5));
-    assert!(!sidecar.log().contains("backup made"), "{}", sidecar.log());
+    assert!(
+        !sidecar.log().contains("backup completed"),
+        "{}",
+        sidecar.log()
+    );
     assert!(
         !sidecar.log().contains("backup failed"),
         "{}",
@@ -343,5 +347,5 @@ fn of_two_servers_on_a_node_one_works_and_the_other_says_so_and_takes_over() {
     );
     // The pods are no longer wanted.
     annotate(&cluster, &["lifeboat.etcd.io/servers=sidecar"]);
-    sidecar.wait_for("backup made");
+    sidecar.wait_for("backup completed");
 }

@@ -251,7 +251,8 @@ impl Probe<'_> {
             Tried::Possible => {
                 "allowed, but nodes do not need this permission; only `prune` does".into()
             }
-            _ => format!("{REFUSED}; {name} was left behind"),
+            Tried::Unknown(problem) => format!("unknown: {problem}; {name} was left behind"),
+            Tried::Refused => format!("{REFUSED}; {name} was left behind"),
         };
         let removes_versions = self.remove_versions();
         let can_clean = removes_versions == Some(Tried::Possible);

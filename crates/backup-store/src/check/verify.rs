@@ -347,7 +347,7 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
     };
     let detail = format!("{} intact", counted(unchanged, "additional file"));
     let mut check = Check::new(FILES, Some(true), detail, start);
-    check.warnings.clone_from(&backup.record.not_backed_up);
+    check.warnings = backup.record.omissions().map(String::from).collect();
     (Some(check), Some(backup))
 }
 

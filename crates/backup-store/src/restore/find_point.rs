@@ -289,7 +289,7 @@ pub fn find_point(
                 "{} belongs to another cluster with different certificates",
                 named.path.display()
             ),
-            nearest: String::new(),
+            nearest: "choose a backup of this cluster".into(),
         });
     }
     let timeline = Timeline::of(&repository, &entries)?;

@@ -4,8 +4,8 @@ use backup_plan::retention::Removal;
 use jiff::Timestamp;
 
 /// What becomes of the backups from before etcd began again.
-const OLD_BACKUPS: &str = "The last backup of the previous cluster is retained for 13 months unless the disk fills \
- up, but its older backups will be replaced by new ones. To keep one of them, run \
+const OLD_BACKUPS: &str = "The last backup of the previous cluster is retained for up to 13 months, \
+ but its older backups will be replaced by new ones. To keep one of them, run \
  `etcd-lifeboat hold` with its name";
 
 /// An event during a run.

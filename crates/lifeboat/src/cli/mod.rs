@@ -1,6 +1,7 @@
 //! What all commands share: exit codes, flags, output, the runtime.
 
 pub(crate) mod ask;
+pub(crate) mod color;
 #[cfg(feature = "offsite")]
 pub(crate) mod copies;
 pub(crate) mod duration;

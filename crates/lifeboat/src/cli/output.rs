@@ -1,5 +1,6 @@
 //! Output for people and scripts.
 
+use super::color::Painter;
 use backup_plan::printable::printable;
 pub(crate) use backup_plan::printable::{json, one_line, size as bytes};
 use clap::ValueEnum;
@@ -34,13 +35,16 @@ pub(crate) fn require_directory(path: &std::path::Path) -> anyhow::Result<()> {
 
 /// Prints an error to standard error.
 pub(crate) fn error(text: &str) {
-    let text = printable(text);
-    let _ = writeln!(std::io::stderr().lock(), "error: {text}");
+    note(&format!("error: {text}"));
 }
 
 /// Prints what a person should know to standard error.
 pub(crate) fn note(text: &str) {
-    let _ = writeln!(std::io::stderr().lock(), "{}", printable(text));
+    let mut text = printable(text);
+    if text.starts_with("error: ") || text.starts_with("warning: ") {
+        text = Painter::stderr().status(&text);
+    }
+    let _ = writeln!(std::io::stderr().lock(), "{text}");
 }
 
 /// An error with its causes. A cause that is already part of the message is not repeated.

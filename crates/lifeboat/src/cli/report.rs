@@ -1,5 +1,6 @@
 //! The report of a verification, for people.
 
+use super::color::Painter;
 use super::output;
 use backup_store::check::verify::{Check, Report};
 
@@ -16,8 +17,9 @@ pub(crate) fn for_people(name: &str, report: &Report) -> String {
         }
         true => "ok",
     };
-    let mut text = format!("{name}: {verdict}\n\n");
-    text += &output::table(
+    let painter = Painter::stdout();
+    let mut text = format!("{name}: {}\n\n", painter.status(verdict));
+    let checks = output::table(
         ["CHECK", "RESULT", "TIME", "DETAIL"],
         report.checks.iter().map(|check| {
             let result = match check.ok {
@@ -33,6 +35,7 @@ pub(crate) fn for_people(name: &str, report: &Report) -> String {
             ]
         }),
     );
+    text += &painter.columns(&checks, &["RESULT"]);
     for check in &report.checks {
         text += &findings(check);
     }
@@ -48,6 +51,7 @@ pub(crate) fn for_people(name: &str, report: &Report) -> String {
 fn findings(check: &Check) -> String {
     let mut text = String::new();
     for (kind, lines) in [("error", &check.errors), ("warning", &check.warnings)] {
+        let kind = Painter::stdout().status(kind);
         for line in lines {
             text += &format!("{kind}: {}: {line}\n", check.name);
         }

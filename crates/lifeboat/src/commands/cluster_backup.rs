@@ -214,7 +214,7 @@ fn summary(path: &Path, record: &Record) -> String {
     );
     let space = warning(snapshot.size_bytes, record.space.as_ref(), Timestamp::now());
     let warnings = space.iter().chain(&record.warnings);
-    for warning in warnings.chain(&record.not_backed_up) {
+    for warning in warnings.map(String::as_str).chain(record.omissions()) {
         text.push_str(&format!("warning: {warning}\n"));
     }
     for missing in &record.archive_missing {

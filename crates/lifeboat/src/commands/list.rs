@@ -1,5 +1,6 @@
 //! `etcd-lifeboat list`.
 
+use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use backup_plan::printable::counted;
@@ -242,7 +243,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         Format::Json => output::json(&listed)?,
         Format::Table => {
             let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".into());
-            let mut text = output::table(
+            let table = output::table(
                 [
                     "NAME",
                     "KIND",
@@ -280,6 +281,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                     ]
                 }),
             );
+            let mut text = Painter::stdout().columns(&table, &["KIND", "VERIFIED"]);
             text += &format!(
                 "Backups use {} of disk space in total. EXCLUSIVE is the space that \
                  removing only that backup would free.\n",

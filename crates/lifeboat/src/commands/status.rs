@@ -1,5 +1,6 @@
 //! `etcd-lifeboat status`, also as `kubectl lifeboat status` and `kubectl lifeboat list`.
 
+use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output::{self, Format};
@@ -62,7 +63,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             runbook: runbook.as_ref(),
         })?,
         Format::Table => {
-            table(&overview, now) + &former(&overview) + &of_runbook(runbook.as_ref(), now)
+            let nodes = Painter::stdout().columns(&table(&overview, now), &["STATE"]);
+            nodes + &former(&overview) + &of_runbook(runbook.as_ref(), now)
         }
     };
     output::print(&text);

@@ -427,7 +427,7 @@ fn lasting_problem(view: &View) -> Option<String> {
     let wrong_token = found.and_then(|found| found.wrong_token.clone());
     wrong_token.or_else(|| {
         let newest = view.kept.newest.as_ref()?;
-        newest.not_backed_up.first().cloned()
+        newest.omissions().next().map(String::from)
     })
 }
 

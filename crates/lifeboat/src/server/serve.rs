@@ -564,7 +564,7 @@ impl Server {
             source_reason = record.source_reason,
             verified = names_of(&record.verified, ","),
             took_ms = record.took_ms.values().sum::<u64>(),
-            "backup made"
+            "backup completed"
         );
         let space = warning(
             record.snapshot.size_bytes,
@@ -577,7 +577,7 @@ impl Server {
         for what in &record.archive_missing {
             tracing::error!("the control-plane archive is incomplete: {what}");
         }
-        for what in &record.not_backed_up {
+        for what in record.omissions() {
             tracing::error!("{what}");
         }
         Ok(())

@@ -62,8 +62,7 @@ pub enum UrlError {
     )]
     Secret(String),
     #[error(
-        "no credentials found for {place}; set {}, or pass a credentials directory with \
-         --credentials", .protocol.usual_settings()
+        "no credentials found for {place}; set {}", .protocol.usual_settings()
     )]
     NoCredentials { place: String, protocol: Protocol },
     #[error("cannot read the credentials in {}: {problem}", .dir.display())]

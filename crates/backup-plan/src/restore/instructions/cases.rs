@@ -127,11 +127,11 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
     let new_machines = match platform {
         _ if is_single => "",
         Platform::Kubeadm => {
-            " Replace the other nodes with new machines, as described in the last section."
+            " Instead of rejoining the other nodes, replace them with new machines, as described in the last section."
         }
         _ => {
-            " Replace the other nodes with new machines, and install them the same way as the \
-         originals."
+            " Instead of rejoining the other nodes, replace them with new machines that are \
+             installed the same way as the originals."
         }
     };
     cases.push(Case {

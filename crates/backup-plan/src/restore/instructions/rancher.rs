@@ -57,7 +57,10 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
         ),
         commands: vec![ShellCommand::new("systemctl start").arg(unit).into()],
     });
-    steps.push(rejoin(server, &format!("{others}, one at a time")));
+    // Rejoining moves the data directory aside, which must never happen on the only server.
+    if !others.is_empty() {
+        steps.push(rejoin(server, &format!("{others}, one at a time")));
+    }
     steps
 }
 
@@ -206,6 +209,13 @@ mod tests {
             "RKE2_DATA_DIR=/data/rke2 rke2-killall.sh"
         );
         assert_eq!(commands(&steps)[2], "rke2 server --cluster-reset");
+    }
+
+    #[test]
+    fn the_only_server_of_a_cluster_is_not_told_to_rejoin() {
+        let server = Server::by_default(Platform::K3s, None).unwrap();
+        let steps = restore(&server, Source::Backup("latest"), "node1", "");
+        assert_eq!(commands(&steps).last().unwrap(), &"systemctl start k3s");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub(crate) mod terminal;
 
 use crate::cli::ask::Consent;
+use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::flags::connection::UserArgs;
 use crate::cli::flags::moment::MomentArgs;
@@ -366,7 +367,8 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
         let text = format!("{} ({})", peer.state.text(), peer.urls.join(", "));
         rows.push([format!("member {}", peer.name), output::one_line(&text)]);
     }
-    let mut text = output::table(["DIAGNOSIS", ""], rows) + "\n" + &options_table(&facts.options);
+    let options = Painter::stdout().columns(&options_table(&facts.options), &["STATUS"]);
+    let mut text = output::table(["DIAGNOSIS", ""], rows) + "\n" + &options;
     text += &format!("{}\n", output::one_line(&advice.text));
     if !advice.next.is_empty() {
         text += "\nNext:\n";

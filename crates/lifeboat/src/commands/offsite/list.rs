@@ -1,6 +1,7 @@
 //! `etcd-lifeboat offsite list`.
 
 use super::place::{PlaceArgs, Which, shown};
+use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use backup_plan::record::Record;
@@ -249,7 +250,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         .collect();
     output::print(&match args.output {
         Format::Json => output::json(&listed)?,
-        Format::Table => table(&listed),
+        Format::Table => Painter::stdout().columns(&table(&listed), &["NOTE"]),
     });
     Ok(exit_code::DONE)
 }

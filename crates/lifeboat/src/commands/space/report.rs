@@ -305,7 +305,7 @@ fn objects_table(all: &[Used]) -> String {
     }
     let rows = all.iter().take(SHOWN).map(|used| {
         [
-            one_line(&used.resource),
+            one_line(&kubernetes_objects::kubectl_name(&used.resource)),
             used.namespace
                 .as_deref()
                 .map_or_else(|| "-".into(), one_line),
