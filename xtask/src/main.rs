@@ -26,7 +26,7 @@ mod types;
 
 use clap::{Parser, Subcommand};
 
-/// Commands for the developers of etcd-lifeboat.
+/// Development tasks for etcd-lifeboat
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 struct Cli {
@@ -36,43 +36,43 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run all tests: formatting, lints, unit and integration tests beside real servers
+    /// Run the formatting check, the lints, and the unit and integration tests
     Test(test::Args),
-    /// Get the etcd versions that the tests run beside
+    /// Download or build the etcd versions that the tests use
     Etcd,
-    /// A real Kubernetes control plane on this machine, in one command
+    /// Run a real Kubernetes control plane on this machine
     #[command(disable_help_flag = true)]
     Cluster(Passed),
-    /// Get the Kubernetes that the tests run beside
+    /// Download or build the Kubernetes versions that the tests use
     #[command(disable_help_flag = true)]
     Kubernetes(Passed),
     /// Run the fuzz targets, which needs a nightly compiler
     Fuzz(fuzz::Args),
-    /// Write the files that come from the program's own types
+    /// Regenerate the Helm chart, the Kyverno exceptions and the reference pages
     Generate,
-    /// Write the table of the types that API servers store, from the Go modules of Kubernetes and OpenShift
+    /// Regenerate the table of stored types from the Kubernetes and OpenShift Go modules
     Types,
-    /// Write the table of what each release of Kubernetes and etcd no longer has, from their Go modules
+    /// Regenerate the table of removals in each Kubernetes and etcd release
     Upgrades,
-    /// Watch three nodes keep backups of a real cluster, for a minute
-    Demo,
-    /// Let servers run for long under disturbances, or kill one over and over
+    /// Back up a local three-member etcd cluster, break it, and recover
+    Demo(demo::Args),
+    /// Run backup servers for a long time while injecting faults
     Soak(soak::Args),
     /// Damage a member at random and follow the recovery advice, for many seeds
     Recovery(recovery::Args),
-    /// Test this version beside another one, which it builds
+    /// Build another version and test it together with this one
     Skew(skew::Args),
     /// Build the documentation as a book, in target/book
     Book,
-    /// Build static programs for all architectures
+    /// Build static binaries for all architectures
     Dist,
     /// Build a container image for all architectures
     Image,
-    /// Make all that people install, in target/release-VERSION
+    /// Build the release files in target/release-VERSION
     Release(release::Args),
-    /// Build packages for Debian and for systems with RPM, for all architectures
+    /// Build Debian and RPM packages for all architectures
     Packages,
-    /// Measure beside etcd's own tools
+    /// Run benchmarks against etcd's own tools
     Bench(bench::Args),
 }
 
@@ -94,15 +94,25 @@ fn in_cluster_crate(name: &str, passed: &Passed) -> anyhow::Result<()> {
     std::process::exit(status.code().unwrap_or(1));
 }
 
+fn generate_cli_reference() -> anyhow::Result<()> {
+    let mut test = xtask::command::cargo();
+    // With --workspace, the features are those of a test run, so nothing is built twice.
+    test.args(["test", "--quiet", "--workspace", "--test", "cli_reference"]);
+    xtask::command::run(test.env("LIFEBOAT_UPDATE_DOCS", "1"))
+}
+
 fn main() -> anyhow::Result<()> {
     match Cli::parse().command {
         Command::Test(args) => test::run(&args),
         Command::Etcd => xtask::etcd::run(),
         Command::Fuzz(args) => fuzz::run(&args),
-        Command::Generate => in_cluster_crate("generate", &Passed { args: Vec::new() }),
+        Command::Generate => {
+            generate_cli_reference()?;
+            in_cluster_crate("generate", &Passed { args: Vec::new() })
+        }
         Command::Types => types::run(),
         Command::Upgrades => types::upgrades(),
-        Command::Demo => demo::run(),
+        Command::Demo(args) => demo::run(&args),
         Command::Recovery(args) => recovery::run(&args),
         Command::Skew(args) => skew::run(&args),
         Command::Soak(args) => soak::run(&args),
