@@ -126,7 +126,7 @@ fn add(
     let version = env!("CARGO_PKG_VERSION");
     let labels = json!({
         "org.opencontainers.image.title": "etcd-lifeboat",
-        "org.opencontainers.image.description": "Proven backups of etcd",
+        "org.opencontainers.image.description": "Automated, verified backups and disaster recovery for etcd",
         "org.opencontainers.image.version": version,
         "org.opencontainers.image.licenses": "Apache-2.0",
         "org.opencontainers.image.revision": source.commit,

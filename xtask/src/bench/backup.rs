@@ -106,15 +106,11 @@ pub(super) fn run(args: &Args) -> Result<()> {
             Box::new(move || vec![cluster_backup(lifeboat, server, &repository, source)]),
         )
     };
-    let default = ours("cluster-backup (default)", "auto");
+    let default = ours("backup (default)", "auto");
     let turns = if args.default_only {
         vec![default]
     } else {
-        vec![
-            theirs,
-            default,
-            ours("cluster-backup --source file", "file"),
-        ]
+        vec![theirs, default, ours("backup --source file", "file")]
     };
     let results = in_turns(&server, &load, load_cpu, &turns, args)?;
     drop(load);

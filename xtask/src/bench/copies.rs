@@ -241,7 +241,7 @@ impl Ways {
             }
         }
         let names = [
-            "`offsite fetch`, proven",
+            "`offsite fetch`, verified",
             "`restic restore --verify`",
             "`restic restore`",
             "`zstd -d`",

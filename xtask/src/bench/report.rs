@@ -117,10 +117,10 @@ impl Report {
         const COLORS: [&str; 4] = ["#9aa0a6", "#4c8bf5", "#1a9c5b", "#e8a33d"];
         type Quantity = (&'static str, &'static str, fn(&Measured) -> f64);
         let quantities: [Quantity; 4] = [
-            ("time until proven", "s", |one| one.wall_s),
-            ("processor, client and server", "s", |one| one.cpu_s),
+            ("time until verified", "s", |one| one.wall_s),
+            ("CPU time, client and etcd", "s", |one| one.cpu_s),
             ("written", "MiB", |one| one.written_mib),
-            ("a put meanwhile, p99", "ms", |one| one.puts.p99_ms),
+            ("concurrent put latency, p99", "ms", |one| one.puts.p99_ms),
         ];
         let mut body = String::new();
         let mut y = 46.0;
@@ -156,7 +156,7 @@ impl Report {
         format!(
             r##"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{y:.0}" viewBox="0 0 {WIDTH} {y:.0}" font-family="sans-serif" font-size="13">
 <rect width="100%" height="100%" fill="#ffffff"/>
-<text x="10" y="20" font-size="15">A proven backup of {} MiB under write load, {}, {}</text>
+<text x="10" y="20" font-size="15">A verified backup of {} MiB under write load, {}, {}</text>
 <text x="10" y="37" fill="#5f6368">{} × {}, Linux {}, medians of {}</text>
 {body}</svg>
 "##,

@@ -7,12 +7,12 @@ pub(super) const NAME: &str = "etcd-lifeboat";
 /// Grows when a version is packed again.
 pub(super) const RELEASE: u32 = 1;
 pub(super) const MAINTAINER: &str = "etcd-lifeboat maintainers <maintainers@etcd-lifeboat.invalid>";
-pub(super) const SUMMARY: &str = "Proven backups of etcd, and the way back after a disaster";
+pub(super) const SUMMARY: &str = "Automated, verified backups and disaster recovery for etcd";
 pub(super) const DESCRIPTION: &str = "\
-The service makes a backup of this machine's etcd every five minutes,
-proves that it can be restored, and keeps the newest ones in
-/var/lib/etcd-auto-backup. It finds etcd by itself. The same program
-restores etcd after a disaster, and is a plugin of kubectl.";
+The service backs up the local etcd member every five minutes, verifies
+each backup, and stores it in /var/lib/etcd-auto-backup. It discovers etcd
+automatically. The same binary restores etcd after a disaster and also
+works as a kubectl plugin.";
 
 /// Where zsh looks for completions, except on Debian.
 pub(super) const ZSH: &str = "/usr/share/zsh/site-functions";

@@ -4,10 +4,12 @@ use crate::archive::{Archive, gzip};
 use anyhow::{Context, Result, ensure};
 use xtask::command::root;
 
-const FILES: [&str; 4] = [
+const FILES: [&str; 6] = [
     "Chart.yaml",
+    "README.md",
     "values.yaml",
     "values.schema.json",
+    "templates/NOTES.txt",
     "templates/all.yaml",
 ];
 

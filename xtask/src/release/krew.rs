@@ -15,14 +15,14 @@ metadata:
   name: lifeboat
 spec:
   version: v{}
-  shortDescription: Show, make and copy proven backups of etcd
+  shortDescription: Manage etcd backups and restore objects
   description: |
-    Shows for each control-plane node whether its backups of etcd are up to
-    date, and why not. Makes backups now, copies them to your machine, and
-    keeps those that you choose.
+    Shows whether the etcd backups of each control-plane node are up to date,
+    takes and downloads backups, shows the history of objects, and restores
+    deleted or changed objects.
   caveats: |
-    The cluster needs the operator of etcd-lifeboat. `etcd-lifeboat manifests`
-    prints its manifests.
+    The etcd-lifeboat operator must be installed in the cluster.
+    `etcd-lifeboat manifests` prints its manifests.
   platforms:
 ",
         env!("CARGO_PKG_VERSION")

@@ -86,7 +86,7 @@ fn make(programs: &[Built], args: &Args, dir: &Path) -> Result<()> {
         source.commit, source.time
     );
     if !source.changes.is_empty() {
-        notes += "It also has changes that are in no commit.\n";
+        notes += "The build includes uncommitted changes.\n";
     }
     let licenses = write_libraries(programs, &source, dir)?;
     programs::make(programs, &licenses, dir)?;

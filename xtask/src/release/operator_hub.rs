@@ -10,11 +10,12 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 const DESCRIPTION: &str = "\
-Proven backups of etcd on the disk of every control-plane node, from day one and without configuration.
+Automated, verified etcd backups on every control-plane node, with no configuration required.
 
-Install it in the namespace `etcd-lifeboat`. Then apply `policies.yaml` from the same release. It has the admission policies that restrict the
-accounts of etcd-lifeboat, which the Operator Lifecycle Manager cannot create.";
-const SUMMARY: &str = "Proven backups of etcd on every control-plane node";
+Install the operator in the `etcd-lifeboat` namespace, then apply `policies.yaml` from the same \
+release. It contains the admission policies that restrict etcd-lifeboat's service accounts, which \
+the Operator Lifecycle Manager cannot create.";
+const SUMMARY: &str = "Verified etcd backups on every control-plane node";
 
 /// Files of a bundle, by their paths.
 pub(crate) type Files = BTreeMap<String, String>;
