@@ -507,12 +507,12 @@ mod tests {
         for (schedule, told) in [
             (
                 "*/90 * * * *",
-                "with each hour, at 0: if you mean every 90m, write @every 90m",
+                "every hour, so it runs at 0; for a fixed 90m interval, use @every 90m",
             ),
-            ("*/45 * * * *", "at 0, 45:"),
-            ("0 */5 * * *", "with each day, at 0, 5, 10, 15, 20:"),
-            ("* 3 * * *", "each minute of these hours"),
-            ("0 3 1-7 * mon", "and not only if both match"),
+            ("*/45 * * * *", "at 0, 45;"),
+            ("0 */5 * * *", "every day, so it runs at 0, 5, 10, 15, 20;"),
+            ("* 3 * * *", "every minute during the matching hours"),
+            ("0 3 1-7 * mon", "not only when both do"),
         ] {
             assert!(Schedule::parse(schedule).is_ok());
             let found = unexpected(schedule).unwrap();

@@ -60,18 +60,24 @@ fn every_schedule_is_due_when_kubernetes_says() {
 fn a_wrong_schedule_is_told_with_what_to_write_instead() {
     for (schedule, told) in [
         ("* * * * 7", "Sunday is 0"),
-        ("* * * *", "4 fields, expected 5"),
+        (
+            "* * * *",
+            "expected 5 fields (minute, hour, day of month, month, day of week), found 4",
+        ),
         ("0 0 L * *", "day of month \"L\""),
         ("0 0 15W * *", "day of month \"15W\""),
         ("0 0 * * 5#2", "day of week \"5#2\""),
-        ("60 * * * *", "expected numbers from 0 to 59"),
-        ("*/5 */0 * * *", "the step is 0"),
-        ("9-5 * * * *", "the start must not be greater"),
-        ("@always", "use @hourly"),
-        ("@every 5", "such as 90s"),
+        ("60 * * * *", "expected a value from 0 to 59"),
+        ("*/5 */0 * * *", "the step must be at least 1"),
+        ("9-5 * * * *", "(9) is greater than its end (5)"),
+        ("@always", "expected @hourly"),
+        ("@every 5", "examples: 90s"),
         ("TZ=UTC * * * * *", "time zone"),
         ("CRON_TZ=UTC * * * * *", "time zone"),
-        ("", "0 fields, expected 5"),
+        (
+            "",
+            "expected 5 fields (minute, hour, day of month, month, day of week), found 0",
+        ),
     ] {
         let error = Schedule::parse(schedule).unwrap_err().to_string();
         assert!(error.contains(told), "{error}");

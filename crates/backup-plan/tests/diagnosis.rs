@@ -66,7 +66,7 @@ fn an_old_cluster_that_goes_on_beside_the_restored_one_is_named_on_each_node() {
         ..facts()
     });
     assert_eq!(advice.situation, Situation::TwoClusters);
-    assert!(advice.text.contains("node2, node3 in another one"));
+    assert!(advice.text.contains("node2, node3 in the other"));
     assert!(advice.next.first().unwrap().contains("--stand-down"));
 }
 
@@ -100,7 +100,7 @@ fn with_a_quorum_nothing_is_restored() {
     });
     assert_eq!(advice.situation, Situation::Healthy);
     assert!(
-        advice.text.contains("older data was restored"),
+        advice.text.contains("restored to an earlier state"),
         "{}",
         advice.text
     );
@@ -126,13 +126,13 @@ fn without_a_quorum_the_best_option_is_proposed_with_all_that_must_be_stood_down
         advice.next,
         [
             "on node2: etcd-lifeboat cluster-restore --stand-down",
-            "on node3, unless it is destroyed: etcd-lifeboat cluster-restore --stand-down",
-            "etcd-lifeboat cluster-restore --newest --without MEMBERS-THAT-ARE-OFF-OR-STOOD-DOWN"
+            "on node3, if it still exists: etcd-lifeboat cluster-restore --stand-down",
+            "etcd-lifeboat cluster-restore --newest --without POWERED-OFF-OR-FENCED-MEMBERS"
         ]
     );
     assert!(advice.text.contains("of the 3 members"), "{}", advice.text);
     assert!(
-        advice.text.contains("cut off from here and at work"),
+        advice.text.contains("running behind a network partition"),
         "{}",
         advice.text
     );
@@ -148,13 +148,13 @@ fn without_a_quorum_the_best_option_is_proposed_with_all_that_must_be_stood_down
     assert!(
         advice
             .text
-            .contains("is revision 100, from backup 2026-11-22_031500")
+            .contains("is revision 100 (source: backup 2026-11-22_031500)")
     );
     let advice = advise(&NodeFacts {
         member: MemberState::NoQuorum { revision: 1 },
         ..facts()
     });
-    assert!(advice.text.contains("needs 2 of 3"), "{}", advice.text);
+    assert!(advice.text.contains("requires 2 of 3"), "{}", advice.text);
     // A backup that its metadata calls verified is of no use if a restore would refuse it.
     let mut damaged = facts();
     damaged.options[0].verdict = Verdict::Rejected("it is corrupt".into());
@@ -188,7 +188,10 @@ fn a_corrupt_alarm_is_disarmed_after_the_diverged_member_is_replaced() {
         assert!(next[1].ends_with("majority's: etcd-lifeboat cluster-restore --stand-down"));
         assert_eq!(
             next[2..],
-            ["then there: etcd-lifeboat cluster-restore --join", disarm]
+            [
+                "then, on the same node: etcd-lifeboat cluster-restore --join",
+                disarm
+            ]
         );
     }
 }
@@ -214,7 +217,7 @@ fn the_advice_for_a_corrupt_alarm_does_not_end_the_quorum_unannounced() {
         }
         advise(&facts)
     };
-    let (up, down, warning) = (PeerState::Quorum, PeerState::Stopped, "end the quorum");
+    let (up, down, warning) = (PeerState::Quorum, PeerState::Stopped, "loss of quorum");
     assert!(!advice(&[up, up]).text.contains(warning));
     assert!(advice(&[up, down]).text.contains(warning));
     assert!(advice(&[up]).next[2].ends_with("--newest --without node2"));
@@ -230,7 +233,7 @@ fn an_empty_etcd_without_any_backup_is_not_called_right() {
         backup: None,
         ..facts()
     });
-    assert!(empty.text.contains("has no data") && !empty.text.contains("Nothing has to be"));
+    assert!(empty.text.contains("is empty") && !empty.text.contains("No restore is needed"));
 }
 
 #[test]
@@ -255,10 +258,10 @@ fn a_member_that_had_started_empty_is_not_taken_for_the_data_of_the_cluster() {
         ..facts()
     };
     let text = advise(&stood_down(3)).text;
-    assert!(text.contains("at most revision 3,"), "{text}");
-    assert!(text.contains("has revision 100"), "{text}");
+    assert!(text.contains("at revision 3 at most"), "{text}");
+    assert!(text.contains("is at revision 100"), "{text}");
     let text = advise(&stood_down(100)).text;
-    assert!(!text.contains("at most revision"), "{text}");
+    assert!(!text.contains("at most"), "{text}");
 }
 
 #[test]
@@ -291,7 +294,10 @@ fn what_was_begun_goes_on_first() {
     let command = |flag| format!("etcd-lifeboat cluster-restore {flag}");
     assert_eq!(advice.next, [go_on, stand_down].map(command));
     // It has died since.
-    assert!(advice.text.contains("does not answer now"), "{advice:?}");
+    assert!(
+        advice.text.contains("is no longer responding"),
+        "{advice:?}"
+    );
     let mut undone = unfinished(Operation::StandDown, Step::Done, WayBack::OldMember);
     if let Some(unfinished) = &mut undone.unfinished {
         unfinished.is_undone = true;
@@ -316,7 +322,7 @@ fn what_was_begun_goes_on_first() {
     let advice = advise(&stood_down);
     let next = advice.next.concat();
     assert!(
-        next.contains("etcd-lifeboat list") && next.contains("NAME-OF-THE-BACKUP"),
+        next.contains("etcd-lifeboat list") && next.contains("BACKUP-NAME"),
         "{advice:?}"
     );
     assert!(!next.contains("2026-11-22_031500") && !next.contains("--newest"));

@@ -80,7 +80,9 @@ fn a_segment_with_the_name_of_another_one_is_refused() {
         .err()
         .unwrap();
     assert!(
-        error.to_string().contains("the name of another segment"),
+        error
+            .to_string()
+            .contains("the file name does not match the contents"),
         "{error}"
     );
 }

@@ -243,23 +243,23 @@ mod tests {
     #[test]
     fn whatever_one_version_of_etcd_refuses_is_refused() {
         for (bytes, problem) in [
-            (&b"\x80"[..], "without its field number"),
-            (b"\x00\x00", "that is not valid"),
-            (b"\x80\x80\x80\x80\x10\x01", "that is not valid"),
-            (b"\x10", "a truncated number"),
+            (&b"\x80"[..], "missing field number"),
+            (b"\x00\x00", "invalid field number"),
+            (b"\x80\x80\x80\x80\x10\x01", "invalid field number"),
+            (b"\x10", "truncated varint"),
             (
                 b"\x10\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02",
-                "a truncated number",
+                "truncated varint",
             ),
-            (b"\x0a", "a truncated length"),
-            (b"\x0a\x05abc", "longer than"),
-            (b"\x08\x01", "the wrong type"),
-            (b"\x12\x00", "the wrong type"),
-            (b"\x11\0\0\0\0\0\0\0\0", "a type that is not allowed"),
-            (b"\x23\x24", "a type that is not allowed"),
-            (b"\x24", "a type that is not allowed"),
-            (b"\x1a\x01\x08", "a truncated number"),
-            (b"\x29\0\0", "longer than"),
+            (b"\x0a", "truncated field length"),
+            (b"\x0a\x05abc", "extends past the end"),
+            (b"\x08\x01", "wrong wire type"),
+            (b"\x12\x00", "wrong wire type"),
+            (b"\x11\0\0\0\0\0\0\0\0", "unsupported wire type"),
+            (b"\x23\x24", "unsupported wire type"),
+            (b"\x24", "unsupported wire type"),
+            (b"\x1a\x01\x08", "truncated varint"),
+            (b"\x29\0\0", "extends past the end"),
         ] {
             let error = read_numbers(bytes).unwrap_err();
             assert!(error.contains(problem), "{bytes:x?}: {error}");

@@ -282,7 +282,7 @@ fn a_tree_deeper_than_any_is_told() {
         ..Options::default()
     };
     let told = structure_errors(&write(&Tree::from([(b"top".to_vec(), tree)]), &options));
-    assert!(told.contains("deeper than 64 pages"), "{told}");
+    assert!(told.contains("more than 64 levels deep"), "{told}");
 }
 
 #[test]
@@ -294,20 +294,20 @@ fn inline_buckets_that_lie_are_told() {
     // Behind page header, one element and the name "meta" comes the bucket's header, then its page.
     let inline = page + 16 + 16 + 4 + 16;
     for (at, bytes, told) in [
-        (inline, &[9u8][..], "the page of an inline bucket has id 9"),
-        (inline + 8, &[1], "a branch page"),
+        (inline, &[9u8][..], "inline bucket page has ID 9"),
+        (inline + 8, &[1], "type branch"),
         (inline + 10, &[200], "200 elements"),
-        (inline + 12, &[1], "1 overflow pages"),
-        (inline + 16, &[1], "a bucket inside an inline bucket"),
-        (inline + 24, &[0], "its key is empty"),
-        (inline + 28, &[255], "after the page's end"),
+        (inline + 12, &[1], "and overflow 1,"),
         (
-            inline - 16,
-            &[3],
-            "a bucket with its own page has a header of",
+            inline + 16,
+            &[1],
+            "bucket is nested inside an inline bucket",
         ),
-        (page + 28, &[10], "the bucket header has 10 bytes"),
-        (page + 28, &[20], "the inline bucket has 4 bytes"),
+        (inline + 24, &[0], "key is empty"),
+        (inline + 28, &[255], "past the end of the page"),
+        (inline - 16, &[3], "header of a non-inline bucket is"),
+        (page + 28, &[10], "bucket header is 10 bytes"),
+        (page + 28, &[20], "inline bucket is 4 bytes"),
     ] {
         let mut file = whole.clone();
         put(&mut file, at, bytes);
@@ -329,11 +329,11 @@ fn free_lists_that_lie_are_told() {
     // Pages 0, 1 metas, 2 the list, 3 the tree, from 4 on unused.
     assert_eq!(structure_errors(&list(vec![4, 5], 2)), "");
     for (ids, unused, told) in [
-        (vec![5, 4], 2, "expected ascending order"),
-        (vec![4, 4], 1, "contains this page twice"),
-        (vec![4], 2, "page 5, offset 20480: no tree uses this page"),
-        (vec![3, 4], 1, "but a tree uses it"),
-        (vec![2, 4], 1, "the free list itself is stored on it"),
+        (vec![5, 4], 2, "free list is not sorted"),
+        (vec![4, 4], 1, "appears twice in the free list"),
+        (vec![4], 2, "page 5, offset 20480: page is unreachable"),
+        (vec![3, 4], 1, "in use but is also listed as free"),
+        (vec![2, 4], 1, "page stores the free list"),
         (vec![4, 99], 1, "below the high-water mark"),
     ] {
         let found = structure_errors(&list(ids, unused));
@@ -341,10 +341,10 @@ fn free_lists_that_lie_are_told() {
     }
     let whole = list(vec![4, 5], 2);
     for (at, bytes, told) in [
-        (2 * 4096 + 10, &[0xff, 0x7f][..], "it has space for only"),
-        (2 * 4096 + 10, &[0xff, 0xff], "it has space for only"),
+        (2 * 4096 + 10, &[0xff, 0x7f][..], "only has room for"),
+        (2 * 4096 + 10, &[0xff, 0xff], "only has room for"),
         (2 * 4096 + 8, &[2], "expected a free list page"),
-        (2 * 4096 + 12, &[200], "beyond the high-water mark"),
+        (2 * 4096 + 12, &[200], "past the high-water mark"),
     ] {
         let mut file = whole.clone();
         if bytes == [0xff, 0xff] {
@@ -404,7 +404,7 @@ fn a_meta_that_promises_more_pages_than_can_be_checked_is_refused_at_once() {
         .unwrap()
         .to_string();
     assert!(
-        told.contains("more than the 67108864 that can be checked"),
+        told.contains("too large to check") && told.contains("limit 67108864"),
         "{told}"
     );
 }

@@ -142,8 +142,7 @@ fn a_change_of_a_key_whose_value_before_is_missing_is_an_error_even_if_that_was_
         store.records.remove(&revision(3, 0)).unwrap();
         missing(&store.database())
     };
-    let told =
-        "revision 5 changes a key that exists, but the record of this key before that is missing";
+    let told = "revision 5 modifies an existing key whose previous record is missing";
     let found = changed(&|store| store.put(b"b", b"2"));
     assert!(found.contains(told), "{found}");
     let found = changed(&|store| store.delete(b"b"));
@@ -194,6 +193,6 @@ fn a_page_that_begins_with_another_key_than_its_parent_says_is_damage() {
     first[16] = 1;
     file[at..at + first.len()].copy_from_slice(&first);
     let found = errors(&checked(&file).structure).join("\n");
-    let told = "element 0: its key is greater than its key in the parent page";
+    let told = "element 0: key is greater than the corresponding key in the parent page";
     assert!(found.contains(told), "{found}");
 }

@@ -210,9 +210,9 @@ fn a_free_list_with_a_page_twice_and_a_page_nobody_has_is_told_as_bbolt_tells_it
     assert_eq!(
         structure,
         [
-            "page 3, offset 12288: the free list contains this page twice",
-            "page 3, offset 12288: the free list contains this page, but a tree uses it",
-            "page 4, offset 16384: no tree uses this page, and the free list does not contain it",
+            "page 3, offset 12288: page appears twice in the free list",
+            "page 3, offset 12288: page is in use but is also listed as free",
+            "page 4, offset 16384: page is unreachable but is not listed as free",
         ]
     );
 }
@@ -257,39 +257,36 @@ fn records_that_do_not_follow_from_one_another_are_told() {
         ),
         (vec![deletion(3), put(4, 4, 1)], None),
         (vec![put(5, 2, 4), put(6, 2, 5)], None),
-        (vec![put(2, 2, 1), put(3, 2, 3)], Some("its version is 3")),
+        (vec![put(2, 2, 1), put(3, 2, 3)], Some("version is 3")),
         (
             vec![put(4, 2, 2), put(5, 3, 3)],
-            Some("its create_revision is 3"),
+            Some("create_revision is 3"),
         ),
         (
             vec![put(2, 2, 1), deletion(3), put(4, 2, 2)],
-            Some("revision 3 had deleted"),
+            Some("the key was deleted at revision 3"),
         ),
         (
             vec![put(2, 2, 1), deletion(3), deletion(4)],
             Some("deletes a key"),
         ),
-        (
-            vec![other_mod(2)],
-            Some("its mod_revision is 99, expected 2"),
-        ),
+        (vec![other_mod(2)], Some("mod_revision is 99, expected 2")),
         (
             vec![put(3, 4, 1)],
-            Some("its create_revision is 4, expected 1 to 3"),
+            Some("create_revision is 4, expected 1 to 3"),
         ),
-        (vec![put(3, 3, 0)], Some("its version is 0")),
+        (vec![put(3, 3, 0)], Some("version is 0")),
         (
             vec![put(3, 3, 2)],
-            Some("its version is 2, but it was created"),
+            Some("version 2 is inconsistent with create_revision"),
         ),
         (
             vec![(b"short".to_vec(), vec![])],
-            Some("a revision of 5 bytes"),
+            Some("revision is 5 bytes"),
         ),
         (
             vec![(revision(2, 0), vec![0xff])],
-            Some("a field without its field number"),
+            Some("missing field number"),
         ),
     ] {
         let mut tree = Store::default().database();
@@ -325,7 +322,7 @@ fn a_key_attached_to_a_lease_that_does_not_exist_is_a_warning() {
     assert_eq!(
         warnings,
         [
-            "bucket \"lease\": 1 live keys are attached to leases that do not exist, such as lease 1234; these keys never expire"
+            "bucket \"lease\": keys attached to a nonexistent lease will never expire (found 1, for example on lease 1234)"
         ]
     );
 }
@@ -355,15 +352,13 @@ fn what_etcd_needs_and_is_not_there_is_told() {
     );
     assert!(
         checked_tree(&|tree| set(tree, "members", "ab", r#"{"id":172}"#))
-            .contains("member ab: its own id is ac")
+            .contains("member ab: the entry has a different ID (ac)")
     );
-    assert!(
-        checked_tree(&|tree| set(tree, "members", "ab", "{")).contains("not the expected JSON")
-    );
+    assert!(checked_tree(&|tree| set(tree, "members", "ab", "{")).contains("invalid JSON"));
     assert!(
         checked_tree(&|tree| {
             tree.insert(b"loose".to_vec(), Node::Value(b"value".to_vec()));
         })
-        .contains("a value where only buckets are allowed")
+        .contains("expected a bucket, found a value")
     );
 }

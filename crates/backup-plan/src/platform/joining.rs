@@ -241,7 +241,7 @@ mod tests {
         assert!(
             manifest_that_joins(&other, all)
                 .unwrap_err()
-                .contains("no line")
+                .contains("has no `- --initial-cluster=…` line")
         );
     }
 
@@ -316,7 +316,7 @@ mod tests {
         // Nothing that only looks like it.
         let one_line = "[Service]\nExecStart=/usr/bin/etcd --initial-cluster m1=https://10.0.0.1:2380 --name m1\n";
         let error = changed(&[(UNIT, one_line)]).unwrap_err().to_string();
-        assert!(error.contains("in a form that can be changed"), "{error}");
+        assert!(error.contains("in a form that can be edited"), "{error}");
         let error =
             service_that_joins(&Files(BTreeMap::new()), "m1=x\nETCD_DATA_DIR=/").unwrap_err();
         assert!(error.to_string().contains("etcd.service"));

@@ -213,7 +213,7 @@ fn kops_and_its_second_etcd_are_found_by_the_flags_of_the_api_server() {
             "/etc/kubernetes/manifests/kube-apiserver.manifest",
             &manifest.replace("etcd-servers=", "x=")
         )])
-        .contains("the option --etcd-servers of kube-apiserver is missing")
+        .contains("kube-apiserver's --etcd-servers flag is not set")
     );
 }
 
@@ -272,9 +272,12 @@ fn a_node_without_etcd_says_what_it_has_instead() {
         format!("this node has no etcd to back up: k3s stores its data in SQLite ({k3s})")
     );
     let other = error_of(&[("/var/lib/rancher/k3s/server/db/snapshots/x", "")]);
-    assert!(other.contains("stores its data elsewhere"), "{other}");
+    assert!(other.contains("uses a different datastore"), "{other}");
     let microshift = error_of(&[("/etc/microshift/config.yaml.default", "")]);
-    assert!(microshift.contains("was never started"), "{microshift}");
+    assert!(
+        microshift.contains("has never been started"),
+        "{microshift}"
+    );
 }
 
 #[test]
@@ -283,9 +286,13 @@ fn a_manifest_that_is_none_is_told() {
     let openshift = "/etc/kubernetes/manifests/etcd-pod.yaml";
     let rke2 = "/var/lib/rancher/rke2/server/db/etcd/config";
     for (path, text, expected) in [
-        (kubeadm, "", "not the expected YAML"),
-        (kubeadm, "{", "not the expected YAML"),
-        (kubeadm, "spec: {containers: 7}", "not the expected YAML"),
+        (kubeadm, "", "invalid or unexpected YAML"),
+        (kubeadm, "{", "invalid or unexpected YAML"),
+        (
+            kubeadm,
+            "spec: {containers: 7}",
+            "invalid or unexpected YAML",
+        ),
         (
             kubeadm,
             "spec: {containers: [{name: other}]}",
@@ -304,14 +311,14 @@ fn a_manifest_that_is_none_is_told() {
         (
             openshift,
             r#"{"spec":{"containers":[{"name":"etcd","command":["sh","-c","etcd --listen-client-urls=https://0.0.0.0:2379"]}]}}"#,
-            "the container etcd has no variable ETCDCTL_CACERT",
+            "the etcd container does not set the environment variable ETCDCTL_CACERT",
         ),
-        (rke2, "7", "not the expected YAML"),
-        (rke2, "data-dir: /x\n", "listen-client-urls is missing"),
+        (rke2, "7", "invalid or unexpected YAML"),
+        (rke2, "data-dir: /x\n", "listen-client-urls is not set"),
         (
             rke2,
             "listen-client-urls: https://127.0.0.1:2379\n",
-            "--trusted-ca-file of etcd is missing",
+            "etcd's --trusted-ca-file flag is not set",
         ),
     ] {
         let error = error_of(&[(path, text)]);
@@ -328,8 +335,7 @@ fn a_manifest_that_is_none_is_told() {
         ),
     ]);
     assert!(
-        config.starts_with("/etc/rancher/k3s/config.yaml: line")
-            && config.contains("not the expected YAML"),
+        config.starts_with("/etc/rancher/k3s/config.yaml: invalid or unexpected YAML at line"),
         "{config}"
     );
 }
@@ -463,7 +469,7 @@ fn a_service_without_an_authority_is_checked_by_its_own_certificate_and_that_is_
         let unit = ("/etc/systemd/system/etcd.service", unit.as_str());
         let found = find(&Tree::of(&[unit, (own, "")])).unwrap();
         assert_eq!(found.cacert.as_deref(), Some(own));
-        let said = format!("only the certificate in {own} is accepted");
+        let said = format!("only the certificate in {own} is trusted");
         assert!(
             found.missing.iter().any(|one| one.contains(&said)),
             "{:?}",

@@ -312,15 +312,16 @@ mod tests {
         let mut all = candidates(&[("a1", "c", 100), ("a2", "c", 200)]);
         assert_eq!(of(&all), "the latest backup is a2, at revision 200");
         all[1].verified = false;
-        assert!(of(&all).contains("is a1, at revision 100. a2 was made last, but is not proven"));
+        assert!(of(&all).contains("is a1, at revision 100. a2 is more recent but is not verified"));
         let emptied = candidates(&[("a1", "c", 1000), ("b2", "c", 5)]);
         assert!(
-            of(&emptied).contains("b2 was made last, but is at revision 5: its etcd began again")
+            of(&emptied)
+                .contains("b2 is more recent but is at revision 5, so either etcd was reset")
         );
         let mut behind = candidates(&[("a1", "c", 1000), ("a2", "c", 990)]);
         behind[1].member_id = "2".into();
         set_lives(&mut behind, &|_, _| Past::Same);
-        assert!(of(&behind).contains("a2 was made last, but has less, up to revision 990"));
+        assert!(of(&behind).contains("a2 is more recent but only reaches revision 990"));
     }
 
     #[test]

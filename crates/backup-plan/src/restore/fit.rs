@@ -265,7 +265,7 @@ mod tests {
         };
         let found = compare(&with_uid("a", 100), &with_uid("b", 90));
         assert!(
-            found.refusals.concat().contains("uid b in the backup"),
+            found.refusals.concat().contains("UID b in the backup"),
             "{found:?}"
         );
         let began_again = compare(&with_uid("a", 10), &with_uid("b", 90));
@@ -292,7 +292,7 @@ mod tests {
             "{warning}"
         );
         let warning = quota_to_set(8 << 20, true).unwrap();
-        assert!(warning.contains("alarm NOSPACE"), "{warning}");
+        assert!(warning.contains("NOSPACE alarm"), "{warning}");
         let full = above_quota(95 << 20, Some("104857600"));
         assert!(matches!(full, Quota::NearlyFull(_)), "{full:?}");
     }
@@ -337,19 +337,19 @@ mod tests {
         };
         refused(
             &|backup| backup.ca = Sign::Is(b"other".to_vec()),
-            "of the cluster differs",
+            "cluster CA certificate differs",
         );
         refused(
             &|backup| backup.etcd_ca = Sign::Is(b"other".to_vec()),
-            "another cluster",
+            "a different cluster",
         );
         refused(
             &|backup| backup.api_server_tag = Some("v1.36.9".into()),
-            "is 1.37, but that of the backup was 1.36",
+            "is version 1.37, but the backup was taken with 1.36",
         );
         refused(
             &|backup| backup.encryption = encrypted(&["new"]),
-            "\"new\" of aescbc for secrets",
+            "aescbc encryption key \"new\" for secrets",
         );
         let node = ClusterSigns {
             encryption: encrypted(&["new"]),
@@ -364,7 +364,12 @@ mod tests {
         };
         let found = compare(&node, &backup);
         assert!(found.refusals.is_empty(), "{found:?}");
-        for text in ["\"old\"", "sa.pub", "is unknown", "the cluster: whether"] {
+        for text in [
+            "\"old\"",
+            "sa.pub",
+            "cannot determine the API server version",
+            "does not include the cluster CA certificate",
+        ] {
             assert!(found.warnings.concat().contains(text), "{text}: {found:?}");
         }
         let new_machine = ClusterSigns {

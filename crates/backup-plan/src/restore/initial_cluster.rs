@@ -175,13 +175,13 @@ mod tests {
             ("http://::1:2380", "host:port"),
             ("http://[::1:2380", "host:port"),
             ("http://a:b", "host:port"),
-            ("http://a:2380/", "has a path"),
+            ("http://a:2380/", "must not contain a path"),
             ("http://[zz]:2380", "host:port"),
             ("http://a:+2380", "host:port"),
-            ("unix://a<b:1", "a character"),
-            ("http://a:2380?x", "has a path"),
-            ("ftp://a:2380", "does not begin with http"),
-            ("http://a\u{7}:2380", "a character"),
+            ("unix://a<b:1", "an invalid character"),
+            ("http://a:2380?x", "must not contain a path"),
+            ("ftp://a:2380", "must use the http"),
+            ("http://a\u{7}:2380", "an invalid character"),
             ("unix://", "no address"),
         ] {
             let error = read(list).unwrap_err().to_string();
@@ -204,14 +204,14 @@ mod tests {
             Ok(())
         );
         let error = cluster.check("m3", &urls("http://b:1"), &same).unwrap_err();
-        assert!(error.to_string().contains("but m1, m2"), "{error}");
-        let error = cluster.check("m2", &urls("http://c:1"), &same).unwrap_err();
         assert!(
-            error.to_string().contains("both must be the same"),
+            error.to_string().contains("--initial-cluster (m1, m2)"),
             "{error}"
         );
+        let error = cluster.check("m2", &urls("http://c:1"), &same).unwrap_err();
+        assert!(error.to_string().contains("the two must match"), "{error}");
         for (text, problem) in [
-            ("", "names no member"),
+            ("", "--initial-cluster is empty"),
             ("m1", "has no URL"),
             ("m1=http://a:1,m2=http://a:1", "twice"),
         ] {

@@ -515,18 +515,18 @@ mod tests {
         let json = serde_json::to_string(&good).unwrap();
         assert_eq!(Journal::from_json(json.as_bytes()).unwrap(), good);
         for (from, to, problem) in [
-            ("\"version\":1", "\"version\":2", "version is 2"),
-            ("0123456789abcdef", "../../x", "id is"),
-            ("\"place\"", "\"promote\"", "next is"),
+            ("\"version\":1", "\"version\":2", "version 1, found 2"),
+            ("0123456789abcdef", "../../x", "for id"),
+            ("\"place\"", "\"promote\"", "for next"),
             (
                 "\"stopped\":[]",
                 "\"stopped\":[{\"component\":\"etcd\",\"unit\":\"--now\",\"command\":[]}]",
-                "unit is",
+                "for unit",
             ),
             (
                 "\"stopped\":[]",
                 "\"stopped\":[{\"component\":\"etcd\",\"file\":\"../x\",\"command\":[]}]",
-                "file is",
+                "for file",
             ),
             ("{", "[", "expected"),
         ] {

@@ -229,7 +229,7 @@ mod tests {
         let loss = data_loss(&all[2], &all, None);
         assert!(loss.contains("at least revision 20;") && loss.ends_with("up to revision 9000"));
         assert!(data_loss(&all[2], &all[1..], Some(25)).ends_with("at least revision 25"));
-        assert!(data_loss(&all[2], &all[2..], Some(10)).ends_with("unknown"));
+        assert!(data_loss(&all[2], &all[2..], Some(10)).ends_with("if any"));
         let wal = RecoveryOption {
             unreplayed_to: Some(17),
             ..database(10, Verdict::Rejected(String::new()))

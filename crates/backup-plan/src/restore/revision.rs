@@ -180,7 +180,7 @@ mod tests {
         let restored = evidence(7_000_000_000, Some("2026-11-21T23:59:00Z"));
         let found = decide(&[evidence(6, None), restored.clone()]);
         assert_eq!(found.revision, 7_000_000_000 + MARGIN);
-        assert!(found.reason.contains("of backup x"), "{}", found.reason);
+        assert!(found.reason.contains("from backup x"), "{}", found.reason);
         // The newest is ten days old: the cluster may have made 10,000 revisions a second since.
         let old = evidence(100, Some("2026-11-12T00:00:00Z"));
         assert_eq!(decide(&[old]).revision, 100 + 10 * 24 * 3600 * 10_000);

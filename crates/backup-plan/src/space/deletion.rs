@@ -188,25 +188,25 @@ mod tests {
     #[test]
     fn what_holds_the_cluster_or_its_data_stays() {
         for (kind, told) in [
-            ("pods", "while it is full"),
-            ("namespaces", "while it is full"),
-            ("PersistentVolumeClaims", "while it is full"),
-            ("persistentvolumes", "never"),
-            ("nodes", "never"),
-            ("leases.coordination.k8s.io", "never"),
+            ("pods", "while etcd is full"),
+            ("namespaces", "while etcd is full"),
+            ("PersistentVolumeClaims", "while etcd is full"),
+            ("persistentvolumes", "would destroy"),
+            ("nodes", "would destroy"),
+            ("leases.coordination.k8s.io", "would destroy"),
             (
                 "apiextensions.k8s.io/customresourcedefinitions",
-                "never deletes",
+                "would destroy",
             ),
-            ("secrets", "does not know"),
-            ("configmaps", "does not know"),
-            ("clusters.postgresql.cnpg.io", "does not know"),
+            ("secrets", "not known to be safe"),
+            ("configmaps", "not known to be safe"),
+            ("clusters.postgresql.cnpg.io", "not known to be safe"),
             (
                 "clustercompliancereports.aquasecurity.github.io",
-                "not know",
+                "not known to be safe",
             ),
-            ("", "does not know"),
-            ("../events", "does not know"),
+            ("", "not known to be safe"),
+            ("../events", "not known to be safe"),
         ] {
             let problem = deletion(kind).unwrap_err().to_string();
             assert!(problem.contains(told), "{kind}: {problem}");

@@ -98,22 +98,22 @@ mod tests {
                 forecast: None,
             };
             let text = fullness(2 << 20, Some(&space));
-            let end = ". A defragmentation would leave 1.00 MiB";
+            let end = ". After defragmentation, it would be 1.00 MiB";
             text.strip_suffix(end).unwrap().to_string()
         };
         assert_eq!(
             text(Some(8 << 20), 0),
-            "The database has 2.00 MiB of its quota of 8.00 MiB"
+            "The database size is 2.00 MiB (quota: 8.00 MiB)"
         );
         assert_eq!(
             text(Some(8 << 20), 1),
-            "The database has 2.00 MiB of its quota of at most 8.00 MiB"
+            "The database size is 2.00 MiB (quota: at most 8.00 MiB)"
         );
         assert_eq!(
             text(Some(u64::MAX), 0),
-            "The database has 2.00 MiB, and has no quota"
+            "The database size is 2.00 MiB (no quota)"
         );
-        let unknown = "The database has 2.00 MiB. Its quota is unknown";
+        let unknown = "The database size is 2.00 MiB (quota unknown)";
         for (quota, members) in [(None, 1), (None, 0), (Some(u64::MAX), 1)] {
             assert_eq!(text(quota, members), unknown);
         }

@@ -231,7 +231,7 @@ fn whatever_makes_it_dangerous_is_refused() {
                     absence: Absence::Down,
                 };
             },
-            "m3 does not answer: refused. Start it, or remove it",
+            "m3 is not responding: refused. Start it or remove it",
         ),
         (
             |facts| {
@@ -253,11 +253,11 @@ fn whatever_makes_it_dangerous_is_refused() {
         ),
         (
             |facts| serving(facts, 1).is_behind = true,
-            "m2 does not have all changes",
+            "m2 is lagging behind",
         ),
         (
             |facts| serving(facts, 1).is_learner = true,
-            "m2 has no vote",
+            "m2 is still a learner",
         ),
         (
             |facts| serving(facts, 1).is_defragmenting = true,
@@ -337,14 +337,14 @@ fn without_a_person_nothing_is_defragmented_for_little_or_beside_a_problem() {
     let refused: [Case; 10] = [
         (|facts| facts.defragments_itself = true, "OpenShift"),
         (|facts| facts.revision = None, "quorum"),
-        (|facts| serving(facts, 2).is_behind = true, "all changes"),
+        (|facts| serving(facts, 2).is_behind = true, "lagging behind"),
         (
             |facts| serving(facts, 2).is_defragmenting = true,
-            "wait for its end",
+            "wait for that to finish",
         ),
         (
             |facts| serving(facts, 0).free_disk_bytes = Some(399 * MB),
-            "Free some space",
+            "Free up space",
         ),
         (
             |facts| serving(facts, 0).in_use_bytes = 500 * MB,
@@ -352,12 +352,12 @@ fn without_a_person_nothing_is_defragmented_for_little_or_beside_a_problem() {
         ),
         (
             |facts| serving(facts, 0).version = "3.6.4".into(),
-            "Update etcd",
+            "Upgrade etcd",
         ),
         (|facts| serving(facts, 0).is_unmonitored = true, "3.6.5"),
         (
             |facts| away(facts, 2, Absence::LoopbackOnly),
-            "one node after another",
+            "on each node, one at a time",
         ),
         (
             |facts| {

@@ -467,20 +467,20 @@ mod tests {
         for (bytes, problem) in [
             (
                 b"\xfd7zXZ\0....".to_vec(),
-                "is compressed with xz: unpack it first",
+                "is compressed with xz; decompress it first",
             ),
             (
                 b"PK\x03\x04\x14\0\x01\0\x08\0....".to_vec(),
-                "cannot be unpacked",
+                "cannot be extracted",
             ),
-            (encrypted, "is encrypted: unpack it, with `unzip`"),
-            (b"<?xml version=".to_vec(), "the error message of a server"),
-            (as_text.into_bytes(), "took it for text"),
-            (lines, "the terminal of `kubectl exec -t`"),
-            (tar(&[&plain, &database(8)]), "several snapshots in it"),
-            (gzip(b"nothing"), "no snapshot of etcd in it"),
-            (gzip(&plain)[..5000].to_vec(), "cannot be unpacked"),
-            (zstd(&plain)[..50].to_vec(), "cannot be unpacked"),
+            (encrypted, "is encrypted; extract it first with `unzip`"),
+            (b"<?xml version=".to_vec(), "a server error message"),
+            (as_text.into_bytes(), "corrupted by a text conversion"),
+            (lines, "for example by `kubectl exec -t`"),
+            (tar(&[&plain, &database(8)]), "more than one snapshot"),
+            (gzip(b"nothing"), "does not contain an etcd snapshot"),
+            (gzip(&plain)[..5000].to_vec(), "cannot be extracted"),
+            (zstd(&plain)[..50].to_vec(), "cannot be extracted"),
         ] {
             let error = open(&bytes).unwrap_err();
             assert!(error.contains(problem), "{error}");
@@ -498,7 +498,7 @@ mod tests {
             };
             let error = search.read(&mut &*packed, MAX_LAYERS).unwrap_err();
             assert!(
-                error.to_string().contains("larger than the free space"),
+                error.to_string().contains("not enough free space"),
                 "{error}"
             );
         }

@@ -242,7 +242,11 @@ mod tests {
                 .unwrap_err()
                 .contains("https://127.0.0.1:2379")
         );
-        assert!(url("a:1,b:1", false).unwrap_err().contains("expected one"));
+        assert!(
+            url("a:1,b:1", false)
+                .unwrap_err()
+                .contains("expected a single endpoint")
+        );
         assert!(
             url("unix://x", false)
                 .unwrap_err()

@@ -129,7 +129,7 @@ mod tests {
         refused(&good, "10.0.0.1", NOW, "not valid for 10.0.0.1");
         // In the year 4100, and in 1970.
         refused(&good, "127.0.0.1", 67_200_000_000, "has expired");
-        refused(&good, "127.0.0.1", 0, "not valid yet");
+        refused(&good, "127.0.0.1", 0, "not yet valid");
         assert!(has_expired(&good.file, 67_200_000_000) && !has_expired(&good.file, NOW));
         let missing = OwnCertificate {
             file: "/no/such/file".into(),

@@ -314,7 +314,7 @@ mod tests {
         assert_eq!(archived.lacks.len(), 1, "{archived:?}");
         assert!(
             archived.lacks[0]
-                .contains("snapshot.db: the file has 8388609 bytes, expected at most 8388608")
+                .contains("snapshot.db: the file is too large: 8388609 bytes (limit 8388608)")
         );
     }
 
@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(names_in(&bytes).len(), 4);
         assert_eq!(archived.lacks.len(), 1);
         assert!(
-            archived.lacks[0].contains("f3: not enough space; this file and all files after it")
+            archived.lacks[0].contains("f3: not enough space; this file and all remaining files")
         );
     }
 }

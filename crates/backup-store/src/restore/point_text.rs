@@ -81,7 +81,7 @@ mod tests {
         let berlin = TimeZone::get("Europe/Berlin").unwrap();
         assert_eq!(
             in_both_zones(at, &berlin),
-            "2026-12-20 21:30:00 UTC, which is 2026-12-20 22:30:00 CET"
+            "2026-12-20 21:30:00 UTC (2026-12-20 22:30:00 CET)"
         );
         assert_eq!(in_both_zones(at, &TimeZone::UTC), "2026-12-20 21:30:00 UTC");
     }

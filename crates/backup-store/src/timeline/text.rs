@@ -60,12 +60,12 @@ mod tests {
         };
         assert_eq!(
             life.to_string(),
-            "cluster of 3 May 2026, 21,874 keys, ended 12 June 2026 14:05 UTC"
+            "cluster created 3 May 2026, 21,874 keys, ended 12 June 2026 14:05 UTC"
         );
         (life.created_at, life.keys, life.is_running) = (None, Some(1_000_000), true);
         assert_eq!(
             life.to_string(),
-            "cluster known since 1 June 2026, 1,000,000 keys, running"
+            "cluster first seen 1 June 2026, 1,000,000 keys, running"
         );
     }
 }

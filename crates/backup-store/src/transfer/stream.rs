@@ -308,7 +308,7 @@ mod tests {
         let needed = whole.len() - 2 * 512;
         let last_padding = 512 - 6;
         for end in (0..needed - last_padding).step_by(61) {
-            refused(&whole[..end], "the received backup is not");
+            refused(&whole[..end], "the received backup is");
         }
     }
 
@@ -345,26 +345,26 @@ mod tests {
         ] {
             let mut all = sent(&files());
             all[1].0 = path.into();
-            refused(&archive(&all), "is not a file of a backup");
+            refused(&archive(&all), "is not a valid backup file");
         }
         let mut twice = sent(&files());
         twice.push(twice[2].clone());
         refused(&archive(&twice), "does not belong");
         let mut without = sent(&files());
         without.pop();
-        refused(&archive(&without), "the data ended before blocks");
+        refused(&archive(&without), "the stream ended before blocks");
         let mut other = sent(&files());
         other[2].1[0] ^= 1;
-        refused(&archive(&other), "SHA-256 is");
+        refused(&archive(&other), "SHA-256 mismatch");
         let first = sent(&files()).split_off(1);
-        refused(&archive(&first), "expected a backup's backup.json");
+        refused(&archive(&first), "expected backup.json as the first file");
         let mut named = sent(&files());
         named[0].0 = "somewhere/backup.json".into();
-        refused(&archive(&named), "expected a backup's backup.json");
+        refused(&archive(&named), "expected backup.json as the first file");
         let mut large = sent(&files());
         large[0].1 = vec![b' '; (MAX_RECORD_BYTES + 1) as usize];
-        refused(&archive(&large), "at most");
-        refused(b"no archive at all", "the received backup is not");
+        refused(&archive(&large), "backup.json is too large");
+        refused(b"no archive at all", "the received backup is");
     }
 
     #[test]
@@ -397,7 +397,7 @@ mod tests {
             panic!("a name of a terabyte was taken");
         };
         assert!(
-            error.to_string().contains("is not a file of a backup"),
+            error.to_string().contains("is not a valid backup file"),
             "{error}"
         );
     }

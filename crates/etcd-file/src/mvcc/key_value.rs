@@ -163,20 +163,20 @@ mod tests {
     #[test]
     fn what_is_cut_or_wrong_is_refused() {
         for (bytes, problem) in [
-            (&b"\x0a\x05foo"[..], "longer than the record"),
-            (b"\x0a", "a truncated length"),
-            (b"\x10", "a truncated number"),
-            (b"\x10\x80", "a truncated number"),
-            (b"\x80", "without its field number"),
-            (b"\x02\x00", "that is not valid"),
-            (b"\x80\x80\x80\x80\x10\x01", "that is not valid"),
-            (b"\x08\x01", "the wrong type"),
-            (b"\x12\x00", "the wrong type"),
-            (b"\x49\0\0", "longer than the record"),
-            (b"\x3b", "unknown type"),
+            (&b"\x0a\x05foo"[..], "past the end of the record"),
+            (b"\x0a", "truncated field length"),
+            (b"\x10", "truncated varint"),
+            (b"\x10\x80", "truncated varint"),
+            (b"\x80", "missing field number"),
+            (b"\x02\x00", "invalid field number"),
+            (b"\x80\x80\x80\x80\x10\x01", "invalid field number"),
+            (b"\x08\x01", "wrong wire type"),
+            (b"\x12\x00", "wrong wire type"),
+            (b"\x49\0\0", "past the end of the record"),
+            (b"\x3b", "unknown wire type"),
             (
                 b"\x10\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02",
-                "a truncated number",
+                "truncated varint",
             ),
         ] {
             let error = decode(bytes).unwrap_err();

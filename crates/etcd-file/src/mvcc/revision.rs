@@ -175,13 +175,13 @@ mod tests {
     #[test]
     fn what_is_no_revision_is_refused_with_its_reason() {
         for (bytes, reason) in [
-            (Vec::new(), "a revision of 0 bytes"),
-            (key(7, 2, b"")[..16].to_vec(), "a revision of 16 bytes"),
-            (key(7, 2, b"tt"), "a revision of 19 bytes"),
-            (key(7, 2, b"x"), "the last byte of a revision is 0x78"),
+            (Vec::new(), "revision is 0 bytes"),
+            (key(7, 2, b"")[..16].to_vec(), "revision is 16 bytes"),
+            (key(7, 2, b"tt"), "revision is 19 bytes"),
+            (key(7, 2, b"x"), "tombstone marker of a revision is 0x78"),
             (key(-7, 2, b""), "revision -7/2 is negative"),
             (key(7, -2, b""), "revision 7/-2 is negative"),
-            ([0; 17].to_vec(), "byte 8 of a revision is 0x00"),
+            ([0; 17].to_vec(), "revision separator (byte 8) is 0x00"),
         ] {
             let error = RecordKey::parse(&bytes).unwrap_err().to_string();
             assert!(error.starts_with(reason), "{error}");

@@ -270,12 +270,13 @@ mod tests {
     fn wrong_data_is_replaced_after_all_control_planes_were_stopped() {
         for count in [1, 3] {
             let cases = cases(Platform::Kubeadm, 34, &nodes(count));
-            let wrong = cases
-                .iter()
-                .find(|case| case.title.contains("data is wrong"));
+            let wrong = cases.iter().find(|case| case.title.contains("data is bad"));
             let steps = &wrong.unwrap().steps;
             assert_eq!(steps[1].commands, [ours::stand_down()]);
-            assert!(steps[1].text.ends_with("on node1:") || steps[1].text == "On node1:");
+            assert!(
+                steps[1].text.ends_with("and then node1. On each node:")
+                    || steps[1].text == "Fence node1:"
+            );
         }
     }
 
@@ -284,7 +285,7 @@ mod tests {
         let kubeadm = commands(Platform::Kubeadm, 3);
         for expected in [
             "cluster-restore --newest --without node2,node3\n",
-            "cluster-restore NAME-OF-THE-BACKUP --without node2,node3\n",
+            "cluster-restore BACKUP-NAME --without node2,node3\n",
             "kubectl delete node node3\n",
         ] {
             assert!(kubeadm.contains(expected), "{expected}: {kubeadm}");

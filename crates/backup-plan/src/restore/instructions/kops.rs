@@ -122,7 +122,7 @@ mod tests {
         );
         let second = commands(1);
         assert!(
-            second[1].ends_with("/etcd/events restore-backup NAME-FROM-ITS-LIST"),
+            second[1].ends_with("/etcd/events restore-backup BACKUP-NAME-FROM-LIST"),
             "{second:?}"
         );
         assert_eq!(commands(5), ["kops rolling-update cluster --force --yes"]);

@@ -200,7 +200,7 @@ mod tests {
                 "mv /var/lib/rancher/rke2/server/db /var/lib/rancher/rke2/server/db.$(date +%s) && systemctl start rke2-server",
             ]
         );
-        assert!(steps[0].text.contains("ends every pod"));
+        assert!(steps[0].text.contains("along with every other pod"));
         // The script looks for the pods in the data directory.
         server.data_dir = "/data/rke2".into();
         let steps = restore(&server, Source::Disk, "node1", "the others");
@@ -233,11 +233,11 @@ mod tests {
         assert!(
             steps[1]
                 .text
-                .contains("take `server` out of /etc/rancher/k3s/config.yaml"),
+                .contains("remove `server` from /etc/rancher/k3s/config.yaml"),
             "{}",
             steps[1].text
         );
-        assert!(steps[2].text.contains("Put `server` back"));
-        assert!(steps[3].commands[1].contains("https://ADDRESS-OF-THE-RESTORED-SERVER:6443"));
+        assert!(steps[2].text.contains("Add `server` back"));
+        assert!(steps[3].commands[1].contains("https://RESTORED-SERVER-ADDRESS:6443"));
     }
 }
