@@ -74,7 +74,7 @@ fn turning_the_gate_off_ends_the_servers_keeps_the_backups_and_is_reported() {
     assert_eq!(status.status.code(), Some(1));
     assert_eq!(
         told(&status)
-            .matches("is off, so no backup servers run")
+            .matches("is disabled, so no backup servers are running")
             .count(),
         1,
         "{}",
@@ -164,7 +164,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
     });
     let (holds, _, message) = wait_until("the decision", || volumes_condition(&cluster));
     assert!(
-        !holds && message.contains("disks of the nodes"),
+        !holds && message.contains("only on the nodes' local disks"),
         "{message}"
     );
 
@@ -187,9 +187,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
     );
     let message = wait_until("that it does not exist", || {
         let (_, _, message) = volumes_condition(&cluster)?;
-        message
-            .contains("\"local\" does not exist")
-            .then_some(message)
+        message.contains("\"local\" not found").then_some(message)
     });
     assert!(message.contains("kubectl get storageclasses"), "{message}");
     local_volumes(&cluster, "local");
@@ -202,7 +200,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
     });
     wait_until("that the volumes are well", || {
         let (holds, _, message) = volumes_condition(&cluster)?;
-        (!holds && message == "3 nodes have a volume for their backups").then_some(())
+        (!holds && message == "3 nodes have a backup volume").then_some(())
     });
     // A volume that exists keeps its size. Whoever wants another one is told how.
     annotate(&cluster, &["lifeboat.etcd.io/volume-size=2Gi"]);
@@ -268,9 +266,17 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
     };
     let running = export(&nodes[0].name);
     assert!(running.status.success(), "{}", told(&running));
-    assert!(told(&running).contains("proven here"), "{}", told(&running));
+    assert!(
+        told(&running).contains("verified locally"),
+        "{}",
+        told(&running)
+    );
     let none = export("no-such-node");
-    assert!(told(&none).contains("has no volume"), "{}", told(&none));
+    assert!(
+        told(&none).contains("has no backup volume"),
+        "{}",
+        told(&none)
+    );
 
     // Back to the disks alone: nothing is moved and nothing is lost.
     let before = on_volume(&nodes[0].root);
@@ -346,7 +352,7 @@ spec:
             .then_some(output)
     });
     assert_eq!(refused.status.code(), Some(1));
-    assert!(told(&refused).contains("Two nodes that write to one volume destroy it"));
+    assert!(told(&refused).contains("two nodes writing to the same volume will corrupt it"));
     assert_eq!(std::fs::read_dir(&to).unwrap().count(), 0);
 
     let _ = cluster.kubectl_ok(&["delete", "node", &lost]);
@@ -355,7 +361,7 @@ spec:
         output.status.success().then_some(output)
     });
     assert!(
-        told(&exported).contains("creating a pod that reads its volume"),
+        told(&exported).contains("creating a pod to read its volume"),
         "{}",
         told(&exported)
     );
@@ -389,7 +395,7 @@ fn the_status_reports_of_many_nodes_cause_no_requests_of_the_operator() {
     annotate(&cluster, &["lifeboat.etcd.io/storage-class=local"]);
     wait_until("the volume", || {
         let (_, _, message) = volumes_condition(&cluster)?;
-        (message == "1 node has a volume for its backups").then_some(())
+        (message == "1 node has a backup volume").then_some(())
     });
     let workers: Vec<_> = (0..10).map(|number| format!("worker-{number}")).collect();
     let objects = workers
@@ -455,9 +461,9 @@ fn auto_pvc_adds_volumes_in_a_cloud_with_a_default_class_and_nowhere_else() {
         annotate(&cluster, &[&format!("test={kind}-{topology}")]);
     };
     edit(&cluster, r#"{"schedule":"@every 3s"}"#);
-    wait_for("without a cloud");
+    wait_for("on non-cloud platforms");
     infrastructure("AWS", "SingleReplica");
-    wait_for("on a single node");
+    wait_for("on single-node clusters");
     infrastructure("AWS", "HighlyAvailable");
     wait_for("without a default StorageClass");
     // A CSI driver is known to Kubernetes, so its volumes are for one pod each.
@@ -484,12 +490,12 @@ provisioner: csi.cloud.example
     assert_eq!(claim["spec"]["storageClassName"], "cloud");
     assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "20Gi");
     // Nothing provides it here: it is waited for, and the backups on the disk go on.
-    wait_for("waiting for the volumes of: node-1");
+    wait_for("waiting for the volumes of these nodes: node-1");
     let before = kept(&cluster);
     wait_until("newer backups", || (kept(&cluster) != before).then_some(()));
     // An annotation says otherwise.
     annotate(&cluster, &["lifeboat.etcd.io/storage=hostPath"]);
-    wait_for("storage is hostPath");
+    wait_for("storage is set to hostPath");
 }
 
 #[test]
@@ -512,7 +518,7 @@ fn an_annotation_that_is_wrong_is_reported_with_what_to_write_and_the_servers_go
             (holds && message.contains(expected)).then_some(message)
         });
         assert!(
-            message.starts_with("the annotation lifeboat.etcd.io/"),
+            message.starts_with("invalid annotation lifeboat.etcd.io/"),
             "{message}"
         );
         let before = kept(&cluster);

@@ -542,7 +542,8 @@ fn links_to_files_of_the_api_server_lead_to_the_nodes_own_files() {
     assert_eq!(record["archive_missing"], Value::Null, "{record:#}");
     let warnings = record["warnings"].to_string();
     assert!(
-        warnings.contains("/etc/linked/os-release: links lead to /data/usr/os-release"),
+        warnings
+            .contains("/etc/linked/os-release: resolves through a symlink to /data/usr/os-release"),
         "{warnings}"
     );
     let back = TempDir::new().unwrap();

@@ -277,15 +277,11 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
 }
 
 #[rstest]
-#[case::rke2(
-    Kind::Rke2Hardened,
-    Kind::Rke2WithoutEtcd,
-    "uses the etcd of other nodes"
-)]
+#[case::rke2(Kind::Rke2Hardened, Kind::Rke2WithoutEtcd, "uses etcd on other nodes")]
 #[case::kubespray(
     Kind::Kubespray,
     Kind::KubesprayWithoutEtcd,
-    "uses the etcd of other nodes"
+    "uses etcd on other nodes"
 )]
 #[case::k3s(Kind::K3s, Kind::K3sWithSqlite, "SQLite")]
 fn a_control_plane_node_without_etcd_is_not_missed_and_says_why(
@@ -449,7 +445,7 @@ fn a_cluster_whose_control_plane_has_no_nodes_is_shown_the_page_that_helps() {
         .unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        told(&output).contains("docs/plain-etcd.md"),
+        told(&output).contains("docs/how-to/systemd.md"),
         "{}",
         told(&output)
     );

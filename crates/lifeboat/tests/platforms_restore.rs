@@ -248,7 +248,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     ));
     edge.put("after-the-backup");
     let said = edge.refused("latest");
-    assert!(said.contains("has a quorum"), "{said}");
+    assert!(said.contains("its cluster has quorum"), "{said}");
 
     // The data is wrong: it is stood down, and does not start by itself.
     edge.ok("etcd-lifeboat cluster-restore --yes --stand-down");
@@ -261,7 +261,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     edge.is_version("4.17.9");
     let said = edge.refused("latest");
     assert!(
-        said.contains("of version 4.17, but that of the backup is of 4.18"),
+        said.contains("from version 4.17, but the backup is from version 4.18"),
         "{said}"
     );
     edge.is_version("4.18.3");
@@ -276,7 +276,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     );
     assert_eq!(killed.status.code(), Some(134), "{}", told(&killed));
     let said = edge.ok("etcd-lifeboat cluster-restore --resume");
-    assert!(said.contains("all changes are in"), "{said}");
+    assert!(said.contains("wrote the full list of changes to"), "{said}");
     assert!(
         said.contains("kubectl delete node") && said.contains("csi-1") && !said.contains("csi-2"),
         "{said}"
@@ -314,14 +314,17 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
             "etcd-lifeboat cluster-backup --backup-dir {BACKUPS}"
         ));
         let said = edge.refused("latest");
-        assert!(said.contains("has a quorum. Nothing was changed"), "{said}");
+        assert!(
+            said.contains("has quorum. No restore is needed, and nothing was changed"),
+            "{said}"
+        );
         edge.ok("systemctl stop its-etcd");
         let said = edge.refused("latest");
         for expected in [
             "Nothing was changed",
-            "at revision 2.",
-            "has up to revision 2, which is not newer",
-            "fits the backup",
+            "(revision 2).",
+            "goes up to revision 2, which is not newer",
+            "matches the backup",
             " --cluster-reset --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false",
             "https://10.0.0.5:",
         ] {
@@ -349,7 +352,7 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
 
         edge.ok(&format!("printf other > {token}"));
         let said = edge.refused("latest");
-        assert!(said.contains("does not fit the backup"), "{said}");
+        assert!(said.contains("does not match the backup"), "{said}");
         edge.ok(&format!("rm {token}"));
         let said = edge.refused("");
         assert!(said.contains("cannot be read from"), "{said}");
@@ -361,7 +364,7 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
         edge.ok("systemctl stop its-etcd");
         let said = edge.refused("");
         assert!(
-            said.contains("newer than the backup") && said.contains(" --cluster-reset\n"),
+            said.contains("which is newer than the backup") && said.contains(" --cluster-reset\n"),
             "{said}"
         );
         let name = edge.ok(&format!("ls {BACKUPS}"));
@@ -371,7 +374,7 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
             // Nothing is left but the unit.
             edge.ok(&format!("rm -rf {data_dir}/server"));
             let said = edge.refused("");
-            assert!(said.contains("of platform k3s"), "{said}");
+            assert!(said.contains("this node runs k3s"), "{said}");
         }
     }
 }
@@ -392,7 +395,7 @@ fn openshift_gets_the_directory_that_its_script_takes_and_two_nodes_with_pacemak
     // With a quorum, the newest backup is as wrong as the data.
     let said = edge.refused("latest");
     assert!(
-        said.contains("NAME-OF-THE-BACKUP") && !said.contains(&command),
+        said.contains("BACKUP-NAME") && !said.contains(&command),
         "{said}"
     );
     assert!(edge.refused(name).contains(&command));
@@ -424,7 +427,7 @@ fn openshift_gets_the_directory_that_its_script_takes_and_two_nodes_with_pacemak
     edge.machine.write("/etc/corosync/corosync.conf", b"");
     let said = edge.refused("latest");
     assert!(
-        said.contains("pacemaker") && !said.contains(&command),
+        said.contains("Pacemaker") && !said.contains(&command),
         "{said}"
     );
 }

@@ -231,14 +231,14 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
     assert_eq!(output.status.code(), Some(1));
     let told = told(&output);
     assert!(
-        told.contains("the operator has not processed the EtcdBackup yet"),
+        told.contains("the operator has not picked up the EtcdBackup yet"),
         "{told}"
     );
-    assert!(told.contains("not complete after 25 s"), "{told}");
+    assert!(told.contains("timed out after 25 s"), "{told}");
     wait_until("that its status is told, too", || {
         let (code, overview) = status(&cluster);
         let problems = overview["problems"].to_string();
-        (code == Some(1) && problems.contains("the operator does not work: its lease was last"))
+        (code == Some(1) && problems.contains("the operator is unavailable: its lease was last"))
             .then_some(())
     });
 }
@@ -389,7 +389,11 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
     let output = export("node-1");
     assert!(output.status.success(), "{}", told(&output));
     let place = target.join(&name);
-    assert!(told(&output).contains("proven here"), "{}", told(&output));
+    assert!(
+        told(&output).contains("verified locally"),
+        "{}",
+        told(&output)
+    );
     let verified = operated::node::lifeboat(&["verify", place.to_str().unwrap()]);
     assert!(verified.status.success(), "{}", told(&verified));
     for entry in std::fs::read_dir(repository.join(&name)).unwrap() {
@@ -490,7 +494,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
         } else if output.status.code() == Some(1) {
             let told = told(&output);
             assert!(
-                told.contains("interrupted; the incomplete copy was removed"),
+                told.contains("interrupted; the partial download was removed"),
                 "{told}"
             );
             heard += 1;
@@ -507,13 +511,13 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
         let output = operated::node::lifeboat(&[&args[..], &config].concat());
         let said = told(&output);
         assert_eq!(output.status.success(), whole, "{cuts}: {said}");
-        assert_eq!(said.contains("trying again"), cuts > 0, "{cuts}: {said}");
+        assert_eq!(said.contains("; retrying"), cuts > 0, "{cuts}: {said}");
         // Never as a backup that is another one.
         assert!(!said.contains("SHA-256"), "{cuts}: {said}");
         if whole {
             std::fs::remove_dir_all(interrupted.join(&large)).unwrap();
         } else {
-            let told_why = said.contains("ended after") || said.contains("was lost");
+            let told_why = said.contains("ended after") || said.contains("lost the connection");
             assert!(told_why, "{said}");
         }
         assert_eq!(count(&interrupted), 0, "{cuts}");
@@ -554,7 +558,11 @@ spec:
     }
     let output = kubectl_lifeboat(&cluster, &["hold", "node-1/2001-01-01_000000"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(told(&output).contains("has no backup"), "{}", told(&output));
+    assert!(
+        told(&output).contains(r#"backup "2001-01-01_000000" not found"#),
+        "{}",
+        told(&output)
+    );
 
     // As its help says.
     let help = told(&operated::node::lifeboat(&["export", "--help"]));
@@ -595,7 +603,7 @@ spec:
         if output.status.success() {
             std::fs::remove_dir_all(target.join(&large)).unwrap();
         }
-        let is_told = told(&output).contains("is not the one that NodeBackup/node-1 lists");
+        let is_told = told(&output).contains("does not match the entry in NodeBackup/node-1");
         (is_told && output.status.code() == Some(1)).then_some(())
     });
     assert_eq!(count(&target), 1);
@@ -610,6 +618,6 @@ spec:
     let mut bytes = std::fs::read(&snapshot).unwrap();
     bytes[20_000] ^= 1;
     std::fs::write(&snapshot, bytes).unwrap();
-    fails(&format!("node-1/{name}"), "SHA-256 is");
+    fails(&format!("node-1/{name}"), "SHA-256 mismatch");
     assert_eq!(count(&target), 0);
 }

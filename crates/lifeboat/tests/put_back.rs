@@ -13,6 +13,8 @@ mod hostile_names;
 #[path = "put_back/one_by_one.rs"]
 mod one_by_one;
 mod operated;
+#[path = "put_back/spellings.rs"]
+mod spellings;
 
 use operated::node::clock::{Clock, HALF_AN_HOUR};
 use operated::node::{examples, names, told, wait_until};
@@ -251,15 +253,19 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
 
     let plan = ok(&cluster, &["put-back", "namespace/shop"]);
     for words in [
-        "Nothing was changed",
-        "were not checked by the API server, because their namespace does not exist yet, or their type",
-        "EMPTY: its disk was deleted with it",
+        "No changes were made",
+        "the API server could not validate",
+        "because their namespace or resource type does not exist yet",
+        "EMPTY: the disk was deleted along with the volume",
         "volume kept still exists",
         "kubectl scale statefulset.apps/db -n shop --replicas=1",
     ] {
         assert!(plan.contains(words), "{words}: {plan}");
     }
-    let moment = plan.split_once("The objects as they were at ").unwrap().1;
+    let moment = plan
+        .split_once("Restore plan for objects as of ")
+        .unwrap()
+        .1;
     assert!(moment[..gone.len()] <= *gone, "{gone}: {plan}");
     assert!(get(&cluster, &["namespace", "shop"]).is_none());
     let done = ok(
@@ -348,7 +354,7 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
             &cluster,
             &["put-back", "namespace/shop", "--yes"],
         ))
-        .contains("there is nothing to do")
+        .contains("nothing to restore")
         .then_some(())
     });
     let _ = cluster.kubectl_ok(&[
@@ -417,7 +423,7 @@ fn a_changed_namespace_gets_its_old_content_and_its_pods_go_on() {
     let plan = ok(&cluster, &command);
     assert!(plan.contains("data.color\n    - red\n    + blue"), "{plan}");
     let done = ok(&cluster, &[&command[..], &["--yes"]].concat());
-    assert!(done.contains("created 0, changed 1\n"), "{done}");
+    assert!(done.contains("0 created, 1 updated\n"), "{done}");
     let web = in_shop(&cluster, "configmap", "web").unwrap();
     assert_eq!(web["data"]["color"], "blue");
     wait_for_the_garbage_collector(&cluster);
@@ -427,11 +433,11 @@ fn a_changed_namespace_gets_its_old_content_and_its_pods_go_on() {
     let plan = ok(&cluster, &["put-back", "--undo"]);
     assert!(plan.contains("data.color\n    - blue\n    + red"), "{plan}");
     let done = ok(&cluster, &["put-back", "--undo", "--yes"]);
-    assert!(done.contains("deleted 0, changed back 1\n"), "{done}");
+    assert!(done.contains("0 deleted, 1 reverted\n"), "{done}");
     let color = || in_shop(&cluster, "configmap", "web").unwrap()["data"]["color"].clone();
     assert_eq!(color(), "red");
     let again = kubectl_lifeboat(&cluster, &["put-back", "--undo", "--yes"]);
-    assert!(told(&again).contains("undone already"), "{}", told(&again));
+    assert!(told(&again).contains("already undone"), "{}", told(&again));
     assert!(!again.status.success());
     for name in ["one", "two"] {
         let _ = cluster.kubectl_ok(&[
@@ -460,15 +466,16 @@ fn a_changed_namespace_gets_its_old_content_and_its_pods_go_on() {
     let _ = cluster.kubectl_ok(&["-n", "shop", "patch", "configmap", "two", "-p", mine]);
     let done = kubectl_lifeboat(&cluster, &["put-back", "--undo", "--yes"]);
     let text = told(&done);
-    assert!(text.contains("deleted 2, changed back 0\n"), "{text}");
+    assert!(text.contains("2 deleted, 0 reverted\n"), "{text}");
     assert!(
-        text.contains("configmap/two in shop: was changed since by kubectl-patch"),
+        text.contains("configmap/two in shop: modified by kubectl-patch since the restore"),
         "{text}"
     );
     assert_eq!(done.status.code(), Some(1));
     let is_there = |kind: &str, name: &str| in_shop(&cluster, kind, name).is_some();
     assert!(!is_there("configmap", "one") && is_there("configmap", "two"));
     assert!(!is_there("deployment", "web"));
+    spellings::current_commands_and_flags_work(&cluster);
     ending::its_disks_are_kept(&cluster);
     one_by_one::each_comes_back_as_it_was_last(&cluster);
     one_by_one::a_field_that_cannot_come_back_is_named(&cluster);

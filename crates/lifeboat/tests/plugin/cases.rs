@@ -117,11 +117,11 @@ fn proxies() -> Vec<Case> {
         variable("a proxy with TLS", "https://$USERINFO@$HTTPS"),
         variable("SOCKS5", "socks5://$USERINFO@$SOCKS"),
         variable("socks5h", "socks5h://$USERINFO@$SOCKS"),
-        variable("a wrong password", "http://alice:hunter2@$HTTP").fails("through the proxy"),
-        variable("a wrong SOCKS password", "socks5://a:hunter2@$SOCKS").fails("through the proxy"),
+        variable("a wrong password", "http://alice:hunter2@$HTTP").fails("through proxy"),
+        variable("a wrong SOCKS password", "socks5://a:hunter2@$SOCKS").fails("through proxy"),
         Case::admin("a password that is not encoded")
             .env("HTTPS_PROXY", "http://localhost:1/hunter2@$HTTP")
-            .fails("HTTPS_PROXY is not valid"),
+            .fails("invalid HTTPS_PROXY"),
         Case::admin("variables for other schemes")
             .env("HTTP_PROXY", "http://$HTTP")
             .env("ALL_PROXY", "http://$HTTP"),
@@ -148,7 +148,7 @@ fn proxies() -> Vec<Case> {
         with_url("proxy-url wins", "socks5://$USERINFO@$SOCKS")
             .env("HTTPS_PROXY", "http://$HTTP")
             .proxied(),
-        with_url("an unknown scheme", "ftp://a:hunter2@$HTTP").fails("proxy-url is not valid"),
+        with_url("an unknown scheme", "ftp://a:hunter2@$HTTP").fails("invalid proxy-url"),
     ]
 }
 
@@ -184,7 +184,7 @@ fn files() -> Vec<Case> {
             .fails("cannot read the kubeconfig missing"),
         Case::admin("no kubeconfig")
             .env("KUBECONFIG", "missing")
-            .fails("no kubeconfig at missing"),
+            .fails("no kubeconfig found at missing"),
         Case::admin("a pod").in_pod(),
         only(
             "Windows text",
@@ -227,7 +227,7 @@ fn identities() -> Vec<Case> {
             "the wrong key",
             "client-certificate: $PKI/admin.crt, client-key: $PKI/v1.key",
         )
-        .fails("does not belong"),
+        .fails("does not match the client certificate"),
         user("a rejected token", "token: hunter2").fails("Unauthorized"),
         user("tokenFile wins", "token: $TOKEN, tokenFile: token")
             .file(".kube/token", "$NOBODY")
@@ -344,8 +344,8 @@ fn flags() -> Vec<Case> {
         with("--as bob --as-group a --as-group system:masters --as-uid 7 --as-user-extra a=b"),
         with("--as-group system:masters").fails("add --as"),
         with("--context= --kubeconfig= --request-timeout 30 --disable-compression --cache-dir c"),
-        with("--context missing").fails("no context \"missing\""),
-        with("--user missing").fails("no user \"missing\""),
+        with("--context missing").fails("context \"missing\" not found"),
+        with("--user missing").fails("user \"missing\" not found"),
         with("--proxy-url http://$USERINFO@$HTTP").proxied(),
         with("--tls-server-name other").fails("certificate"),
         several("--context other").user(NOBODY),

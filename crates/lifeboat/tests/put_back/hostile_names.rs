@@ -1,4 +1,4 @@
-//! A tenant chooses the names that appear in the commands that `put-back` recommends.
+//! A tenant chooses the names that appear in the commands that `restore` recommends.
 
 use super::{Operated, ok, wait_for_a_new_backup};
 use serde_json::json;
@@ -35,7 +35,7 @@ pub(crate) fn advice_passes_them_to_kubectl_unchanged(cluster: &Operated) {
         let output = Command::new(shell).args(["-c", &script]).output().unwrap();
         assert_eq!(
             String::from_utf8_lossy(&output.stdout),
-            format!("lifeboat\nput-back\n{secrets}\n-n\nshop\n--yes\n"),
+            format!("lifeboat\nrestore\n{secrets}\n-n\nshop\n--yes\n"),
             "{shell}: {command}"
         );
     }
