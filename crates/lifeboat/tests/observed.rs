@@ -130,7 +130,7 @@ fn without_a_proven_backup_a_server_is_not_ready_and_says_why() {
     let (status, reason) = agent.get("/readyz");
     assert_eq!(status, 503);
     assert!(
-        reason.starts_with("there is no proven backup: cannot connect to "),
+        reason.starts_with("no verified backup exists: cannot connect to "),
         "{reason}"
     );
     assert_eq!(agent.get("/healthz").0, 200);
@@ -423,7 +423,7 @@ fn the_dashboard_and_the_alerts_use_metrics_that_there_are() {
             &at("public"),
         ],
     );
-    agent.wait_for("copied off the node");
+    agent.wait_for("off-site backup uploaded");
     let metrics = wait_until("metrics of a backup and of the change log", || {
         let (_, metrics) = agent.get("/metrics");
         let is_there = |name: &str| metrics.contains(name);

@@ -183,7 +183,7 @@ fn copies_go_to_an_object_store_and_come_back_with_the_key_alone() {
         "--backup-path",
         &backups,
     ];
-    assert!(offsite(&copy).starts_with("copied "));
+    assert!(offsite(&copy).starts_with("uploaded "));
     assert!(offsite(&copy).contains("already"));
     stage.change(0..3);
     stage.back_up();
@@ -288,7 +288,7 @@ fn commands_take_a_copy_wherever_they_take_a_backup_and_leave_nothing_behind() {
     let (done, said) = run(&["diff", text(&snapshot)], &stage.url());
     assert!(done && said.contains("unchanged"), "{said}");
     let (done, said) = run(&["verify"], &format!("{}#node-9", stage.url()));
-    assert!(!done && said.contains("no such copy"), "{said}");
+    assert!(!done && said.contains("no matching backup found"), "{said}");
     let left: Vec<_> = here.read_dir().unwrap().flatten().collect();
     assert_eq!(left.len(), 1, "{left:?}");
 }
@@ -312,7 +312,9 @@ fn a_restore_of_the_cluster_finds_the_copy_that_its_plan_has_brought_but_takes_n
     // There is no etcd to restore on this machine.
     let first = plan();
     assert!(stage.path("root").join(&name).exists(), "{first}");
-    assert!(!first.contains("already exists"), "{first}");
+    for refusal in ["already exists", "already been downloaded"] {
+        assert!(!first.contains(refusal), "{first}");
+    }
     assert_eq!(plan(), first);
     // Something else has its name: it is neither taken for the copy, nor overwritten.
     let path = stage.path("root").join(&name).join("backup.json");
@@ -439,7 +441,7 @@ fn a_full_or_read_only_disk_is_named_and_the_copy_is_made_when_that_has_ended() 
     assert!(said.contains("offsite prune"), "{said}");
     std::fs::remove_file(others).unwrap();
     let (code, said) = copy();
-    assert!(code == Some(0) && said.contains("copied "), "{said}");
+    assert!(code == Some(0) && said.starts_with("uploaded "), "{said}");
 }
 
 #[test]
@@ -476,10 +478,10 @@ fn a_person_proves_that_the_key_works_and_that_copies_are_whole_without_a_disk()
         (output.status.success(), told(&output))
     };
     let (is_whole, said) = verify(&["--key", &private]);
-    assert!(is_whole && said.matches("whole: ").count() == 1, "{said}");
+    assert!(is_whole && said.matches("intact: ").count() == 1, "{said}");
     assert!(stage.path("store/lifeboat1/decrypted").exists());
     let (is_whole, said) = verify(&["--key", &private, "--all"]);
-    assert!(is_whole && said.matches("whole: ").count() == 2, "{said}");
+    assert!(is_whole && said.matches("intact: ").count() == 2, "{said}");
     let other = stage.at("other");
     assert!(lifeboat(&["offsite", "keygen", &other]).status.success());
     let (is_whole, said) = verify(&["--key", &other]);
@@ -595,7 +597,7 @@ fn a_copy_under_another_name_or_of_another_node_is_refused() {
     let (backup, _) = other_day.split_once("-r").unwrap();
     let replayed = stage.fetch(backup, &[]).1;
     assert!(
-        told(&replayed).contains("to another name"),
+        told(&replayed).contains("to a different name"),
         "{}",
         told(&replayed)
     );

@@ -70,7 +70,7 @@ fn probe_says_if_a_directory_is_on_the_disk_of_the_system() {
         let url = format!("file://{}", text(dir.path()));
         let said = told(&lifeboat(&["offsite", "probe", &url]));
         let is_of_system = device(dir.path()) == device(Path::new("/"));
-        assert_eq!(said.contains("mount it"), is_of_system, "{said}");
+        assert_eq!(said.contains("mount that first"), is_of_system, "{said}");
     }
 }
 
@@ -93,8 +93,8 @@ fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
     probe.envs(store.settings());
     probe.env("AWS_ENDPOINT_URL", format!("http://{}", line.address));
     let said = told(&probe.output().unwrap());
-    assert!(said.contains("can hide copies"), "{said}");
-    assert!(said.contains("has not tried"), "{said}");
+    assert!(said.contains("can hide backups"), "{said}");
+    assert!(said.contains("did not try to change"), "{said}");
 }
 
 #[test]
@@ -109,8 +109,12 @@ fn prune_says_that_a_bucket_with_versions_keeps_what_it_removes() {
         let url = format!("s3://{bucket}");
         let mut prune = command(&["offsite", "prune", &url, "--forget", "--node=n"]);
         let said = told(&prune.envs(store.settings()).output().unwrap());
-        assert!(said.contains("removed 1 "), "{said}");
-        assert_eq!(said.contains("older versions"), bucket == BUCKET, "{said}");
+        assert!(said.contains("deleted 1 object "), "{said}");
+        assert_eq!(
+            said.contains("noncurrent versions"),
+            bucket == BUCKET,
+            "{said}"
+        );
     }
 }
 
@@ -137,15 +141,15 @@ fn list_says_that_it_does_not_know_whether_a_copy_comes_back_and_knows_an_empty_
     let found = find.arg(stage.path("store")).args(["-name", "*.needs"]);
     let needs = String::from_utf8(found.output().unwrap().stdout).unwrap();
     let needs = needs.trim();
-    assert!(!list().contains("unknown"), "{}", list());
+    assert!(!list().contains("cannot tell"), "{}", list());
     // As with credentials that cannot read.
     std::fs::remove_file(needs).unwrap();
-    assert!(list().contains("is unknown"), "{}", list());
+    assert!(list().contains("cannot tell"), "{}", list());
     // As after a `cp` that was interrupted.
     let manifest = needs.strip_suffix(".needs").unwrap();
     std::fs::remove_file(manifest).unwrap();
     std::fs::write(manifest, "").unwrap();
-    assert!(list().contains("CANNOT COME BACK"), "{}", list());
+    assert!(list().contains("NOT RESTORABLE"), "{}", list());
 }
 
 #[test]
@@ -278,22 +282,23 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
     let of_before = stage.path(&format!("backups/{before}/snapshot_{before}.db"));
     let whole_before = std::fs::read(&of_before).unwrap();
     node::damage_value(&stage.path("backups"), &before, b"kube-system");
-    assert!(stage.copy().contains("no whole one before it"));
+    assert!(stage.copy().contains("no earlier intact backup"));
     std::fs::write(&of_before, whole_before).unwrap();
     let said = stage.copy();
     assert!(
-        said.contains(&format!("{before} was copied in its place")),
+        said.contains(&format!("uploaded {before} instead")),
         "{said}"
     );
-    assert!(said.contains(&format!("damaged {last}")), "{said}");
+    let corrupt = format!("{last}, the last backup of a previous cluster, is corrupt");
+    assert!(said.contains(&corrupt), "{said}");
     // Each try would send objects that stay for 13 months.
-    assert!(!stage.copy().contains("former cluster"));
+    assert!(!stage.copy().contains("previous cluster"));
     assert_eq!(stage.fetch(&before).0, before);
     // A server can repair it later.
     std::fs::write(&snapshot, whole).unwrap();
     // A copy does not need these.
     std::fs::write(snapshot.with_file_name("blocks.b3"), "").unwrap();
-    assert!(stage.copy().contains(&format!("also copied {last}")));
+    assert!(stage.copy().contains(&format!("also uploaded {last}")));
 }
 
 #[test]
@@ -319,7 +324,12 @@ fn who_wants_the_latest_copy_learns_that_the_manifest_of_a_later_one_is_gone() {
     assert!(!stage.fetch(&first).1.contains(&second));
     // Another node can have come further.
     of_node_b(&stage, None, "2099-01-01_000000-r9.age.needs");
-    assert!(stage.fetch("latest").1.contains("b began a later copy"));
+    assert!(
+        stage
+            .fetch("latest")
+            .1
+            .contains("b started uploading a later backup")
+    );
 }
 
 #[test]

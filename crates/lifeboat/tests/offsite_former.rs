@@ -19,7 +19,9 @@ use std::process::Command;
 use test_support::etcd_server::{Options, Prepared, Server};
 
 const DAY: i64 = 24 * HOUR;
-const SENT: &str = "also copied";
+/// Part of both questions that ask the user to choose between two clusters.
+const QUESTION: &str = "do you want";
+const SENT: &str = "also uploaded";
 
 #[test]
 fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year() {
@@ -36,12 +38,15 @@ fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year(
 
     let (fetched, said) = stage.fetch("latest");
     assert_eq!(fetched, last, "{said}");
-    assert!(said.contains("cluster of 3 May 2026, 31 keys"), "{said}");
-    assert!(said.contains("If you mean the other one"), "{said}");
+    assert!(
+        said.contains("cluster created 3 May 2026, 31 keys"),
+        "{said}"
+    );
+    assert!(said.contains("To use the other one"), "{said}");
     let (url, key) = (stage.url(), stage.at("private"));
     let restore = ["restore", &url, "--offsite-key", &key, "--data-dir"];
     let restored = stage.run(&[&restore[..], &[&stage.at("restored")]].concat());
-    assert!(told(&restored).contains("If you mean the other one"));
+    assert!(told(&restored).contains("To use the other one"));
 
     // The copy of the next hour stays for two days.
     for pause in [HOUR, 2 * DAY, 2 * DAY, 2 * DAY] {
@@ -51,7 +56,7 @@ fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year(
         stage.copy();
     }
     let pruned = told(&stage.run(&["offsite", "prune", &url]));
-    assert!(!pruned.starts_with("removed 0"), "{pruned}");
+    assert!(!pruned.starts_with("deleted 0"), "{pruned}");
     assert_eq!(stage.fetch(&last).0, last);
     // The new one has lived for a day.
     let newest = names(&stage.path("backups"), "backup").remove(0);
@@ -59,10 +64,13 @@ fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year(
 
     let listed = told(&stage.run(&["offsite", "list", &url]));
     let line = |name: &str| listed.lines().find(|line| line.contains(name)).unwrap();
-    assert!(line(&last).contains("former cluster, ended"), "{listed}");
-    assert!(!line(&newest).contains("former"), "{listed}");
+    assert!(line(&last).contains("previous cluster, ended"), "{listed}");
+    assert!(!line(&newest).contains("previous"), "{listed}");
     let known = told(&stage.run(&["offsite", "list", &url, "--key", &key]));
-    assert!(known.contains("cluster of 3 May 2026, ended"), "{known}");
+    assert!(
+        known.contains("previous cluster, created 3 May 2026, ended"),
+        "{known}"
+    );
     let listed = stage.run(&["offsite", "list", &url, "--output", "json"]);
     let listed: Vec<Value> = serde_json::from_slice(&listed.stdout).unwrap();
     let former = listed.iter().filter(|line| line["name"] == *last);
@@ -86,7 +94,7 @@ fn a_failure_with_the_copy_of_a_lost_cluster_is_a_warning_and_the_next_run_makes
             continue;
         }
         // The last step that fails is one after the copy exists.
-        if !told(&output).contains("warning: the last backup of a former") {
+        if !told(&output).contains("warning: cannot upload the last backup of a previous") {
             break;
         }
         warnings += 1;
@@ -115,7 +123,7 @@ fn a_backup_server_keeps_the_last_copy_of_a_lost_cluster_too() {
     let agent = stage
         .clock
         .start(&stage.server, &backups, stage.dir.path(), &flags);
-    let log = agent.wait_for("copied the last backup of a former cluster");
+    let log = agent.wait_for("uploaded a previous cluster's last backup");
     assert!(log.contains(&last), "{log}");
     assert_eq!(stage.fetch(&last).0, last);
 }
@@ -214,7 +222,7 @@ fn a_new_disk_for_the_backups_makes_nobody_choose_between_two_clusters() {
     stage.copy();
     let (latest, said) = stage.fetch("latest");
     assert_eq!(latest, newest);
-    assert!(!said.contains("Which data do you mean"), "{said}");
+    assert!(!said.contains(QUESTION), "{said}");
 }
 
 #[test]
@@ -239,7 +247,7 @@ fn a_clock_that_was_wrong_for_a_while_does_not_make_the_latest_copy_an_old_one()
     let came = stage
         .clock
         .now()
-        .strftime("clock was wrong, came at %Y-%m-%d %H:%M");
+        .strftime("clock was wrong, uploaded at %Y-%m-%d %H:%M");
     assert!(line.contains(&came.to_string()), "{listed}");
 }
 
@@ -266,19 +274,19 @@ fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() 
         stage.write(1);
         let before = std::mem::replace(&mut newest, stage.back_up());
         let said = stage.copy();
-        let warning = format!("under the names of this one, last {before}");
+        let warning = format!("node name and cluster ID (its newest backup is {before})");
         assert!(said.contains(&warning), "{said}");
     }
     let (fetched, said) = stage.fetch("latest");
     assert_eq!(fetched, newest);
-    assert!(said.contains("If you mean the other one"), "{said}");
-    assert!(said.contains("cluster of 12 June 2026"), "{said}");
-    assert!(said.contains("cluster of 3 May 2026"), "{said}");
+    assert!(said.contains("To use the other one"), "{said}");
+    assert!(said.contains("cluster created 12 June 2026"), "{said}");
+    assert!(said.contains("cluster created 3 May 2026"), "{said}");
     // The same holds for any time before.
     let time = stage.clock.now() - jiff::SignedDuration::from_hours(12);
     let (fetched, said) = stage.fetch_with(&["latest", "--not-after", &time.to_string()]);
     assert!(
-        fetched < newest && said.contains("If you mean the other one"),
+        fetched < newest && said.contains("To use the other one"),
         "{said}"
     );
 }
@@ -355,7 +363,7 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
         stage.copy();
         let (fetched, said) = stage.fetch("latest");
         assert_eq!(fetched, newest, "{said}");
-        assert!(said.contains("one after the other"), "{said}");
+        assert!(said.contains("several successive clusters"), "{said}");
     }
     // On a new machine, only the copies show where the first restore has begun.
     let seen = stage.server.client().member_id_and_revision().1;
@@ -413,7 +421,7 @@ fn a_lost_cluster_is_not_forgotten_because_the_next_one_has_passed_its_revision(
         stage.copy();
         let (_, said) = stage.fetch("latest");
         assert!(
-            pause > HOUR || said.contains(&format!("This takes {lost}")),
+            pause > HOUR || said.contains(&format!("Defaulting to {lost}")),
             "{said}"
         );
     }
@@ -506,7 +514,7 @@ fn a_cleanup_soon_after_a_new_key_or_disk_is_not_taken_for_a_loss() {
         let newest = stage.back_up();
         stage.copy();
         let (fetched, said) = stage.fetch("latest");
-        assert!(fetched == newest && !said.contains("Which data"), "{said}");
+        assert!(fetched == newest && !said.contains(QUESTION), "{said}");
     }
 }
 
@@ -535,7 +543,7 @@ fn the_copy_of_a_later_cluster_does_not_have_what_a_member_without_a_quorum_has_
     back_up(&stage, "b");
     let (_, said) = stage.fetch(&alone);
     assert!(said.contains("a had no quorum"), "{said}");
-    assert!(!said.contains("has more"), "{said}");
+    assert!(!said.contains("contains more data"), "{said}");
 }
 
 #[test]
@@ -549,7 +557,7 @@ fn the_last_copy_of_a_lost_cluster_is_sent_again_each_time_that_the_store_loses_
         assert!(said.contains(&format!("{SENT} {last}")), "{said}");
         assert!(!stage.copy().contains(SENT));
         let listed = told(&stage.run(&["offsite", "list", &stage.url()]));
-        assert!(!listed.contains("unknown"), "{listed}");
+        assert!(!listed.contains("cannot tell"), "{listed}");
         assert_eq!(stage.fetch(&last).0, last);
         let mut find = Command::new("find");
         let packs = ["-path", "*/data/*", "-type", "f", "-delete"];

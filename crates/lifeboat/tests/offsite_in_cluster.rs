@@ -98,7 +98,7 @@ fn a_target_makes_each_node_copy_its_backups_and_a_wrong_one_is_reported() {
     ];
     let output = command(&verify).envs(store.settings()).output().unwrap();
     assert_eq!(
-        told(&output).matches("whole: ").count(),
+        told(&output).matches("intact: ").count(),
         2,
         "{}",
         told(&output)

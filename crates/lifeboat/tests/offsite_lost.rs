@@ -115,11 +115,11 @@ impl Place {
 fn the_latest_copy_is_the_newest_one_that_comes_back_and_the_list_marks_the_others() {
     let Some(place) = Place::set() else { return };
     let said = place.copy("first", "private");
-    assert!(said.contains("on the disk of this node"), "{said}");
+    assert!(said.contains("on this node's own disk"), "{said}");
     let store = PathBuf::from(place.at("store"));
     let before = packs(&store);
     place.copy("second", "private");
-    assert!(!place.run(&["list"]).contains("CANNOT COME BACK"));
+    assert!(!place.run(&["list"]).contains("NOT RESTORABLE"));
     let newest = packs(&store).into_iter();
     for pack in newest.filter(|pack| !before.contains(pack)) {
         std::fs::remove_file(pack).unwrap();
@@ -127,7 +127,7 @@ fn the_latest_copy_is_the_newest_one_that_comes_back_and_the_list_marks_the_othe
     let listed = place.run(&["list"]);
     let marked: Vec<_> = listed
         .lines()
-        .filter(|line| line.contains("CANNOT COME BACK"))
+        .filter(|line| line.contains("NOT RESTORABLE"))
         .collect();
     let [names, _] = place.names();
     assert!(
@@ -135,7 +135,7 @@ fn the_latest_copy_is_the_newest_one_that_comes_back_and_the_list_marks_the_othe
         "{listed}"
     );
     let said = place.fetch_latest();
-    let expected = format!("{}, the newest copy, cannot", names[1]);
+    let expected = format!("newest off-site backup, {}, is not restorable", names[1]);
     assert!(said.contains(&expected), "{said}");
     assert_eq!(place.names()[1], names[..1]);
 }
@@ -158,10 +158,10 @@ fn what_the_disk_has_damaged_does_not_become_a_copy() {
         let copied = place.try_to_copy("private");
         let said = told(&copied);
         assert!(
-            !copied.status.success() && said.contains("is damaged"),
+            !copied.status.success() && said.contains("is corrupt"),
             "{place_of_damage}: {said}"
         );
-        assert!(place.run(&["list"]).contains("has no such copies"));
+        assert!(place.run(&["list"]).contains("no matching backups found"));
     }
 }
 
@@ -177,7 +177,7 @@ fn an_older_backup_is_copied_if_the_disk_has_damaged_the_newest_one() {
     damaged[8192..].fill(7);
     std::fs::write(&snapshot, damaged).unwrap();
     let failed = place.try_to_copy("private");
-    let expected = format!("{} was copied in its place", names[0]);
+    let expected = format!("; uploaded {} instead", names[0]);
     assert!(
         !failed.status.success() && told(&failed).contains(&expected),
         "{}",
@@ -185,7 +185,7 @@ fn an_older_backup_is_copied_if_the_disk_has_damaged_the_newest_one() {
     );
     let again = told(&place.try_to_copy("private"));
     assert!(
-        again.contains("is damaged") && !again.contains("in its place"),
+        again.contains("is corrupt") && !again.contains("; uploaded "),
         "{again}"
     );
     place.fetch_latest();
@@ -199,11 +199,11 @@ fn a_copy_that_somebody_wrongly_calls_damaged_is_listed_as_whole() {
     let pack = packs(&PathBuf::from(place.at("store"))).remove(0);
     std::fs::write(format!("{}.damaged", text(&pack)), "a bad cable").unwrap();
     let listed = place.run(&["list"]);
-    assert!(!listed.contains("CANNOT COME BACK"), "{listed}");
+    assert!(!listed.contains("NOT RESTORABLE"), "{listed}");
     let good = std::fs::read(&pack).unwrap();
     std::fs::write(&pack, vec![7; good.len()]).unwrap();
     let listed = place.run(&["list"]);
-    assert!(listed.contains("CANNOT COME BACK"), "{listed}");
+    assert!(listed.contains("NOT RESTORABLE"), "{listed}");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn the_latest_copy_is_one_that_the_given_key_opens() {
     place.copy("first", "private");
     place.copy("second", "other");
     let said = place.fetch_latest();
-    assert!(said.contains("encrypted for others"), "{said}");
+    assert!(said.contains("encrypted for a different key"), "{said}");
     let [names, came] = place.names();
     assert_eq!(came, names[..1]);
 }
@@ -248,7 +248,7 @@ fn who_wants_the_copy_of_a_node_that_died_early_learns_of_a_newer_one() {
             "fetch", "latest", "--node", node, "--key", &key, "--to", &to,
         ])
     };
-    assert!(!fetch().contains("newer copy"));
+    assert!(!fetch().contains("newer off-site backup"));
     // That of another node, as the list of the store has it.
     let dir = own.parent().unwrap().parent().unwrap();
     let other = dir.with_file_name("other-0000000000000007");
@@ -259,7 +259,7 @@ fn who_wants_the_copy_of_a_node_that_died_early_learns_of_a_newer_one() {
     std::fs::write(other.join(format!("{later}-r999999.zst")), "x").unwrap();
     std::fs::remove_dir_all(place.at("to")).unwrap();
     let said = fetch();
-    let expected = format!("other has a newer copy, {later}");
+    let expected = format!("other has a newer off-site backup, {later}");
     assert!(said.contains(&expected), "{said}");
 }
 
@@ -311,7 +311,10 @@ fn nobody_gets_the_copy_of_a_member_without_a_quorum_unwarned() {
         &to,
     ]);
     assert!(said.contains("cut-off had no quorum"), "{said}");
-    assert!(said.contains(&format!("{well} of well has more")), "{said}");
+    assert!(
+        said.contains(&format!("{well} from well contains more data")),
+        "{said}"
+    );
 }
 
 #[test]
@@ -331,7 +334,7 @@ fn a_manifest_that_a_person_has_found_damaged_is_not_offered_any_more() {
         &place.at("private"),
     ]);
     assert!(!verified.status.success());
-    assert!(place.run(&["list"]).contains("CANNOT COME BACK"));
+    assert!(place.run(&["list"]).contains("NOT RESTORABLE"));
 }
 
 #[test]
@@ -341,7 +344,7 @@ fn keygen_keeps_a_key_that_exists_and_prints_its_public_key_again() {
     let make = || lifeboat(&["offsite", "keygen", text(&key)]);
     let (first, private) = (make(), std::fs::read(&key).unwrap());
     let again = make();
-    assert!(again.status.success() && told(&again).contains("no new key was made"));
+    assert!(again.status.success() && told(&again).contains("instead of generating a new key"));
     assert_eq!(
         (first.stdout, private),
         (again.stdout, std::fs::read(&key).unwrap())

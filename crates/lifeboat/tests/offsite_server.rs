@@ -46,7 +46,7 @@ fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_ba
     ];
     let repository = dir.path().join("backups");
     let mut agent = Agent::start(&server, &repository, &flags);
-    let log = agent.wait_for("cannot copy the newest backup off the node");
+    let log = agent.wait_for("off-site upload failed");
     assert!(log.contains("mount the disk"), "{log}");
     wait_until("more backups", || {
         (agent.log().matches("backup completed").count() > 2).then_some(())
@@ -66,7 +66,7 @@ fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_ba
     assert_eq!(agent.get("/readyz").0, 200, "the node has its backups");
 
     std::fs::create_dir(at("store")).unwrap();
-    agent.wait_for("copied off the node");
+    agent.wait_for("off-site backup uploaded");
     wait_until("fresh copies", || {
         let stale_at = metric(&agent, "etcd_lifeboat_offsite_stale_at_timestamp_seconds");
         let now = jiff::Timestamp::now().as_second() as f64;
@@ -83,7 +83,7 @@ fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_ba
     // Somebody empties the store, perhaps while a copy is made.
     std::fs::rename(format!("{}/lifeboat1", at("store")), at("gone")).unwrap();
     wait_until("lost copies", || (lost() > 0.0).then_some(()));
-    agent.wait_for("cannot come back");
+    agent.wait_for("not restorable");
     assert_eq!(agent.terminate(), Some(0));
     let fetched = lifeboat(&[
         "offsite",
@@ -136,7 +136,10 @@ fn a_mistyped_setting_of_the_store_is_named_and_backups_go_on() {
     let repository = dir.path().join("backups");
     let agent = Agent::start_as(with_mistake, &server, &repository, dir.path(), &flags);
     let log = agent.wait_for("AWS_ENDPOINT_URL is \"127.0.0.1:1\"");
-    assert!(log.contains("http://127.0.0.1:1 if it has no TLS"), "{log}");
+    assert!(
+        log.contains("http://127.0.0.1:1 if the server does not use TLS"),
+        "{log}"
+    );
     let before = agent.log().matches("backup completed").count();
     wait_until("more backups", || {
         (agent.log().matches("backup completed").count() > before + 1).then_some(())
@@ -173,14 +176,14 @@ fn a_full_store_is_reported_and_fills_nothing_else() {
     ];
     let agent = Agent::start(&server, &dir.path().join("backups"), &flags);
     let log = agent.wait_for("is full");
-    assert!(log.contains("backups on the node continue"), "{log}");
+    assert!(log.contains("local backups are not affected"), "{log}");
     let before = agent.log().matches("backup completed").count();
     wait_until("more backups", || {
         (agent.log().matches("backup completed").count() > before).then_some(())
     });
     assert_eq!(agent.get("/readyz").0, 200);
     std::fs::remove_file(others).unwrap();
-    agent.wait_for("copied off the node");
+    agent.wait_for("off-site backup uploaded");
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn a_secret_from_before_a_new_key_is_read_with_the_archive_of_an_older_backup() 
     assert_eq!(code, 1, "{shown}");
     let (_, log) = ask(&["log", "secret/lost"]);
     for told in [shown, log] {
-        assert!(told.contains("aesgcm with the key key0"), "{told}");
+        assert!(told.contains("aesgcm key key0"), "{told}");
         assert!(told.contains("--encryption-config"), "{told}");
     }
     let (_, log) = ask(&["log", "secret/old"]);

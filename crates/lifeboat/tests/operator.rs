@@ -135,7 +135,7 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
     drop(operator);
     let operator = Operator::start(&cluster, "b", &[]);
     wait_until("its lease", || {
-        operator.log().contains("holds the lease").then_some(())
+        operator.log().contains("acquired the lease").then_some(())
     });
     std::thread::sleep(Duration::from_secs(3));
     assert!(get(&cluster, &["backup", "default"]).is_none());
@@ -200,7 +200,7 @@ fn each_of_five_nodes_takes_its_turn() {
     });
     wait_until("that to be told", || {
         let (holds, _, message) = stale(&cluster, "default")?;
-        (!holds && operated::is_well(&message, "5 nodes have an up-to-date proven backup"))
+        (!holds && operated::is_well(&message, "5 nodes have an up-to-date verified backup"))
             .then_some(())
     });
 }
@@ -259,17 +259,17 @@ fn the_custom_resources_explain_themselves(cluster: &Operated) {
     // The operator of an example can have created it.
     wait_until("the default", || get(cluster, &["backup", "default"]));
     for (field, words) in [
-        ("backup", "Backups of etcd on a schedule"),
-        ("etcdbackup", "Requests one backup of etcd now"),
-        ("nodebackup", "The backups of one control-plane node"),
-        ("backup.spec.etcd.schedule", "When backups are due"),
+        ("backup", "configures scheduled backups of etcd"),
+        ("etcdbackup", "requests a single on-demand backup of etcd"),
+        ("nodebackup", "the backups on one control-plane node"),
+        ("backup.spec.etcd.schedule", "The backup schedule"),
         (
             "backup.spec.etcd.timeZone",
-            "The IANA time zone of the schedule",
+            "The IANA time zone in which the schedule is interpreted",
         ),
         (
             "backup.spec.etcd.pvcName",
-            "The PersistentVolumeClaim that stores the backups",
+            "PersistentVolumeClaim in which to store backups",
         ),
         (
             "backup.spec.etcd.retentionPolicy.retentionType",
@@ -277,7 +277,7 @@ fn the_custom_resources_explain_themselves(cluster: &Operated) {
         ),
         (
             "etcdbackup.spec.pvcName",
-            "The PersistentVolumeClaim that stores the backup",
+            "PersistentVolumeClaim in which to store the backup",
         ),
         (
             "nodebackup.status.lastVerified.revision",
@@ -285,7 +285,7 @@ fn the_custom_resources_explain_themselves(cluster: &Operated) {
         ),
         (
             "nodebackup.status.problem",
-            "What is wrong, as a text to read",
+            "A human-readable description of the current problem",
         ),
     ] {
         let told = told(&cluster.kubectl(&["explain", field]));
@@ -327,7 +327,7 @@ fn with_the_gate_off_nothing_is_made(cluster: &Operated) {
     std::thread::sleep(Duration::from_secs(3));
     assert!(get(cluster, &["backup", "default"]).is_none());
     assert!(get(cluster, &SET).is_none());
-    assert!(!operator.log().contains("opted out"));
+    assert!(!operator.log().contains("Backup/default was deleted"));
 }
 
 fn the_examples_of_the_operators_help_work_as_they_are_printed(cluster: &Operated) {
@@ -347,14 +347,14 @@ fn the_examples_of_the_operators_help_work_as_they_are_printed(cluster: &Operate
             .unwrap();
         let operator = Operator { child, log };
         wait_until(line, || {
-            operator.log().contains("holds the lease").then_some(())
+            operator.log().contains("acquired the lease").then_some(())
         });
     }
 }
 
 fn the_examples_of_manifests_and_requests_work_as_they_are_printed(cluster: &Operated) {
     let operator = Operator::start(cluster, "a", &["--controllers=*,-default-backup"]);
-    operator.wait_for("holds the lease");
+    operator.wait_for("acquired the lease");
     cluster.apply(
         "apiVersion: v1
 kind: PersistentVolume
@@ -377,7 +377,7 @@ spec:
     let bin = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"))
         .parent()
         .unwrap();
-    let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
+    let path = format!("{}:{}", bin.display(), operated::path_with_plugin(cluster));
     for subcommand in ["manifests", "request-backup"] {
         let help = told(&node::lifeboat(&[subcommand, "--help"]));
         for line in node::examples(&help) {
@@ -385,6 +385,7 @@ spec:
                 .args(["-c", &line])
                 .env("PATH", &path)
                 .env("KUBECONFIG", cluster.outside_kubeconfig())
+                .env("XDG_STATE_HOME", cluster.dir().join("state"))
                 .output()
                 .unwrap();
             assert!(output.status.success(), "{line}: {}", told(&output));
@@ -464,12 +465,12 @@ fn beside_upstreams_own_operator_nothing_is_double() {
     wait_until("that to be told", || {
         hosted
             .log()
-            .contains("the operator makes no backups")
+            .contains("the operator takes no backups")
             .then_some(())
     });
     std::thread::sleep(Duration::from_secs(2));
     assert!(get(&cluster, &set).is_none() && get(&cluster, &[own, "default"]).is_none());
-    fails(&["status"], "does not run on the nodes of this cluster");
+    fails(&["status"], "externally hosted control plane");
 }
 
 #[test]
@@ -479,17 +480,17 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     };
     let mut first = Operator::start(&cluster, "first", &[]);
     wait_until("the lease", || {
-        first.log().contains("holds the lease").then_some(())
+        first.log().contains("acquired the lease").then_some(())
     });
     let second = Operator::start(&cluster, "second", &[]);
     wait_until("the default", || {
         get(&cluster, &["backup", "default"]).map(|_| ())
     });
-    assert!(!second.log().contains("holds the lease"));
+    assert!(!second.log().contains("acquired the lease"));
     // One that freezes is followed by the other, and ends when it wakes up: it must not write any more.
     first.signal("-STOP");
     wait_until("the other to take over", || {
-        second.log().contains("holds the lease").then_some(())
+        second.log().contains("acquired the lease").then_some(())
     });
     // What is asked for meanwhile is made once.
     cluster.apply("{apiVersion: operator.openshift.io/v1alpha1, kind: EtcdBackup, metadata: {name: once}, spec: {}}");
@@ -500,11 +501,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     first.signal("-CONT");
     let ended = wait_until("the first one's end", || first.child.try_wait().unwrap());
     assert_eq!(ended.code(), Some(1));
-    assert!(
-        first.log().contains("the lease was lost"),
-        "{}",
-        first.log()
-    );
+    assert!(first.log().contains("lost the lease"), "{}", first.log());
     wait_until("what was asked for", || {
         let (holds, ..) = condition(&cluster, &["etcdbackup", "once"], "BackupCompleted")?;
         holds.then_some(())
@@ -524,18 +521,18 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     cluster.fault(Fault::Heal, "outside").unwrap();
     // One that is asked to end gives the lease up, so that the next one need not wait.
     let mut third = Operator::start(&cluster, "third", &[]);
-    third.wait_for("holds the lease");
+    third.wait_for("acquired the lease");
     let fourth = Operator::start(&cluster, "fourth", &[]);
     fourth.wait_for("started as");
     third.signal("-TERM");
     let ended = wait_until("the third one's end", || third.child.try_wait().unwrap());
     assert_eq!(ended.code(), Some(0));
     assert!(
-        third.log().contains("the lease is released"),
+        third.log().contains("released the lease"),
         "{}",
         third.log()
     );
-    fourth.wait_for("holds the lease");
+    fourth.wait_for("acquired the lease");
     // What they made goes on without them.
     let set = get(&cluster, &SET).unwrap();
     assert_eq!(set["status"]["numberReady"], 1);

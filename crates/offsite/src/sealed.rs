@@ -358,12 +358,12 @@ mod tests {
         assert!(
             opened(&object, true, Some(&key(2)))
                 .unwrap_err()
-                .contains("encrypted for others")
+                .contains("encrypted for a different key")
         );
         assert!(
             opened(&object, true, None)
                 .unwrap_err()
-                .contains("private key is needed")
+                .contains("private key is required")
         );
         for at in (0..object.len()).step_by(211) {
             let mut changed = object.clone();
@@ -387,7 +387,7 @@ mod tests {
         assert!(refused(format!("{public}x")).contains("line 1"));
         assert!(refused("ssh-ed25519 AAAA me@host".into()).contains("offsite keygen"));
         let error = Identities::read(file(public).path()).err().unwrap();
-        assert!(error.to_string().contains("give the file with the private"));
+        assert!(error.to_string().contains("contains the private key"));
         let locked = Identities::read(file("age-encryption.org/v1\n-> scrypt x").path());
         assert!(
             locked

@@ -102,7 +102,7 @@ impl Store for Aging {
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
         if self.is_away() {
-            return Err(self.refused("remove", name));
+            return Err(self.refused("delete", name));
         }
         self.store.remove(name)
     }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-const SKIPPED: &str = "skipped backups that this node did not make";
+const SKIPPED: &str = "skipped backups that were not taken by this node";
 
 fn copy_by_hand(backup: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
@@ -154,7 +154,7 @@ fn an_imported_backup_is_not_the_newest_one_of_the_server_and_displaces_no_local
     }
     let listed = told(&stage.run(&["list", "--backup-path", text(&backups)]));
     assert!(
-        !listed.contains(&format!("{staging} is the newest backup of an earlier")),
+        !listed.contains(&format!("{staging} is the last backup taken before")),
         "{listed}"
     );
 
@@ -164,7 +164,7 @@ fn an_imported_backup_is_not_the_newest_one_of_the_server_and_displaces_no_local
     let mut agent = stage
         .clock
         .start(&stage.server, &backups, stage.dir.path(), &flags);
-    let log = agent.wait_for("backups that this node did not make");
+    let log = agent.wait_for("backups taken elsewhere");
     assert!(log.contains(&production), "{log}");
     let keys = wait_until("the metrics", || {
         let (_, metrics) = agent.get("/metrics");

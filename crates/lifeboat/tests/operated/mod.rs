@@ -428,7 +428,7 @@ pub(crate) fn pass_on(address: &str, url: &str) {
 
 /// Whether a condition says this. Where backups can share nothing there is no history, and then it says that, too.
 pub(crate) fn is_well(message: &str, well: &str) -> bool {
-    message == well || message.starts_with(&format!("{well}; no hourly"))
+    message == well || message.starts_with(&format!("{well}; hourly and daily backups are not"))
 }
 
 /// kubectl finds a plugin by its name in `PATH`.
@@ -436,19 +436,26 @@ pub(crate) fn kubectl_lifeboat(cluster: &Operated, args: &[&str]) -> Output {
     kubectl_lifeboat_as(&cluster.outside_kubeconfig(), cluster, args)
 }
 
-/// The same, with the rights of somebody else.
-pub(crate) fn kubectl_lifeboat_as(kubeconfig: &Path, cluster: &Operated, args: &[&str]) -> Output {
+/// A `PATH` that contains kubectl and the plugin.
+pub(crate) fn path_with_plugin(cluster: &Operated) -> String {
     let dir = cluster.dir().join("bin");
     let plugin = dir.join("kubectl-lifeboat");
     if !plugin.exists() {
         std::fs::create_dir_all(&dir).unwrap();
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_etcd-lifeboat"), &plugin).unwrap();
     }
+    let kubectl = binaries::require().unwrap().program("kubectl");
+    let programs = kubectl.parent().unwrap().display();
     let path = std::env::var("PATH").unwrap();
+    format!("{}:{programs}:{path}", dir.display())
+}
+
+/// Runs the plugin with another user's kubeconfig.
+pub(crate) fn kubectl_lifeboat_as(kubeconfig: &Path, cluster: &Operated, args: &[&str]) -> Output {
     Command::new(binaries::require().unwrap().program("kubectl"))
         .arg("lifeboat")
         .args(args)
-        .env("PATH", format!("{}:{path}", dir.display()))
+        .env("PATH", path_with_plugin(cluster))
         .env("KUBECONFIG", kubeconfig)
         .env("XDG_STATE_HOME", cluster.dir().join("state"))
         .stdin(Stdio::null())

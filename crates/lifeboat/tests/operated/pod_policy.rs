@@ -29,9 +29,9 @@ fn refused_changes() -> Vec<(&'static str, &'static str, Value, &'static str)> {
     let container = json!({"name": "more", "image": IMAGE});
     let exec = json!({"exec": {"command": ["/etcd-lifeboat", "send-backup"]}});
     let claim = json!({"name": "more", "persistentVolumeClaim": {"claimName": "claim"}});
-    let (flags, variables) = ("must not have flags", "no environment variables except");
-    let (unprivileged, volumes) = ("must be unprivileged", "can mount only the directories");
-    let (paths, claims) = ("at its usual mountPath", "can claim only a new, empty volume");
+    let (flags, variables) = ("must use only the flags", "environment variables other than");
+    let (unprivileged, volumes) = ("must be unprivileged", "may mount only the node's etcd directories");
+    let (paths, claims) = ("at its standard mountPath", "may claim only a new, empty volume");
     vec![
         // What is executed.
         (SERVERS, "C/image", json!("other"), "must use an image"),
@@ -72,7 +72,7 @@ fn refused_changes() -> Vec<(&'static str, &'static str, Value, &'static str)> {
         (SERVERS, "P/hostAliases", json!([{"ip": "192.0.2.1", "hostnames": ["s3.example"]}]), "must not set hostAliases"),
         (SERVERS, "P/dnsConfig", json!({"nameservers": ["192.0.2.1"]}), "must not set dnsConfig"),
         (SERVERS, "P/nodeName", json!("worker"), "must not set nodeName"),
-        (SERVERS, "P/affinity", Value::Null, "must require a control-plane node"),
+        (SERVERS, "P/affinity", Value::Null, "required node affinity for control-plane nodes"),
         // Privileges.
         (SERVERS, "P/hostPID", json!(true), "must not set hostPID"),
         (SERVERS, "P/hostIPC", json!(true), "must not set hostIPC"),
@@ -102,7 +102,7 @@ fn refused_changes() -> Vec<(&'static str, &'static str, Value, &'static str)> {
         (SERVERS, "P/volumes/-", claim, volumes),
         (JOB, "P/volumes/-", secret(json!({"name": "etcd-lifeboat-offsite"})), volumes),
         (REQUESTS, "P/volumes", json!([host("/etc/kubernetes", "")]), "must not have volumes"),
-        (VOLUMES, "P/volumes/-", host("/etc/kubernetes", ""), "only the directory of the backups"),
+        (VOLUMES, "P/volumes/-", host("/etc/kubernetes", ""), "only the backup directory"),
         (VOLUMES, "/volumeClaimTemplates/0/spec/volumeName", json!("other"), claims),
         (VOLUMES, "/volumeClaimTemplates/0/spec/dataSource", json!({"kind": "PersistentVolumeClaim", "name": "a"}), claims),
         (VOLUMES, "/volumeClaimTemplates/0/metadata/annotations", json!({"nfs.example/path": "a"}), claims),

@@ -204,6 +204,6 @@ mod tests {
             assert_eq!(proxy(direct), Ok(None), "{direct}");
         }
         let problem = proxy("http://far.example").unwrap_err();
-        assert!(problem.contains("only proxies with http://"), "{problem}");
+        assert!(problem.contains("only http:// proxies"), "{problem}");
     }
 }

@@ -32,7 +32,7 @@ fn copies_go_to_azure_and_come_back() {
     store.remove("a/b").unwrap();
     assert!(store.list("a").unwrap().is_empty());
     let missing = store.get("nothing", 1).unwrap_err().to_string();
-    assert!(missing.contains("has no object nothing"), "{missing}");
+    assert!(missing.contains("object nothing not found"), "{missing}");
     let elsewhere = open_with("az://elsewhere", &settings, StoreSettings::default());
     let missing = elsewhere.list("a").unwrap_err().to_string();
     assert!(missing.contains("ContainerNotFound"), "{missing}");

@@ -57,10 +57,10 @@ impl<F: Fn(&str, &str) -> bool + Sync> Store for Broken<F> {
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
-        if (self.fails)("remove", name) {
+        if (self.fails)("delete", name) {
             return Err(StoreError::Refused {
                 store: self.name(),
-                what: "remove",
+                what: "delete",
                 name: name.into(),
                 problem: "a policy protects it".into(),
             });

@@ -186,7 +186,7 @@ fn a_store_is_probed_and_copies_come_back_from_it() {
     let store = open(&server.settings());
     for finding in probe(&*store).findings {
         // It stores what does not have the SHA-256 that came with it.
-        if is_used("seaweedfs") && finding.check == "check what arrives" {
+        if is_used("seaweedfs") && finding.check == "verify checksums" {
             continue;
         }
         assert!(
@@ -245,7 +245,7 @@ fn a_wrong_password_a_missing_bucket_and_a_missing_object_are_named() {
     let mut settings = server.settings();
     let store = open(&settings);
     let missing = store.get("nothing", 1).unwrap_err().to_string();
-    assert!(missing.contains("has no object nothing"), "{missing}");
+    assert!(missing.contains("object nothing not found"), "{missing}");
     let elsewhere = open_with("s3://elsewhere", &settings, StoreSettings::default());
     for error in [
         elsewhere.list("a").err(),

@@ -89,7 +89,7 @@ fn a_store_may_have_a_certificate_that_signed_itself() {
     let mut wrong = server.settings();
     wrong.push(("AWS_ENDPOINT_URL", format!("https://{}", server.address)));
     let error = open(&wrong).put("a", "b".into()).unwrap_err().to_string();
-    assert!(error.contains("begins with http://"), "{error}");
+    assert!(error.contains("use an http:// URL"), "{error}");
     settings.push(("AWS_CA_BUNDLE", certificate));
     open(&settings).put("a", "b".into()).unwrap();
 }
@@ -133,7 +133,7 @@ fn a_bucket_in_another_region_is_named_with_the_setting_for_it() {
         let store = open(&settings);
         for error in [store.list("a").err(), store.put("a", "b".into()).err()] {
             let error = error.unwrap().to_string();
-            let expected = "the bucket is in the region eu-central-1: set AWS_REGION to it";
+            let expected = "the bucket is in region eu-central-1; set AWS_REGION accordingly";
             assert!(error.contains(expected), "{status}: {error}");
         }
     }

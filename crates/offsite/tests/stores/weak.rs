@@ -115,7 +115,7 @@ fn a_cleanup_goes_on_after_a_refusal_and_keeps_what_the_protected_copy_needs() {
     }
     let protected = protected.remove(0);
     let store = Broken::new(store, move |what, name| {
-        what == "remove" && name == protected
+        what == "delete" && name == protected
     });
     let pruned = prune(&store, &Whose::default(), false, false).unwrap();
     assert_eq!((pruned.removed, pruned.kept, pruned.refused), (6, 4, 1));
@@ -157,7 +157,7 @@ fn a_cluster_whose_copies_are_all_protected_does_not_keep_those_of_others() {
     }
     let first = format!("/{:016x}/", 1);
     let store = Broken::new(store, move |what, name| {
-        what == "remove" && name.contains(&first)
+        what == "delete" && name.contains(&first)
     });
     let pruned = prune(&store, &Whose::default(), false, false).unwrap();
     assert_eq!((pruned.removed, pruned.refused), (1, 100));
