@@ -107,8 +107,11 @@ fn a_block_that_the_disk_has_damaged_is_written_again_from_another_backup() {
     let mut agent = clock.start(server, repository, logs.path(), &SELDOM);
     // The server makes one that was missed, which does not build on the damaged one, and has the block.
     let log = agent.wait_for(&format!("etcd-events/{first}"));
-    assert!(log.contains("is damaged on the disk"), "{log}");
-    assert!(log.contains("damaged blocks: 1"), "{log}");
+    assert!(
+        log.contains("is corrupt on disk at snapshot offsets"),
+        "{log}"
+    );
+    assert!(log.contains("corrupt blocks: 1"), "{log}");
     assert_eq!(agent.terminate(), Some(0));
     assert_all_whole(&scene.repository);
 }
@@ -131,10 +134,10 @@ fn damaged_backups_no_longer_count_until_a_later_one_has_what_they_lack() {
     wait_until("that both are damaged", || {
         (damaged(&repository).len() == 2).then_some(())
     });
-    let log = agent.wait_for("It no longer counts as a backup");
-    assert!(!log.contains("written again from"), "{log}");
+    let log = agent.wait_for("no longer counts as a valid backup");
+    assert!(!log.contains("repaired from"), "{log}");
     let problem = damaged(&repository).remove(0);
-    assert!(problem.ends_with("; damaged blocks: 1"), "{problem}");
+    assert!(problem.ends_with("; corrupt blocks: 1"), "{problem}");
     wait_until("the metric", || {
         let metrics = agent.get("/metrics").1;
         let both = "etcd_lifeboat_unreadable_backups 2";

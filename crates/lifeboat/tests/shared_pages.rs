@@ -161,8 +161,8 @@ fn a_limit_of_the_size_and_the_list_count_shared_space_once() {
     let own_bytes: u64 = own.sum();
     assert!(own_bytes < DB_MIB * MIB, "{own_bytes}");
     let listed = told(&lifeboat(&["list", "--backup-path", text(&repository)]));
-    assert!(listed.contains("All backups together use 1"), "{listed}");
-    assert!(listed.contains(" MiB of the disk."), "{listed}");
+    assert!(listed.contains("Backups use 1"), "{listed}");
+    assert!(listed.contains(" MiB of disk space in total."), "{listed}");
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_backup_in_too_many_pieces_is_not_cloned_and_the_run_says_so() {
     let output = backup_once(&server, &repository, &["--source=stream"]);
     let said = told(&output);
     assert!(output.status.success(), "{said}");
-    let why = format!("the snapshot of backup {first} is in too many pieces");
+    let why = format!("the snapshot in backup {first} is too fragmented");
     assert!(said.contains(&why), "{said}");
     assert!(backup(&server, &repository, "stream")["shares_pages_with"].is_string());
     // Where a whole snapshot has no room, no backup goes for it.
@@ -234,7 +234,7 @@ fn a_newest_backup_that_cannot_be_read_is_reported_and_the_one_before_is_built_u
     let said = told(&output);
     assert!(output.status.success(), "{said}");
     assert!(
-        said.contains(&format!("backup {} cannot be read", all[0])),
+        said.contains(&format!("cannot read backup {}", all[0])),
         "{said}"
     );
     let record: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -308,7 +308,10 @@ fn a_backup_that_the_disk_has_damaged_is_not_built_upon() {
     assert!(output.status.success(), "{}", told(&output));
     let said = told(&output);
     assert!(
-        said.contains(&format!("backup {} is damaged on the disk", damaged[0])),
+        said.contains(&format!(
+            "backup {} is corrupt on disk at snapshot offsets",
+            damaged[0]
+        )),
         "{said}"
     );
     let newest = names(&repository, "backup").remove(0);

@@ -99,7 +99,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     sidecar.wait_for("etcd-lifeboat sidecar-credential --node-name");
     let refused = create_credential(&cluster, "no-such-node", &root);
     assert!(
-        told(&refused).contains("there is no Node no-such-node"),
+        told(&refused).contains("Node no-such-node not found"),
         "{}",
         told(&refused)
     );
@@ -117,7 +117,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     let mut old = read();
     old["expires_at"] = "2026-01-01T00:00:00Z".into();
     std::fs::write(&credential, old.to_string()).unwrap();
-    sidecar.wait_for("the credential of this node was renewed");
+    sidecar.wait_for("renewed this node's credential");
     assert_ne!(read()["token"], old["token"]);
     assert_ne!(read()["expires_at"], old["expires_at"]);
 
@@ -156,13 +156,13 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
         .output()
         .unwrap();
     assert!(
-        status.status.success() && !told(&status).contains("no pod"),
+        status.status.success() && !told(&status).contains("no backup server pod"),
         "{}",
         told(&status)
     );
     // A wrong edit changes nothing here; the operator reports it.
     edit(&cluster, r#"{"schedule":"*/5 * * * FRI-1"}"#);
-    sidecar.wait_for("is not valid");
+    sidecar.wait_for("Backup/default is invalid");
     let before = newest(&repository);
     wait_until("newer backups", || {
         (newest(&repository) != before).then_some(())
@@ -178,7 +178,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     });
     drop(sidecar);
     let sidecar = Sidecar::start(&root, &name);
-    sidecar.wait_for("using the last known Backup/default");
+    sidecar.wait_for("using the cached copy of Backup/default");
     let before = newest(&repository);
     wait_until("newer backups", || {
         (newest(&repository) != before).then_some(())
@@ -194,7 +194,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     wait_until("that it makes no backups", || {
         let log = sidecar.log();
         let times = log
-            .matches("no backups are made: Backup/default is not known")
+            .matches("not taking backups: this node has not received Backup/default")
             .count();
         (times == 2).then_some(())
     });
@@ -285,7 +285,7 @@ fn the_credential_of_a_node_is_good_for_that_node_alone_and_for_nothing_else() {
     assert!(renewed.status.success(), "{}", told(&renewed));
     let stolen = token_for(&other.name);
     assert!(
-        told(&stolen).contains("only the token of its own node"),
+        told(&stolen).contains("only its own node's token"),
         "{}",
         told(&stolen)
     );
@@ -307,7 +307,7 @@ fn the_credential_of_a_node_is_good_for_that_node_alone_and_for_nothing_else() {
     assert!(written.status.success(), "{}", told(&written));
     let forged = report(&other.name);
     assert!(
-        told(&forged).contains("only the NodeBackup of its own node"),
+        told(&forged).contains("only its own node's NodeBackup"),
         "{}",
         told(&forged)
     );
@@ -333,7 +333,7 @@ fn of_two_servers_on_a_node_one_works_and_the_other_says_so_and_takes_over() {
     let made = create_credential(&cluster, &place.name, &place.root);
     assert!(made.status.success(), "{}", told(&made));
     let sidecar = Sidecar::start(&place.root, &place.name);
-    sidecar.wait_for("another backup server makes the backups of this node: waiting until it ends");
+    sidecar.wait_for("another backup server is backing up this node; standing by until it exits");
     std::thread::sleep(Duration::from_secs(5));
     assert!(
         !sidecar.log().contains("backup completed"),

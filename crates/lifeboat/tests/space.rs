@@ -129,7 +129,7 @@ fn an_etcd_that_is_full_of_old_versions_takes_writes_again(
         "1 member",
         "NOSPACE",
         "24.00 MiB",
-        "clear the alarm",
+        "disarm the NOSPACE alarm",
         "space --free",
     ] {
         assert!(shown.contains(told), "{told}: {shown}");
@@ -179,7 +179,11 @@ fn a_nearly_full_etcd_is_reported_like_in_the_backups_and_freed_before_the_alarm
 
     let output = free(&server, dir.path());
     assert!(output.status.success(), "{}", told(&output));
-    assert!(told(&output).contains("has room"), "{}", told(&output));
+    assert!(
+        told(&output).contains("has enough free space"),
+        "{}",
+        told(&output)
+    );
 }
 
 #[test]
@@ -224,7 +228,7 @@ fn of_three_members_each_is_defragmented_once_and_never_while_it_leads(
     let log = told(&output);
     assert!(output.status.success(), "{log}");
     assert_eq!(log.matches("  defragmenting ").count(), 3, "{log}");
-    let (_, last) = log.split_once("becomes the leader").unwrap();
+    let (_, last) = log.split_once("transferring leadership to").unwrap();
     assert_eq!(last.matches("  defragmenting ").count(), 1, "{log}");
     assert_ne!(leader(&mut servers, dir.path()).endpoint, before);
     assert!(servers.iter().all(takes_writes));
@@ -241,7 +245,7 @@ fn objects_that_do_not_fit_are_named_and_nobody_waits_for_a_defragmentation() {
     let output = free(&server, dir.path());
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
-    assert!(log.contains("the objects themselves fill etcd"), "{log}");
+    assert!(log.contains("etcd is full of live data"), "{log}");
     assert!(log.contains("configmaps"), "{log}");
     assert!(!log.contains("  defragmenting "), "{log}");
     assert!(!takes_writes(&server));
@@ -347,7 +351,7 @@ fn a_leader_that_is_lost_in_the_middle_is_named_and_the_next_run_ends_the_work()
     let is_line = |line: &str| line.contains("compacting");
     let (was_running, log) = interrupted(command, is_line, |_| lost.crash());
     assert!(was_running && log.contains("exit status: 1"), "{log}");
-    assert!(!log.contains("the alarm is cleared"), "{log}");
+    assert!(!log.contains("cleared the NOSPACE alarm"), "{log}");
     lost.start_again(&binaries);
     let output = free(&servers[here.unwrap()], dir.path());
     assert!(output.status.success(), "{}", told(&output));
@@ -417,7 +421,10 @@ fn without_room_for_another_backup_one_from_after_the_alarm_is_enough() {
     let output = free(&server, &disk.0);
     let log = told(&output);
     assert!(output.status.success(), "{log}");
-    assert!(log.contains("since then, etcd has only deleted"), "{log}");
+    assert!(
+        log.contains("the only changes since then are deletions"),
+        "{log}"
+    );
     assert!(takes_writes(&server));
 }
 
@@ -438,7 +445,7 @@ fn what_was_deleted_since_the_only_backup_that_fits_frees_its_space() {
     let output = free(&server, &disk.0);
     let log = told(&output);
     assert!(
-        log.contains("is enough: since then, etcd has only deleted"),
+        log.contains("instead, because the only changes since then are deletions"),
         "{log}"
     );
     assert!(output.status.success(), "{log}");
@@ -460,7 +467,7 @@ fn backups_of_another_etcd_are_left_alone() {
     let output = free(&server, dir.path());
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
-    assert!(log.contains("is of another cluster"), "{log}");
+    assert!(log.contains("belongs to another cluster"), "{log}");
     assert_eq!(names(&backups, "backup").len(), 1);
 }
 
@@ -474,7 +481,11 @@ fn an_etcd_with_users_is_asked_as_one_of_them() {
     fill_up(&server, KEYS);
     server.client().enable_auth("secret");
     let output = free(&server, dir.path());
-    assert!(told(&output).contains("use --user"), "{}", told(&output));
+    assert!(
+        told(&output).contains("specify --user"),
+        "{}",
+        told(&output)
+    );
     let flags = [&FREE[..], &["--user=root:secret"]].concat();
     let output = space(&server, dir.path(), &flags).output().unwrap();
     assert!(output.status.success(), "{}", told(&output));
@@ -495,7 +506,7 @@ fn nothing_is_changed_before_a_person_has_confirmed_it() {
         .unwrap();
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
-    assert!(log.contains("add --yes"), "{log}");
+    assert!(log.contains("pass --yes"), "{log}");
     assert!(!dir.path().join("backups").exists());
     // The first of all versions is still there.
     server.etcdctl_ok(&["get", "x", "--rev=2"]);
@@ -514,7 +525,7 @@ fn nothing_is_begun_while_a_member_is_away() {
     assert_eq!(output.status.code(), Some(1), "{log}");
     let name = servers[2].dir().file_name().unwrap().to_str().unwrap();
     assert!(
-        log.contains(&format!("member {name} does not answer")),
+        log.contains(&format!("member {name} is not responding")),
         "{log}"
     );
     assert!(!dir.path().join("backups").exists());
@@ -533,7 +544,7 @@ fn a_program_that_fills_etcd_again_is_noticed() {
     // The last line before it looks for the alarm.
     let (_, log) = interrupted(
         command,
-        |line| line.contains("takes writes"),
+        |line| line.contains("is accepting writes again"),
         |_| fill_up(&server, KEYS),
     );
     assert!(log.contains("etcd is full again"), "{log}");

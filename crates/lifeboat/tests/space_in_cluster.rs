@@ -241,7 +241,7 @@ fn a_person_lets_a_full_etcd_take_writes_again_from_their_own_machine() {
     }
     // Nobody has said yes.
     let output = kubectl_lifeboat(&cluster, &["space", "--free"]);
-    assert!(told(&output).contains("add --yes"), "{}", told(&output));
+    assert!(told(&output).contains("pass --yes"), "{}", told(&output));
     assert!(!create(&cluster, 1));
 
     let free = [
@@ -287,8 +287,11 @@ fn reports_that_do_not_fit_are_deleted_by_those_who_may_and_come_back() {
 
     let output = kubectl_lifeboat(&cluster, &DELETE);
     let log = told(&output);
-    assert!(log.contains(&format!("deletes {count} objects")), "{log}");
-    assert!(log.contains("add --yes"), "{log}");
+    assert!(
+        log.contains(&format!("then delete {count} objects")),
+        "{log}"
+    );
+    assert!(log.contains("pass --yes"), "{log}");
     assert_eq!(reports(&cluster).len(), count + 1);
 
     let yes = ["--yes", "--watch-for=1s"];
@@ -307,16 +310,16 @@ fn reports_that_do_not_fit_are_deleted_by_those_who_may_and_come_back() {
         "{log}"
     );
     assert!(
-        log.contains("put-back policyreports.wgpolicyk8s.io -A"),
+        log.contains("kubectl lifeboat restore policyreports.wgpolicyk8s.io -A"),
         "{log}"
     );
     assert_eq!(reports(&cluster), ["policyreport.wgpolicyk8s.io/held"]);
 
-    let all = ["put-back", "policyreports.wgpolicyk8s.io", "-A"];
+    let all = ["restore", "policyreports.wgpolicyk8s.io", "-A"];
     let plan = told(&kubectl_lifeboat(&cluster, &all));
     assert!(plan.contains(&format!("{count} to create")), "{plan}");
     let back = [
-        "put-back",
+        "restore",
         "policyreports.wgpolicyk8s.io/report-1",
         "-n",
         "default",
@@ -376,7 +379,7 @@ fn the_command_on_a_node_deletes_reports_as_its_administrator_through_the_local_
     let mut log = String::new();
     for line in BufReader::new(child.stderr.take().unwrap()).lines() {
         log += &(line.unwrap() + "\n");
-        if lock.is_some() && log.contains("waiting for a backup") {
+        if lock.is_some() && log.contains("waiting for a running backup") {
             assert!(create(&cluster, 1));
             lock = None;
         }

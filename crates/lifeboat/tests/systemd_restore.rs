@@ -333,7 +333,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     assert!(
         machines
             .refused(1, "latest --without m2,m3")
-            .contains("has a quorum")
+            .contains("its cluster has quorum")
     );
     let after = machines.ok(1, "find /etc -type f -exec sha256sum {} + | sort");
     assert_eq!(before, after, "nothing was changed");
@@ -345,14 +345,14 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     // The old member only starts again if a person says that nothing was restored where nobody answers.
     machines.ok(1, "etcd-lifeboat cluster-restore --yes --stand-down");
     let said = machines.refused(1, "--rollback");
-    assert!(said.contains("name all that do not answer"), "{said}");
+    assert!(said.contains("list every unresponsive member"), "{said}");
     machines.ok(
         1,
         "etcd-lifeboat cluster-restore --yes --rollback --without m2,m3",
     );
     assert_eq!(machines.situation(1), "quorum-lost");
     let said = machines.refused(1, "--from-this-disk --without m2");
-    assert!(said.contains("may come back: m3"), "{said}");
+    assert!(said.contains("could come back: m3"), "{said}");
     // Its power fails while nothing is in the place of the member.
     let said = machines.run(
         1,
@@ -386,7 +386,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         assert!(
             machines
                 .refused(number, "--rollback")
-                .contains("it was restored")
+                .contains("has been restored: its ID")
         );
         machines.killed_again_and_again(number, "--join");
         assert!(machines.has(number, "after-the-restore"));
@@ -420,7 +420,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         machines.ok(number, "etcd-lifeboat cluster-restore --yes --stand-down");
     }
     let said = machines.killed_again_and_again(2, "latest --without m1,m3");
-    assert!(said.contains("all changes are in"), "{said}");
+    assert!(said.contains("wrote the full list of changes to"), "{said}");
     assert!(machines.has(2, "before-the-backup") && !machines.has(2, "after-the-backup"));
     let owner = machines.ok(
         2,
@@ -460,7 +460,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         peers()
     );
     let said = machines.refused(1, &format!("latest --members {} --without m9", peers()));
-    assert!(said.contains("no other member of this name"), "{said}");
+    assert!(said.contains("not one of the other members"), "{said}");
     let plan = machines.ok(1, &format!("{together} --plan"));
     assert!(
         plan.contains("to be restored from the same backup"),
@@ -472,7 +472,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         &format!("timeout 12 {together} > /root/given-up 2>&1; tail -n 3 /root/given-up"),
     );
     assert!(
-        told(&alone).contains("waiting until more than half"),
+        told(&alone).contains("waiting for a majority"),
         "{}",
         told(&alone)
     );
@@ -483,7 +483,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     assert!(said.contains("must not start again"), "{said}");
     let flags = machines.ok(1, "grep -o -e '--members .*' /root/given-up");
     let said = machines.refused(1, &format!("latest {}", flags.trim()));
-    assert!(said.contains("must not begin in it again"), "{said}");
+    assert!(said.contains("must not re-enter it"), "{said}");
 
     std::thread::scope(|scope| {
         let machines = &machines;
@@ -493,7 +493,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         let flags = loop {
             let said = machines.run(1, "cat /root/said");
             let said = String::from_utf8_lossy(&said.stdout).into_owned();
-            if let Some((_, flags)) = said.split_once("PATH-OF-THE-COPY ") {
+            if let Some((_, flags)) = said.split_once("BACKUP-PATH ") {
                 break flags.lines().next().unwrap().trim().to_string();
             }
             assert!(Instant::now() < deadline, "{said}");
@@ -506,7 +506,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         });
         for other in others {
             let said = other.join().unwrap();
-            assert!(said.contains("etcd serves cluster"), "{said}");
+            assert!(said.contains("etcd is serving cluster"), "{said}");
         }
         first.join().unwrap();
     });
@@ -571,14 +571,14 @@ fn a_cluster_goes_back_to_a_moment_after_its_only_backup() {
         1,
         &format!("etcd-lifeboat cluster-restore {restore} --plan"),
     );
-    assert!(plan.contains("1 change, up to "), "{plan}");
+    assert!(plan.contains("1 change up to "), "{plan}");
     assert!(
         plan.contains("unwanted") && !plan.contains("  wanted"),
         "{plan}"
     );
     let far = format!("latest --to-revision {} --without m2,m3", seen + 1);
     let said = machines.refused(1, &far);
-    assert!(said.contains(&format!("--to-revision {seen}")), "{said}");
+    assert!(said.contains(&format!("--at-revision {seen}")), "{said}");
     // As the page has it.
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cluster-restore.md");
     let page = std::fs::read_to_string(page).unwrap();
@@ -588,7 +588,7 @@ fn a_cluster_goes_back_to_a_moment_after_its_only_backup() {
     let command = command.replace("--to 2026-11-22T03:15:00Z", &moment);
     machines.ok(1, &command.replace("node", "m"));
     let said = machines.killed_again_and_again(1, &restore);
-    assert!(said.contains("all changes are in"), "{said}");
+    assert!(said.contains("wrote the full list of changes to"), "{said}");
     assert!(machines.has(1, "before-the-backup") && machines.has(1, "wanted"));
     assert!(!machines.has(1, "unwanted"));
     assert!(machines.put(1, "after-the-restore") > seen + 1_000_000);

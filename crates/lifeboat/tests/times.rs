@@ -63,7 +63,7 @@ fn a_revision_that_exists_twice_after_a_restore_is_not_guessed() {
         &twice.to_string(),
     ];
     let (_, told) = refused(&[&[text(&base)][..], &backups, &flags].concat());
-    assert!(told.contains("exists twice"), "{told}");
+    assert!(told.contains("is ambiguous: it occurred at both"), "{told}");
 }
 
 /// The Lease of a node, as its kubelet writes it every 10 s.
@@ -149,7 +149,8 @@ fn a_server_keeps_what_latest_and_a_time_need() {
     let backups = ["--backup-path", text(&repository)];
     let listed = told(&lifeboat(&[&["list"][..], &backups].concat()));
     assert!(
-        listed.contains("`cluster-restore latest --to TIME` restores any moment from"),
+        listed.contains("Recovery window: ")
+            && listed.contains("any point within it with `cluster-restore latest --at TIME`"),
         "{listed}"
     );
     let time = before.to_string();
@@ -169,7 +170,7 @@ fn a_server_keeps_what_latest_and_a_time_need() {
     let diff = [&["diff", text(&now), "latest", "--to", &time][..], &backups].concat();
     let diff = told(&lifeboat(&diff));
     assert!(
-        diff.contains("returns") && diff.contains("/registry/pods/shop/web"),
+        diff.contains("added") && diff.contains("/registry/pods/shop/web"),
         "{diff}"
     );
 
@@ -179,12 +180,9 @@ fn a_server_keeps_what_latest_and_a_time_need() {
         refused(&[&flags[..], &backups].concat())
     };
     let (_, told) = far("2100-01-01T00:00:00Z");
-    assert!(told.contains(&format!("--to-revision {last}")), "{told}");
+    assert!(told.contains(&format!("--at-revision {last}")), "{told}");
     let (_, told) = far("2001-01-01T00:00:00Z");
-    assert!(
-        told.contains("the oldest moment that can be restored"),
-        "{told}"
-    );
+    assert!(told.contains("the earliest recovery point is"), "{told}");
     assert_eq!(far("yesterday evening").0, 2);
 }
 

@@ -66,10 +66,13 @@ fn a_database_without_a_sha256_is_intact_but_never_called_proven() {
     assert!(output.status.success(), "{}", told(&output));
     let report = told(&output);
     assert!(
-        report.contains("db: intact, but not proven to be complete\n"),
+        report.contains("db: intact, but completeness could not be verified\n"),
         "{report}"
     );
-    assert!(report.contains("must be from a stopped member"), "{report}");
+    assert!(
+        report.contains("if it came from a stopped member"),
+        "{report}"
+    );
     let report = json_of(&lifeboat(&[&verify[..], &["--output", "json"]].concat()));
     assert_eq!(report["ok"], true);
     assert_eq!(report["checks"][0]["ok"], Value::Null);
@@ -79,16 +82,20 @@ fn a_database_without_a_sha256_is_intact_but_never_called_proven() {
     let output = lifeboat(&restore);
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        told(&output).contains("for the database of a stopped member use --skip-hash-check"),
+        told(&output)
+            .contains("to restore the database of a stopped member, use --skip-hash-check"),
         "{}",
         told(&output)
     );
     let output = lifeboat(&[&restore[..], &["--skip-hash-check"]].concat());
     assert!(output.status.success(), "{}", told(&output));
     let report = told(&output);
-    assert!(report.contains("not proven to be complete"), "{report}");
-    assert!(report.contains("must be from a stopped member"), "{report}");
-    assert!(!report.contains(", proven by"), "{report}");
+    assert!(report.contains("completeness not verified"), "{report}");
+    assert!(
+        report.contains("if it came from a stopped member"),
+        "{report}"
+    );
+    assert!(!report.contains(", verified ("), "{report}");
 }
 
 #[test]
@@ -102,7 +109,7 @@ fn a_cluster_that_began_again_is_reported_once_although_later_backups_are_incomp
     };
     let mut longer = store();
     longer.put(b"another", b"key");
-    let message = "has fallen";
+    let message = "revision dropped";
     let log = back_up(write(&longer.database(), &Options::default()));
     assert!(!log.contains(message), "{log}");
     let log = back_up(write(&store().database(), &Options::default()));
@@ -121,7 +128,7 @@ fn an_incomplete_backup_is_kept_and_reported_and_does_not_count() {
         let output = lifeboat(&[&args[..], &["--endpoints", &member.endpoint]].concat());
         let log = told(&output);
         assert_eq!(output.status.code(), Some(1), "{log}");
-        assert!(log.contains("the run is tried again: "), "{log}");
+        assert!(log.contains("retrying the backup: "), "{log}");
         assert!(log.contains(MISSING), "{log}");
         // They would fill the disk: nothing else removes them.
         let listed = list(dir.path());

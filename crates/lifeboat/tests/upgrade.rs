@@ -97,7 +97,9 @@ fn each_node_keeps_whole_backups_while_its_cluster_goes_from_3_5_to_3_6() {
         assert_eq!(agent.terminate(), Some(0));
         assert_all_whole(repository);
         assert_eq!(names(repository, "foreign"), [""; 0]);
-        assert!(!agent.log().contains("damaged"), "{}", agent.log());
+        // A successful scrub also mentions corruption.
+        let log = agent.log().replace("no corruption found", "");
+        assert!(!log.contains("corrupt"), "{log}");
         let newest = names(repository, "backup").remove(0);
         let output = lifeboat(&[
             "verify",

@@ -152,7 +152,7 @@ fn what_breaks_an_upgrade_is_found_and_mended_by_the_printed_commands() {
     assert!(
         text.contains("2 findings block the upgrade.")
             && text
-                .contains("1. unreadable-custom-resources: widgets.example.com v1beta1 (blocks)"),
+                .contains("1. unreadable-custom-resources: widgets.example.com v1beta1 (blocking)"),
         "{text}"
     );
 

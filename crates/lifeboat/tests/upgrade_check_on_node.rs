@@ -103,7 +103,7 @@ fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_b
         answer["not_checked"][0]
             .as_str()
             .unwrap()
-            .starts_with("the members of etcd")
+            .starts_with("etcd membership")
     );
     let output = command(&["upgrade-check", "--to", "latest"])
         .output()
@@ -159,7 +159,7 @@ fn a_token_that_does_not_fit_the_backup_is_found_while_the_right_one_can_be_look
     // What the next release removes is unknown, and that is not fine.
     let output = lifeboat(&["upgrade-check", "--to=1.99", "--backup-path", &backups]);
     assert!(
-        told(&output).contains("what Kubernetes 1.99 no longer has"),
+        told(&output).contains("removals in Kubernetes 1.99"),
         "{}",
         told(&output)
     );
@@ -181,7 +181,7 @@ fn data_in_the_old_api_of_etcd_is_named_before_etcd_refuses_to_start_with_it() {
         let backups = dir.path().join(name);
         assert!(backup_once(&server, &backups, &[]).status.success());
         let checked = lifeboat(&["verify", "--backup-path", text(&backups), "latest"]);
-        let said = told(&checked).contains("etcd has data in its old API v2");
+        let said = told(&checked).contains("etcd contains legacy v2 API data");
         let (answer, _) = check(&["--backup-path", text(&backups)]);
         (checks(&answer).contains(&"etcd-v2-data"), said)
     };

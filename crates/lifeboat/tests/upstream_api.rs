@@ -83,7 +83,10 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
         message.contains("etcdbackups.operator.openshift.io"),
         "{message}"
     );
-    assert!(message.contains("no field spec.pvcName"), "{message}");
+    assert!(
+        message.contains("field spec.pvcName is missing"),
+        "{message}"
+    );
     wait_until("that the default is well", || {
         let (holds, ..) = condition(&cluster, &["backup", "default"], "Degraded")?;
         (!holds && !degraded(&cluster, "default")?.0).then_some(())
@@ -96,10 +99,7 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
         let (holds, message) = degraded(&cluster, "weekly")?;
         holds.then_some(message)
     });
-    assert!(
-        message.contains("no EtcdBackup can be requested"),
-        "{message}"
-    );
+    assert!(message.contains("cannot create EtcdBackups"), "{message}");
 
     // Nothing is tried again and again, and it is said once.
     std::thread::sleep(Duration::from_secs(2));
@@ -108,9 +108,9 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
     assert_eq!(writes(&cluster), before, "{}", operator.log());
     assert_eq!(events(&cluster, "ApiNotSupported"), 1);
     let log = operator.log();
-    let lines = log
-        .lines()
-        .filter(|line| line.contains("no field spec.pvcName") && line.contains("have no effect"));
+    let lines = log.lines().filter(|line| {
+        line.contains("field spec.pvcName is missing") && line.contains("are ignored")
+    });
     assert_eq!(lines.count(), 1, "{log}");
     assert!(
         operator
@@ -124,12 +124,12 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
     let asked = person(&cluster, &["request-backup"]);
     assert!(asked.status.success(), "{}", told(&asked));
     assert!(
-        told(&asked).contains("asking by Jobs instead"),
+        told(&asked).contains("creating backup Jobs directly instead"),
         "{}",
         told(&asked)
     );
     assert!(
-        told(&asked).contains("2 of 2 nodes have a new proven backup"),
+        told(&asked).contains("2 of 2 nodes have a new verified backup"),
         "{}",
         told(&asked)
     );
@@ -147,11 +147,7 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
     assert!(told(&one).contains("1 of 1 nodes"), "{}", told(&one));
     let none = person(&cluster, &["request-backup", "--pvc-name", "x"]);
     assert_eq!(none.status.code(), Some(1));
-    assert!(
-        told(&none).contains("leave out --pvc-name"),
-        "{}",
-        told(&none)
-    );
+    assert!(told(&none).contains("omit --pvc-name"), "{}", told(&none));
     let requests = get(&cluster, &["etcdbackups"]).unwrap();
     assert!(requests["items"].as_array().unwrap().is_empty());
 

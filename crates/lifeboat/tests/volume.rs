@@ -151,7 +151,7 @@ fn a_volume_that_is_too_small_loses_its_oldest_copies_and_keeps_the_newest_two()
     loop {
         let output = copy();
         assert!(output.status.success(), "{}", told(&output));
-        if told(&output).contains("from the volume: not enough space") {
+        if told(&output).contains("from the volume: not enough free disk space") {
             break;
         }
         made += 1;

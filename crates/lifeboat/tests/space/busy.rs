@@ -55,7 +55,7 @@ fn etcd_answers_while_another_program_reads_a_snapshot() {
     let command = space(&server, dir.path(), &FREE);
     let (has_waited, log) = interrupted(
         command,
-        |line| line.contains("waiting until no program reads a snapshot"),
+        |line| line.contains("to finish reading a snapshot"),
         |_| {
             server.etcdctl_ok(&["get", "x"]);
             drop(snapshot);
@@ -95,7 +95,7 @@ fn a_member_that_defragments_for_long_is_waited_for_and_never_called_dead(
         let command = space(&servers[0], dir.path(), &FREE);
         let (has_waited, log) = interrupted(
             command,
-            |line| line.contains("waiting, because this can pass"),
+            |line| line.contains("waiting for a temporary condition to clear"),
             |_| drop(snapshot),
         );
         assert!(has_waited && log.contains("exit status: 0"), "{log}");
@@ -163,7 +163,7 @@ fn a_disk_that_becomes_full_is_named_with_what_to_do() {
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
     assert!(
-        log.contains("Free some space there, restart this member"),
+        log.contains("Free up space on that disk, restart the member"),
         "{log}"
     );
     std::fs::remove_file(disk.0.join("filler")).unwrap();
@@ -217,7 +217,10 @@ fn a_backup_from_an_earlier_alarm_is_not_enough() {
     let output = free(&server, &disk.0);
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
-    assert!(log.contains("there is no new backup"), "{log}");
+    assert!(
+        log.contains("cannot take a backup, so nothing was changed"),
+        "{log}"
+    );
     assert!(!takes_writes(&server));
 }
 
@@ -233,9 +236,9 @@ fn another_alarm_in_the_last_minute_is_told_as_what_it_is() {
     let command = space(&server, dir.path(), &["--free", "--yes", "--watch-for=1m"]);
     let (_, log) = interrupted(
         command,
-        |line| line.contains("takes writes"),
+        |line| line.contains("is accepting writes again"),
         |_| server.client().raise_corrupt(id),
     );
-    assert!(log.contains("has the alarm CORRUPT"), "{log}");
+    assert!(log.contains("has a CORRUPT alarm"), "{log}");
     assert!(!log.contains("etcd is full again"), "{log}");
 }

@@ -74,8 +74,8 @@ fn servers_defragment_one_member_after_another_and_none_that_leads() {
         .map(|(server, name)| start(server, dir.path(), name))
         .collect();
     for agent in &agents {
-        let log = agent.wait_for("defragmented the member of this node");
-        assert!(!log.contains("was not defragmented"), "{log}");
+        let log = agent.wait_for("defragmented this node's etcd member");
+        assert!(!log.contains("cannot defragment"), "{log}");
         let metric = "last_defragmentation_timestamp_seconds 1";
         wait_until(metric, || {
             agent.get("/metrics").1.contains(metric).then_some(())
@@ -110,10 +110,10 @@ fn a_member_with_free_pages_stays_as_it_is_while_another_one_is_away_and_the_ser
     let log = wait_until("the reason", || {
         let logs = agents.iter().map(Agent::log);
         logs.into_iter()
-            .find(|log| log.contains("was not defragmented"))
+            .find(|log| log.contains("cannot defragment"))
     });
     assert!(
-        log.contains("does not answer") && log.contains("Start it"),
+        log.contains("is not responding") && log.contains("Start it"),
         "{log}"
     );
     for agent in &mut agents {
@@ -127,7 +127,7 @@ fn a_mistyped_part_of_the_day_is_refused_with_an_example() {
     let output = crate::node::lifeboat(&["backup-server", "--defragment-between", "2-5"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(
-        told(&output).contains("for example 02:00-05:00"),
+        told(&output).contains("such as 02:00-05:00"),
         "{}",
         told(&output)
     );

@@ -189,7 +189,7 @@ fn on_k3s_the_local_metrics_port_is_used_and_the_other_members_are_named_as_unmo
         assert_eq!(shown.matches("8.00 MiB (assumed)").count(), 2, "{shown}");
         let caveat = shown
             .lines()
-            .find(|line| line.starts_with("Snapshot readers cannot"));
+            .find(|line| line.starts_with("Cannot detect snapshots"));
         let named: Vec<_> = cluster
             .nodes
             .iter()
@@ -220,7 +220,7 @@ fn on_k3s_the_local_metrics_port_is_used_and_the_other_members_are_named_as_unmo
     let log = free_with(space(local, &FREE), |line| {
         let has_begun = line.contains(&format!("defragmenting {}", name(local)));
         assert!(!has_begun || reader.is_none(), "{line}");
-        if line.contains("waiting until no program reads a snapshot") {
+        if line.contains("to finish reading a snapshot") {
             reader = None;
         }
     });
@@ -238,7 +238,9 @@ fn on_rke2_members_that_restart_are_waited_for_and_exposed_metrics_are_used() {
     };
     let shown = told(&output(&cluster.nodes[0], &[]));
     assert!(
-        !shown.contains("assumed") && !shown.contains("cannot be detected"),
+        !shown.contains("assumed")
+            && !shown.contains("assuming")
+            && !shown.contains("Cannot detect snapshots"),
         "{shown}"
     );
 
@@ -253,7 +255,7 @@ fn on_rke2_members_that_restart_are_waited_for_and_exposed_metrics_are_used() {
     // Another member is down at the start, and the local one goes down in the middle of a step.
     let (mut down, mut has_crashed) = (Some(1), false);
     let log = free_with(command, |line| {
-        if line.contains("waiting, because this can pass")
+        if line.contains("waiting for a temporary condition to clear")
             && let Some(index) = down.take()
         {
             let server = &mut cluster.nodes[index].server;
@@ -279,7 +281,7 @@ fn on_k0s_space_is_freed_on_one_controller_after_another() {
     cluster.nodes[2].server.crash();
     wait_until("the lost connection", || {
         let shown = told(&output(&cluster.nodes[0], &[]));
-        let (_, refusals) = shown.split_once("First:")?;
+        let (_, refusals) = shown.split_once("Resolve these problems first:")?;
         refusals.contains("no peer connection").then_some(())
     });
     let server = &mut cluster.nodes[2].server;
@@ -294,7 +296,7 @@ fn on_k0s_space_is_freed_on_one_controller_after_another() {
             log.contains(&format!("defragmenting {}", name(node))),
             "{log}"
         );
-        let has_next = index < 2 && log.contains("Run the same command on that node next");
+        let has_next = index < 2 && log.contains("Run the same command on its node next");
         assert!(output.status.success() || has_next, "{log}");
     }
     cluster.assert_accepts_writes();
