@@ -199,11 +199,16 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
                 let name = pod["metadata"]["name"].as_str().unwrap();
                 for of in [
                     "cannot connect to https://127.0.0.1:2379",
-                    "cannot write NodeBackup/node3",
+                    "cannot update NodeBackup/node3",
                 ] {
                     wait_until(of, || {
                         let log = nodes.kubectl_ok(&["-n", NAMESPACE, "logs", name]);
-                        let says = |line: &str| line.contains(of) && line.contains("not valid yet");
+                        // The first wording is ours, the second is that of rustls.
+                        let says = |line: &str| {
+                            line.contains(of)
+                                && (line.contains("not yet valid")
+                                    || line.contains("not valid yet"))
+                        };
                         log.lines().any(says).then_some(())
                     });
                 }

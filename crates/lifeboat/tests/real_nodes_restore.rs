@@ -313,13 +313,13 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
         });
         person(&nodes, node, "program");
         let said = person(&nodes, node, "diagnose");
-        assert!(said.contains("Nothing has to be restored"), "{said}");
+        assert!(said.contains("No restore is needed"), "{said}");
     }
     // With a quorum nothing is restored, and nothing joins.
     let said = refused(&nodes, "node1", "latest --without node2,node3");
-    assert!(said.contains("has a quorum"), "{said}");
-    assert!(refused(&nodes, "node1", "--join").contains("works, with a quorum"));
-    assert!(refused(&nodes, "node1", "--rollback").contains("nothing was begun"));
+    assert!(said.contains("its cluster has quorum"), "{said}");
+    assert!(refused(&nodes, "node1", "--join").contains("is healthy and has quorum"));
+    assert!(refused(&nodes, "node1", "--rollback").contains("nothing to roll back"));
 
     create_config_map(&nodes, "before-the-backup");
     nodes.edit("@every 5s", "");
@@ -333,7 +333,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     nodes.fault(Fault::Stop, "node/node2");
     nodes.fault(Fault::Stop, "node/node3");
     let said = refused(&nodes, "node1", "latest --without node2");
-    assert!(said.contains("may come back: node3"), "{said}");
+    assert!(said.contains("could come back: node3"), "{said}");
     let found = diagnosis(&nodes, "node1");
     assert_eq!(found["situation"], "quorum-lost", "{found}");
     assert!(
@@ -364,12 +364,12 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     assert_eq!(processes(nodes.node("node1"), "etcd"), Some(0));
     assert_eq!(situation(&nodes, "node1"), "stood-down");
     let said = refused(&nodes, "node1", "latest");
-    assert!(said.contains("a quorum of the old cluster"), "{said}");
+    assert!(said.contains("enough to form a quorum"), "{said}");
 
     person(&nodes, "node1", "plan");
     audit(&nodes, "node1");
     let said = person(&nodes, "node1", "restore");
-    assert!(said.contains("all changes are in"), "{said}");
+    assert!(said.contains("wrote the full list of changes"), "{said}");
     nodes.step("node1 serves the backup");
     assert!(config_map(&nodes, "before-the-backup") && !config_map(&nodes, "after-the-backup"));
     create_config_map(&nodes, "after-the-restore");
@@ -418,7 +418,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     for node in ["node2", "node3"] {
         person(&nodes, node, "stand-down");
         let said = refused(&nodes, node, "--rollback");
-        assert!(said.contains("it was restored"), "{said}");
+        assert!(said.contains("has been restored: its ID"), "{said}");
         person(&nodes, node, "join");
         nodes.step(&format!("{node} has joined"));
         person(&nodes, node, "continue-there");
@@ -534,7 +534,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     // Nothing starts anything again meanwhile. What runs is ended by signals.
     nodes.fault(Fault::Stop, "kubelet/node1");
     let said = refused(&nodes, "node1", "latest");
-    assert!(said.contains("has a quorum"), "{said}");
+    assert!(said.contains("its cluster has quorum"), "{said}");
     let node = nodes.node("node1");
     person(&nodes, "node1", "stand-down");
     person(&nodes, "node1", "rollback");
@@ -566,14 +566,14 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         };
         let answer = told(&undone);
         // The manifest of etcd is back, so it may have served, and the old member must not start again.
-        if ["is stood down", "must not start again"]
+        if ["is fenced", "must not start again"]
             .iter()
             .any(|told| answer.contains(told))
         {
             assert!(said.contains("starting etcd"), "step {steps}: {said}");
             break;
         }
-        let nothing = answer.contains("nothing was begun");
+        let nothing = answer.contains("nothing to roll back");
         assert!(undone.status.success() || nothing, "step {steps}: {answer}");
         let after = files(node, &dirs);
         assert!(

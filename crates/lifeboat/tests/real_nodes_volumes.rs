@@ -208,7 +208,7 @@ fn nodes_have_copies_on_volumes_of_a_provisioner_and_on_local_disks() {
     let listed = person(&nodes, &commands_of_page(2));
     assert!(listed.contains("volume: 20"), "{listed}");
     let exported = person(&nodes, &commands_of_page(3));
-    assert!(exported.contains("proven here"), "{exported}");
+    assert!(exported.contains("verified locally"), "{exported}");
     nodes.step("the pod of a volume was killed three times, and a copy was exported");
 
     // A node that is off is not fenced yet.

@@ -110,7 +110,7 @@ fn a_change_log_of_a_released_version_leads_to_any_moment() {
     let dir = TempDir::new().unwrap();
     let repository = sample("changes-1", dir.path());
     let listed = told(&lifeboat(&["list", "--backup-path", text(&repository)]));
-    assert!(listed.contains("restores any moment from"), "{listed}");
+    assert!(listed.contains("Recovery window: 20"), "{listed}");
     // One change after another: what exists, and its version and lease.
     for (revision, expected) in [
         (2, "old 1 0"),

@@ -39,7 +39,7 @@ fn a_flipped_byte_of_a_backup_is_named_by_its_place() {
     assert_eq!(output.status.code(), Some(1));
     let log = told(&output);
     assert!(
-        log.contains("the snapshot differs from what was written at offsets 983040 to 1048576"),
+        log.contains("snapshot checksum mismatch at offsets 983040 to 1048576"),
         "{log}"
     );
 }
@@ -147,7 +147,7 @@ fn a_backup_that_somebody_holds_is_kept_until_it_is_released() {
     for wrong in [&all[3], "2020-01-01_000000", "..", "x/y", ""] {
         let output = hold(&[wrong]);
         assert_eq!(output.status.code(), Some(1), "{wrong}");
-        assert!(told(&output).contains("has no backup"), "{}", told(&output));
+        assert!(told(&output).contains("not found in"), "{}", told(&output));
     }
 }
 
@@ -176,12 +176,12 @@ fn a_rebuilt_cluster_never_removes_the_only_backup_of_the_lost_one() {
     server.start_again(&binaries);
     let said = back_up(&server, b"rebuilt", 9);
     assert!(
-        said.contains("does not continue the previous backup"),
+        said.contains("does not follow from the previous backup"),
         "{said}"
     );
     for _ in 0..3 {
         let said = back_up(&server, b"rebuilt", 3);
-        assert!(!said.contains("does not continue"), "{said}");
+        assert!(!said.contains("does not follow from"), "{said}");
     }
     let kept = names(&repository, "backup");
     assert_eq!(kept.len(), 3);
@@ -244,7 +244,10 @@ fn a_record_that_somebody_forged_forges_no_row() {
         !shown.lines().any(|line| line.starts_with("2030")),
         "{shown}"
     );
-    assert!(shown.contains("is not a valid name of a Backup"), "{shown}");
+    assert!(
+        shown.contains("is not a valid name for a Backup"),
+        "{shown}"
+    );
     let output = backup_once(&server, &repository, &["--origin", "Not a name"]);
     assert_eq!(output.status.code(), Some(2), "{}", told(&output));
 }
@@ -292,7 +295,7 @@ fn what_is_not_ours_is_listed_as_foreign_and_never_touched() {
     assert_eq!(removed.len(), 1);
     assert_eq!(
         pruned["reasons"][removed[0].as_str().unwrap()],
-        "1 newer backups are kept"
+        "1 newer backup retained"
     );
     assert_eq!(names(&repository, "foreign"), foreign);
     assert_eq!(names(&repository, "unreadable"), unreadable);
@@ -361,7 +364,7 @@ fn a_second_etcd_of_a_node_has_a_repository_of_its_own_and_is_not_taken_for_anot
         for (server, repository) in servers.iter().zip([&main, &events]) {
             let output = backup_once(server, repository, &[]);
             assert!(output.status.success(), "{}", told(&output));
-            assert!(!told(&output).contains("cluster id"), "{}", told(&output));
+            assert!(!told(&output).contains("cluster ID"), "{}", told(&output));
         }
     }
     assert_eq!(names(&events, "backup").len(), 2);
@@ -413,7 +416,7 @@ fn backups_that_a_restart_of_the_machine_would_lose_are_reported(
     let name = names(&repository, "backup").remove(0);
     let record = std::fs::read_to_string(repository.join(name).join("backup.json")).unwrap();
     assert_eq!(
-        record.contains("is in memory: all backups are lost"),
+        record.contains("is on an in-memory filesystem"),
         is_lost,
         "{record}"
     );

@@ -110,7 +110,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
         return;
     };
     let operator = Operator::start(&cluster, "a", &NO_SERVERS);
-    operator.wait_for("holds the lease");
+    operator.wait_for("acquired the lease");
     claim(&cluster, "etcd-backups");
     wait_until("its kind", || get(&cluster, &["etcdbackups"]).map(|_| ()));
 
@@ -141,7 +141,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
     let message = wait_for(&cluster, "nowhere", "BackupFailed");
     assert!(
         message.contains(
-            "PersistentVolumeClaim \"no-such-claim\" does not exist in namespace etcd-lifeboat"
+            "PersistentVolumeClaim \"no-such-claim\" not found in namespace etcd-lifeboat"
         ),
         "{message}"
     );
@@ -181,7 +181,10 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
     wait_for(&cluster, "five-a", "BackupCompleted");
     for name in ["five-b", "five-c", "five-d", "five-e"] {
         let message = wait_for(&cluster, name, "BackupSkipped");
-        assert!(message.contains("EtcdBackup five-a runs"), "{message}");
+        assert!(
+            message.contains("EtcdBackup five-a is running"),
+            "{message}"
+        );
     }
 
     // What goes wrong is told in the pod's own words, and by an event.
@@ -234,7 +237,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
         return;
     };
     let operator = Operator::start(&cluster, "a", &NO_SERVERS);
-    operator.wait_for("holds the lease");
+    operator.wait_for("acquired the lease");
     wait_until("its kind", || get(&cluster, &["backups"]).map(|_| ()));
     let backup = |name: &str, etcd: &str| {
         cluster.apply(&format!(
@@ -256,7 +259,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
         holds.then_some(message)
     });
     assert!(
-        message.contains("create it there, or remove pvcName"),
+        message.contains("create it, or remove pvcName"),
         "{message}"
     );
     claim(&cluster, "often");
@@ -413,7 +416,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
         return;
     };
     let operator = Operator::start(&cluster, "a", &NO_SERVERS);
-    operator.wait_for("holds the lease");
+    operator.wait_for("acquired the lease");
     wait_until("its kinds", || {
         get(&cluster, &["backups,etcdbackups"]).map(|_| ())
     });
@@ -436,18 +439,18 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
         ("{schedule: '* * 32 * *'}", "use numbers from 1 to 31"),
         ("{schedule: '* * * 13 *'}", "use numbers from 1 to 12"),
         ("{schedule: '* * * * 7'}", "7, L and # are not supported"),
-        ("{schedule: 'every day'}", "the schedule needs five fields"),
-        ("{schedule: '* * * * * *'}", "the schedule needs five fields"),
+        ("{schedule: 'every day'}", "the schedule must have five fields"),
+        ("{schedule: '* * * * * *'}", "the schedule must have five fields"),
         ("{schedule: 'TZ=UTC 0 * * * *'}", "set spec.etcd.timeZone instead"),
-        ("{schedule: '@weekdays'}", "the schedule is not a known word"),
+        ("{schedule: '@weekdays'}", "unknown schedule descriptor"),
         // OpenShift's own table.
         ("{schedule: '5 4 * * FOO'}", "names from SUN to SAT"),
         ("{schedule: '@hourli'}", "use @hourly"),
         ("{schedule: '* * * * 5L'}", "7, L and # are not supported"),
         ("{schedule: '* * L-5 * *'}", "L and W are not supported"),
         ("{schedule: '* * 15W * *'}", "L and W are not supported"),
-        ("{timeZone: GMT2}", "use a name such as Europe/Berlin"),
-        ("{timeZone: GMT+3}", "use a name such as Europe/Berlin"),
+        ("{timeZone: GMT2}", "an IANA name such as Europe/Berlin"),
+        ("{timeZone: GMT+3}", "an IANA name such as Europe/Berlin"),
         ("{schedul: '* * * * *'}", "unknown field \"spec.etcd.schedul\""),
         ("{retentionPolicy: {retentionType: '', retentionNumbers: {}}}", "unknown field \"spec.etcd.retentionPolicy.retentionNumbers\""),
     ]
@@ -498,7 +501,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
     }
     // By the operator, in the Backup's own condition and by an event.
     let invalid = [
-        ("{schedule: '0 0 30 2 *'}", "never due"),
+        ("{schedule: '0 0 30 2 *'}", "would never run"),
         ("{schedule: '* * * * FRI-1'}", "spec.etcd.schedule"),
         ("{schedule: '* 22-6 * * *'}", "spec.etcd.schedule"),
         ("{schedule: '@every day'}", "spec.etcd.schedule"),
@@ -510,10 +513,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
             "{timeZone: Local}",
             "use a name such as UTC or Europe/Berlin",
         ),
-        (
-            "{pvcName: no-such-claim}",
-            "create it there, or remove pvcName",
-        ),
+        ("{pvcName: no-such-claim}", "create it, or remove pvcName"),
         (
             "{retentionPolicy: {retentionType: RetentionNumber, retentionSize: {maxSizeOfBackupsGb: 4}}}",
             "remove it, or change retentionType",
@@ -529,12 +529,8 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
         ));
     }
     for (name, etcd, told_by) in [
-        (
-            "default",
-            "{pvcName: claim}",
-            "give this Backup another name",
-        ),
-        ("on-demand", "{}", "give this Backup another name"),
+        ("default", "{pvcName: claim}", "choose a different name"),
+        ("on-demand", "{}", "choose a different name"),
     ] {
         cluster.apply(&format!(
             "apiVersion: config.openshift.io/v1alpha1\nkind: Backup\nmetadata: {{name: {name}}}\nspec: {{etcd: {etcd}}}\n"

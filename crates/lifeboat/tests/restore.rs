@@ -309,7 +309,7 @@ fn three_members_from_one_snapshot_are_one_cluster_and_another_restore_is_not() 
     for (snapshot, more) in [(&later, &again[..]), (&snapshot, &again[..2])] {
         let flags = [text(snapshot), "--data-dir", text(&data_dir)];
         let said = refused(&[&flags[..], more].concat()).1;
-        assert!(said.contains("not what the first node"), "{said}");
+        assert!(said.contains("differ from what the first node"), "{said}");
         assert!(!data_dir.exists());
     }
     // On another node `auto` could decide otherwise.
@@ -375,7 +375,11 @@ fn a_restore_of_a_backup_is_proven_by_its_blocks_and_never_lets_revisions_fall()
         "--plan",
     ];
     let flags = [&["latest", "--data-dir", "/none"], &at[..], &replaces].concat();
-    assert!(refused(&flags).1.contains("etcd runs in"));
+    assert!(
+        refused(&flags)
+            .1
+            .contains("etcd is running on data directory")
+    );
     server.crash();
     let plan = restored(&flags);
     assert!(plan["revision"].as_i64().unwrap() >= highest + 1_000_000_000);
@@ -539,7 +543,7 @@ fn parts_of_a_database_that_no_page_is_in_are_not_copied() {
     std::fs::write(&file, bytes).unwrap();
     let place = dir.path().join("etcd");
     let (_, message) = refused(&[text(&backup), "--data-dir", text(&place)]);
-    assert!(message.contains("damaged"), "{message}");
+    assert!(message.contains("is corrupt"), "{message}");
 }
 
 /// The command blocks of the page with this word after `sh`.

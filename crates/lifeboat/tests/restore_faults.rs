@@ -50,10 +50,15 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
     let snapshot = text(&snapshot);
     let two = "default=http://localhost:2380,b=http://localhost:2380";
     for (source, more, code, problem) in [
-        (text(&flipped), vec![], 1, "is damaged: its SHA-256 is"),
+        (text(&flipped), vec![], 1, "is corrupt: SHA-256 mismatch"),
         (text(&cut), vec![], 1, "after the last full sector"),
         (text(&raw), vec![], 1, "--skip-hash-check"),
-        (text(&missing), vec![], 1, "neither a file nor a backup"),
+        (
+            text(&missing),
+            vec![],
+            1,
+            "is not a file or the name of a backup",
+        ),
         (
             snapshot,
             vec!["--wal-dir", text(&wal)],
@@ -64,13 +69,13 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
             snapshot,
             vec!["--name", "other"],
             1,
-            "no member of this name",
+            "does not match any member",
         ),
         (
             snapshot,
             vec!["--initial-advertise-peer-urls=http://localhost:1"],
             1,
-            "both must be the same",
+            "the two must match",
         ),
         (snapshot, vec!["--initial-cluster", two], 2, "twice"),
         (snapshot, vec!["--initial-cluster=x"], 2, "has no URL"),
@@ -80,7 +85,7 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
             snapshot,
             vec!["--bump-revision=9223372036854775807", "--mark-compacted"],
             1,
-            "higher than",
+            "the maximum revision",
         ),
         (
             snapshot,
@@ -92,10 +97,15 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
             snapshot,
             vec!["--etcd-version=3.5"],
             1,
-            "does not start from it",
+            "cannot start from it",
         ),
-        (snapshot, vec!["--etcd-version=2"], 2, "not a version"),
-        (snapshot, vec!["--restore-id=x"], 2, "not a restore id"),
+        (snapshot, vec!["--etcd-version=2"], 2, "expected a version"),
+        (
+            snapshot,
+            vec!["--restore-id=x"],
+            2,
+            "not a valid restore ID",
+        ),
     ] {
         let flags = [&[source, "--data-dir", text(&data_dir)], &more[..]].concat();
         let (found, message) = refused(&flags);
@@ -108,7 +118,10 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
     let db = source.db();
     let running = db.ancestors().nth(3).unwrap();
     let (_, message) = refused(&[snapshot, "--data-dir", text(running)]);
-    assert!(message.contains("etcd runs in"), "{message}");
+    assert!(
+        message.contains("etcd is running on data directory"),
+        "{message}"
+    );
 
     // Members whose data differed.
     source.stop();
@@ -130,7 +143,7 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
         "--skip-hash-check",
     ];
     let (_, message) = refused(&flags);
-    assert!(message.contains("CORRUPT alarm of member 7"), "{message}");
+    assert!(message.contains("CORRUPT alarm for member 7"), "{message}");
     restored(&[&flags[..], &["--allow-corrupt-alarm"]].concat());
 }
 
@@ -222,7 +235,7 @@ fn a_restore_that_is_killed_or_fails_at_any_step_leaves_nothing_that_etcd_starts
                     let message = told(&output);
                     let is_told = fault == "killed"
                         || message.contains("cannot ")
-                        || message.contains("is complete, but");
+                        || message.contains("was written but could not be flushed");
                     assert!(is_told, "{step} {fault}: {message}");
                     // Only the last step of all, a sync, can fail when everything is in place.
                     if is_there {

@@ -103,7 +103,7 @@ fn a_cluster_that_had_reached_its_quota_takes_writes_again_after_a_restore(
     let place = dir.path().join("etcd");
     let output = lifeboat(&["restore", text(&snapshot), "--data-dir", text(&place)]);
     assert!(
-        told(&output).contains("alarm NOSPACE") && told(&output).contains("--quota-backend-bytes="),
+        told(&output).contains("NOSPACE alarm") && told(&output).contains("--quota-backend-bytes="),
         "{}",
         told(&output)
     );
@@ -143,7 +143,7 @@ fn latest_is_the_same_backup_for_every_command_and_never_that_of_an_etcd_that_be
             "{said}"
         );
         assert!(
-            said.contains(&format!("{last} was made last, but is at revision 1")),
+            said.contains(&format!("{last} is more recent but is at revision 1")),
             "{said}"
         );
         let result = String::from_utf8(output.stdout).unwrap();
@@ -160,7 +160,7 @@ fn latest_is_the_same_backup_for_every_command_and_never_that_of_an_etcd_that_be
         assert!(output.status.success(), "{}", told(&output));
         let output = lifeboat(&[&["restore", text(&file)], &at[..], &place].concat());
         assert!(
-            told(&output).contains("proven by its SHA-256"),
+            told(&output).contains("verified (SHA-256"),
             "{}",
             told(&output)
         );
@@ -169,7 +169,7 @@ fn latest_is_the_same_backup_for_every_command_and_never_that_of_an_etcd_that_be
     std::fs::write(&archive, &sent).unwrap();
     let output = lifeboat(&["verify", text(&archive)]);
     assert!(
-        told(&output).contains("cannot be unpacked"),
+        told(&output).contains("cannot be extracted"),
         "{}",
         told(&output)
     );
@@ -255,7 +255,7 @@ fn a_restore_says_whether_a_sha_256_is_missing_or_was_not_compared() {
         told(&output)
     };
     let wrong = says(&bytes);
-    assert!(wrong.contains("its SHA-256 was not compared"), "{wrong}");
+    assert!(wrong.contains("the SHA-256 check was skipped"), "{wrong}");
     let missing = says(&bytes[..bytes.len() - 32]);
     assert!(missing.contains("it has no SHA-256"), "{missing}");
 }
@@ -424,7 +424,7 @@ fn members_that_are_restored_with_one_token_begin_at_one_revision() {
         let result: serde_json::Value = serde_json::from_slice(&restored.stdout).unwrap();
         // With other backups on its node, a member would get another revision.
         let advice = format!(
-            "give `--bump-to-revision {}` for all others",
+            "pass `--bump-to-revision {}` for all the others",
             result["revision"]
         );
         assert!(told(&restored).contains(&advice), "{}", told(&restored));

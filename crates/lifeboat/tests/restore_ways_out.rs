@@ -337,7 +337,7 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
         }
         machine.break_etcd(script);
         let said = machine.refused("latest");
-        assert!(said.contains("does not serve"), "{fault}: {said}");
+        assert!(said.contains("is still not serving"), "{fault}: {said}");
         if !has_old {
             machine.machine.lose_power();
             machine.machine.switch_on();
@@ -362,8 +362,8 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
         }
         let said = machine.refused("--rollback");
         let reason = match has_old {
-            true => "the old one must not start again",
-            false => "must not start with nothing",
+            true => "the old member must not start again",
+            false => "must not start empty",
         };
         assert!(said.contains(reason), "{fault}: {said}");
 
@@ -385,7 +385,7 @@ fn a_restored_etcd_that_asks_for_a_user_is_not_given_up() {
     machine.etcdctl("auth enable");
     machine.ok("systemctl stop etcd");
     let said = machine.refused_within(300, "--from-this-disk");
-    assert!(said.contains("asks for a user"), "{said}");
+    assert!(said.contains("requires authentication"), "{said}");
     let said = machine.refused("--rollback");
     assert!(said.contains("--resume --user root"), "{said}");
     machine.ok("ETCDCTL_PASSWORD=secret etcd-lifeboat cluster-restore --yes --resume --user root");
@@ -424,14 +424,14 @@ fn the_old_member_runs_again_after_a_rollback_that_was_killed() {
             "timeout 300 bash -c 'until grep \"{text}\" /root/said; do sleep 0.1; done'"
         ));
     };
-    wait_for("to go on:");
+    wait_for("to continue:");
     machine.break_etcd(EXITS);
     machine.refused("--resume");
     machine.ok("echo m1 > /root/answer");
-    wait_for("has changed this node meanwhile");
+    wait_for("has changed this node in the meantime");
     assert_eq!(machine.diagnosis().1, [RESUME, ROLLBACK]);
     let (_, said) = machine.run("etcd-lifeboat cluster-restore --rollback < /dev/null");
-    assert!(said.contains("members of its cluster: 1"), "{said}");
+    assert!(said.contains("its cluster has 1 member."), "{said}");
 }
 
 #[test]
@@ -530,7 +530,10 @@ fn wrong_data_gives_way_to_other_data_before_controllers_act_on_it() {
     machine.replace("kube-apiserver", HANGS_WITHOUT_DATA);
     machine.ok("systemctl stop etcd");
     let said = machine.refused_within(10, "latest");
-    assert!(said.contains("kube-apiserver does not serve"), "{said}");
+    assert!(
+        said.contains("kube-apiserver is still not serving"),
+        "{said}"
+    );
     assert_eq!(machine.diagnosis().1, [RESUME, STAND_DOWN]);
     let said = machine.refused("--rollback");
     assert!(said.contains("--stand-down"), "{said}");

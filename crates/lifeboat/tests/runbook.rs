@@ -51,7 +51,10 @@ fn a_person_prints_what_to_do_and_learns_when_the_page_is_out_of_date() {
     let reader = lifeboat(&cluster.kubeconfig.clone(), &["runbook"]);
     let complaint = String::from_utf8_lossy(&reader.stderr).into_owned();
     assert!(text(&reader).contains("## Control-plane nodes"));
-    assert!(complaint.contains("the runbook is complete"), "{complaint}");
+    assert!(
+        complaint.contains("the runbook was generated"),
+        "{complaint}"
+    );
     assert_eq!(remembered(&cluster).1, Value::Null);
 
     let page = text(&lifeboat(&admin, &["runbook"]));
@@ -101,11 +104,11 @@ fn a_person_prints_what_to_do_and_learns_when_the_page_is_out_of_date() {
     ]);
     assert_eq!(
         remembered(&cluster).1["changes"],
-        serde_json::json!(["evil is new"])
+        serde_json::json!(["evil was added"])
     );
     let status = lifeboat(&admin, &["status"]);
     let said = told(&status);
-    assert!(said.contains("since then evil is new"), "{said}");
+    assert!(said.contains("out of date (evil was added)"), "{said}");
     let page = text(&lifeboat(&admin, &["runbook", "--output", "html"]));
     assert!(
         page.contains("<td>evil</td>") && !page.contains("<script"),

@@ -65,9 +65,9 @@ static HELP: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
     all
 });
 
-/// A flag in the output of a command that it does not have. Complete commands are not looked at.
-pub(crate) fn unknown_flag(command: &str, output: &str) -> Option<String> {
-    let own = flags_in(&parse(NODE, &[command]).unwrap());
+/// A flag that a command's output mentions but its help does not. Complete commands are ignored.
+pub(crate) fn unknown_flag(help: &str, output: &str) -> Option<String> {
+    let own = flags_in(help);
     let clauses = output.split(['`', '\n', '"']);
     let prose = clauses
         .filter(|clause| !clause.contains("etcd-lifeboat ") && !clause.starts_with("etcdctl "));
@@ -100,7 +100,8 @@ fn messages(place: &Path) -> Vec<(PathBuf, String)> {
         let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
         let code = source
             .lines()
-            .filter(|line| !line.trim_start().starts_with("//"));
+            .map(str::trim_start)
+            .filter(|line| !line.starts_with("//"));
         let code = code
             .collect::<Vec<_>>()
             .join("\n")
@@ -108,7 +109,7 @@ fn messages(place: &Path) -> Vec<(PathBuf, String)> {
             .replace("\\\"", "'");
         let code = code
             .replace("'\"'", "")
-            .replace("\\\n", " ")
+            .replace("\\\n", "")
             .replace("\\n", "\n");
         let code = code.replace("{COMMAND}", "etcd-lifeboat cluster-restore");
         let literals = code.split('"').skip(1).step_by(2);
@@ -197,13 +198,15 @@ fn every_command_in_a_message_is_accepted_by_the_parser() {
 fn a_flag_that_a_message_names_by_itself_belongs_to_the_command_that_prints_it() {
     let mut wrong = Vec::new();
     for (place, command) in PLACES {
+        let help = parse(NODE, &[command]).unwrap();
         for (file, message) in messages(&crates().join(place)) {
             // A literal that starts with a flag is part of a command that is being built.
-            let unknown = unknown_flag(command, &message).filter(|_| !message.starts_with("--"));
+            let unknown = unknown_flag(&help, &message).filter(|_| !message.starts_with("--"));
             wrong.extend(unknown.map(|flag| format!("{}: {flag}", file.display())));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     let advice = "for the database of a stopped member use --no-such-flag";
-    assert_eq!(unknown_flag("restore", advice).unwrap(), "--no-such-flag");
+    let help = parse(NODE, &["restore"]).unwrap();
+    assert_eq!(unknown_flag(&help, advice).unwrap(), "--no-such-flag");
 }

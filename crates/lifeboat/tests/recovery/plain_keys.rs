@@ -96,7 +96,7 @@ fn keys_are_read_at_any_revision_and_written_back_after_a_plan() {
             "timeout 300 bash -c 'until grep -q \"{text}\" /root/said; do sleep 0.1; done'"
         ));
     };
-    wait_for("to go on:");
+    wait_for("to continue:");
     client.put(b"/gateway/3", b"meanwhile");
     machine.ok("echo 1 > /root/answer");
     wait_for("Keys restored: 0 of 1");

@@ -152,17 +152,20 @@ impl Crash {
         }
         let command = diagnosis["next"][0].as_str().unwrap();
         let (code, said) = machine.run(&format!(
-            "LIFEBOAT_TEST_STARTS_WITHIN_S=120 timeout 300 {command} --yes || \
-             {{ systemctl status etcd --no-pager; exit 1; }}"
+            "LIFEBOAT_TEST_STARTS_WITHIN_S=120 timeout 300 {command} --yes"
         ));
         let failure = |what: &str| failure(format!("{what}\n$ {command}\n{said}"));
-        if let Some(flag) = unknown_flag("cluster-restore", &format!("{said} {diagnosis}")) {
+        if code != Some(0) {
+            let (_, status) = machine.run("systemctl status etcd --no-pager");
+            let failure = failure(&format!("the proposed command failed, exit code {code:?}"));
+            return Err(format!("{failure}\n$ systemctl status etcd\n{status}"));
+        }
+        // Ask the binary under test, because earlier versions spell some flags differently.
+        let help = machine.ok("etcd-lifeboat cluster-restore --help");
+        if let Some(flag) = unknown_flag(&help, &format!("{said} {diagnosis}")) {
             return Err(failure(&format!(
                 "a message advises {flag}, which does not exist"
             )));
-        }
-        if code != Some(0) {
-            return Err(failure("the proposed command failed"));
         }
         let row = |name: &str| {
             said.lines()

@@ -62,7 +62,7 @@ fn an_intact_database_is_restored_although_its_wal_is_damaged() {
         "etcd-lifeboat cluster-restore {DB} --skip-hash-check --plan"
     ));
     let said = machine.follow_advice();
-    assert!(said.contains("database alone (best)"), "{said}");
+    assert!(said.contains("database only (best)"), "{said}");
     assert_eq!(&machine.state(), workload.state());
 }
 
@@ -108,18 +108,15 @@ fn the_change_log_restores_what_the_newest_backup_lacks() {
     };
     assert_eq!([restored("latest"), restored("--newest")], [21, 121]);
     let said = machine.follow_advice();
-    assert!(
-        said.contains("users, roles and leases without keys"),
-        "{said}"
-    );
+    assert!(said.contains("users, roles and unused leases"), "{said}");
     assert_eq!(&machine.state(), workload.state());
 
     // `list` offers only what a restore can reach.
-    assert!(machine.ok("etcd-lifeboat list").contains("--to TIME"));
+    assert!(machine.ok("etcd-lifeboat list").contains("--at TIME"));
     machine.ok(&format!(
         "for file in {BACKUPS}/.changes/*.changes; do printf XXXX | dd of=$file bs=1 seek=9 conv=notrunc; done"
     ));
-    assert!(!machine.ok("etcd-lifeboat list").contains("--to TIME"));
+    assert!(!machine.ok("etcd-lifeboat list").contains("--at TIME"));
     assert_eq!(restored("--newest"), 21);
 }
 
@@ -133,7 +130,7 @@ fn a_database_with_a_changed_value_is_not_proposed_but_can_be_restored_on_reques
     corrupt(&machine, DB, newest_put(&workload));
     machine.ok(&format!("etcd-lifeboat verify {DB} --level content"));
     let plan = machine.ok("etcd-lifeboat cluster-restore --from-this-disk --plan");
-    assert!(plan.contains("diverged: the key /key/"), "{plan}");
+    assert!(plan.contains("diverged: key /key/"), "{plan}");
     machine.follow_advice();
     assert_eq!(machine.state(), workload.states[&21]);
 }
@@ -175,7 +172,7 @@ fn a_database_that_the_change_log_confirms_is_restored_with_its_users() {
     machine.kill("server");
     machine.ok(&format!("systemctl stop etcd && rm {WAL}"));
     let said = machine.follow_advice();
-    assert!(said.contains("database alone (best)"), "{said}");
+    assert!(said.contains("database only (best)"), "{said}");
     assert_eq!(&machine.state(), workload.state());
     assert_eq!(machine.ok("etcdctl user list").trim(), "app");
 }
@@ -226,7 +223,7 @@ fn a_plan_refuses_a_damaged_backup_and_the_diagnosis_proposes_an_older_one() {
     let newest = machine.ok(&format!("ls {BACKUPS}/*/snapshot*.db | tail -n 1"));
     corrupt(&machine, newest.trim(), newest_put(&workload));
     let (code, said) = machine.run("etcd-lifeboat cluster-restore latest --plan");
-    assert!(code == Some(1) && said.contains("is damaged"), "{said}");
+    assert!(code == Some(1) && said.contains("is corrupt"), "{said}");
     let said = machine.follow_advice();
     assert!(said.contains("at least revision 51"), "{said}");
     assert_eq!(machine.state(), workload.states[&21]);
@@ -245,7 +242,7 @@ fn backups_with_a_corrupt_alarm_are_flagged_and_displace_no_good_one() {
             "{BACK_UP} --type RetentionNumber --max-number-of-backups 1"
         ));
         assert!(
-            code == Some(1) && said.contains("CORRUPT alarm of member 4242"),
+            code == Some(1) && said.contains("CORRUPT alarm for member 4242"),
             "{said}"
         );
     }
@@ -330,7 +327,7 @@ fn restore_warns_if_the_other_members_still_have_a_quorum() {
     ));
     wait_until("a warning about a second cluster", || {
         let said = machine.ok(restore);
-        said.contains("still have a quorum (m2, m3)").then_some(())
+        said.contains("still have quorum (m2, m3)").then_some(())
     });
     // With a quorum, the answer is still to join.
     assert_eq!(
