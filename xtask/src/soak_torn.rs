@@ -297,7 +297,11 @@ fn check_file(file: &dyn ReadAt, origin: Origin) -> Result<Checked> {
 /// The checks, in their order, and whether a file passes each.
 fn results(checked: &Checked) -> [(&'static str, bool); 4] {
     let mut errors = checked.structure.of(Severity::Error);
-    let is_first_key = |error: &Finding| error.problem.contains("its key in the parent page");
+    let is_first_key = |error: &Finding| {
+        error
+            .problem
+            .contains("corresponding key in the parent page")
+    };
     [
         ("all pages are intact", errors.all(is_first_key)),
         (

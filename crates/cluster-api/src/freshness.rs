@@ -260,13 +260,11 @@ mod tests {
         let said = with_history_off(fresh.clone(), &off[..2]).message;
         assert_eq!(
             said,
-            "1 node has an up-to-date proven backup; no hourly and daily backups are kept on a, b: why"
+            "1 node has an up-to-date verified backup; hourly and daily backups are not being \
+             retained on a, b: why"
         );
         let said = with_history_off(fresh.clone(), &off).message;
-        assert!(
-            said.contains("a, b, c, d, e and 1 more nodes: why"),
-            "{said}"
-        );
+        assert!(said.contains("a, b, c, d, e and 1 more: why"), "{said}");
         assert_eq!(with_history_off(fresh.clone(), &[]), fresh);
         let stale = sum_up(&[("a", Verdict::Stale("it hangs".into()))]);
         assert_eq!(with_history_off(stale.clone(), &off), stale);
@@ -356,7 +354,7 @@ mod tests {
             panic!("it is stale");
         };
         assert!(
-            why.contains("2026-11-22T02:01:00Z") && why.contains("hangs"),
+            why.contains("2026-11-22T02:01:00Z") && why.contains("is stuck"),
             "{why}"
         );
         status.last_attempt = Some(Attempt {
@@ -369,7 +367,7 @@ mod tests {
             panic!("it is stale");
         };
         assert!(
-            why.contains("its last run failed (member): connection refused"),
+            why.contains("the last attempt failed (member): connection refused"),
             "{why}"
         );
         let mut seen = node(Some(&status), advanced);
@@ -417,6 +415,6 @@ mod tests {
         let many: Vec<_> = (0..9)
             .map(|_| ("n", Verdict::Stale("old".into())))
             .collect();
-        assert!(sum_up(&many).message.ends_with("And 4 more nodes"));
+        assert!(sum_up(&many).message.ends_with("(and 4 more)"));
     }
 }

@@ -296,7 +296,7 @@ mod tests {
             (
                 VOLUME_SIZE,
                 ["99Mi", "5.5Gi", "05Gi", " 5Gi", "99999999999999999999Ti"],
-                "at least 100Mi",
+                "minimum 100Mi",
             ),
             (
                 SERVERS,

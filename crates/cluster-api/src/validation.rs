@@ -216,8 +216,8 @@ mod tests {
                 json!({"schedule": "*/5 */0 * * *"}),
                 "spec.etcd.schedule: ",
             ),
-            ("a", json!({"schedule": "0 0 30 2 *"}), "is never due"),
-            ("on-demand", json!({}), "give this Backup another name"),
+            ("a", json!({"schedule": "0 0 30 2 *"}), "would never run"),
+            ("on-demand", json!({}), "choose a different name"),
             (
                 "a",
                 json!({"schedule": "TZ=UTC 0 * * * *"}),
@@ -238,7 +238,7 @@ mod tests {
             (
                 "a",
                 json!({"retentionPolicy": {"retentionType": "", "retentionNumber": {"maxNumberOfBackups": 0}}}),
-                "is 0, expected 1 or more",
+                "must be at least 1, found 0",
             ),
         ] {
             let error = judged(name, etcd).unwrap_err();
@@ -252,6 +252,10 @@ mod tests {
             "a",
             json!({"retentionPolicy": {"retentionType": "RetentionAge", "retentionAge": {}}, "more": 1}),
         );
-        assert!(result.unwrap_err().contains("not known to this version"));
+        assert!(
+            result
+                .unwrap_err()
+                .contains("not supported by this version")
+        );
     }
 }

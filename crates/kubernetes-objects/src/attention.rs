@@ -247,7 +247,7 @@ mod tests {
                 ("Machines", 1, 1),
                 ("PersistentVolumes", 1, 1),
                 ("Pods", 1, 0),
-                ("Rights", 1, 1),
+                ("Permissions", 1, 1),
                 ("Secrets", 12, 10),
             ]
         );

@@ -219,7 +219,7 @@ pub(crate) mod tests {
             let (got, made) = given_up.expect("no request waits for ever");
             for (result, name) in [(got, "GET /api/v1/nodes/a"), (made, "POST /api/v1/nodes")] {
                 let message = api_error_message(&result.unwrap_err());
-                let expected = format!("the API server does not answer: {name} has waited");
+                let expected = format!("the API server is not responding: {name} timed out");
                 assert!(message.starts_with(&expected), "{message}");
             }
         }

@@ -44,10 +44,10 @@ mod tests {
     #[test]
     fn a_mistyped_server_or_token_is_named_and_a_secret_is_not_shown() {
         for (server, token, expected) in [
-            ("10.0.0.1:6443", "a", "write https://10.0.0.1:6443"),
-            ("htps://10.0.0.1", "a", "write https://10.0.0.1"),
-            ("https://10.0.0.1", "gehe\nim", "in one line"),
-            ("https://10.0.0.1", "gehe\u{2026}", "in one line"),
+            ("10.0.0.1:6443", "a", "use https://10.0.0.1:6443"),
+            ("htps://10.0.0.1", "a", "use https://10.0.0.1"),
+            ("https://10.0.0.1", "gehe\nim", "as a single line"),
+            ("https://10.0.0.1", "gehe\u{2026}", "as a single line"),
         ] {
             let problem = checked(config(server, token)).err().unwrap().to_string();
             assert!(

@@ -119,7 +119,7 @@ mod tests {
         ] {
             let problem = text.parse::<Version>().unwrap_err();
             assert!(
-                problem.contains("write for example 1.38"),
+                problem.contains("expected a version such as 1.38"),
                 "{text}: {problem}"
             );
         }

@@ -24,7 +24,7 @@ const SUITE: &str = "bookworm";
 const BACKUPS: &str = "/var/lib/etcd-auto-backup";
 const LICENSES: &str = "licences of libraries";
 const SETTINGS: &str = "/etc/default/etcd-lifeboat";
-const STAY: &str = "The backups of etcd stay in /var/lib/etcd-auto-backup.";
+const NOT_REMOVED: &str = "The etcd backups in /var/lib/etcd-auto-backup were not removed.";
 const FIRST_BACKUP: &str =
     "etcd-lifeboat list --output json | grep '\"content\"' && etcd-lifeboat verify latest";
 
@@ -247,7 +247,7 @@ fn on_a_bare_debian_the_packages_make_backups_at_once_and_leave_them_when_they_a
     debian.wait_for_new_backup();
 
     let removed = debian.run("apt-get remove --yes etcd-lifeboat");
-    assert!(removed.contains(STAY), "{removed}");
+    assert!(removed.contains(NOT_REMOVED), "{removed}");
     debian.run(&format!(
         "! systemctl is-active etcd-lifeboat && grep every {SETTINGS}"
     ));
@@ -266,7 +266,7 @@ fn on_a_bare_debian_the_packages_make_backups_at_once_and_leave_them_when_they_a
     assert_ne!(process(), before);
     debian.wait_for_new_backup();
     let removed = debian.run("rpm --erase etcd-lifeboat");
-    assert!(removed.contains(STAY), "{removed}");
+    assert!(removed.contains(NOT_REMOVED), "{removed}");
     debian.run(&format!(
         "! systemctl is-active etcd-lifeboat && ls {BACKUPS}/*/backup.json"
     ));
@@ -275,7 +275,7 @@ fn on_a_bare_debian_the_packages_make_backups_at_once_and_leave_them_when_they_a
     debian.run("systemctl disable --now etcd && rm /usr/lib/systemd/system/etcd.service /etc/default/etcd*");
     debian.run(&format!("systemctl daemon-reload && rm -r {BACKUPS}"));
     debian.run(&documented("apt install"));
-    let waits = "journalctl --unit etcd-lifeboat | grep 'waiting until there is one'";
+    let waits = "journalctl --unit etcd-lifeboat | grep 'waiting for etcd to appear'";
     debian.wait_for("that the service waits", waits);
     debian.run("systemctl is-active etcd-lifeboat && [ -z \"$(systemctl --failed --no-legend)\" ]");
     debian.run("systemd-run --unit another etcd --data-dir /var/tmp/etcd");

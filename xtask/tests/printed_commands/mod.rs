@@ -73,6 +73,13 @@ fn interpolates_into_command(literal: &str) -> bool {
     in_command || in_code || in_option
 }
 
+/// Joins the lines of a literal that is continued with backslashes.
+fn unwrapped(source: &str) -> String {
+    let mut lines = source.split("\\\n");
+    let first = lines.next().unwrap_or_default().to_string();
+    lines.fold(first, |text, line| text + line.trim_start())
+}
+
 /// Collects the string literals, except those of tests and doc comments.
 fn collect_literals(stream: TokenStream, literals: &mut Vec<String>) {
     let tokens: Vec<_> = stream.into_iter().collect();
@@ -93,7 +100,7 @@ fn collect_literals(stream: TokenStream, literals: &mut Vec<String>) {
                 let inside = source
                     .split_once('"')
                     .and_then(|(_, rest)| rest.rsplit_once('"'));
-                literals.extend(inside.map(|(text, _)| text.replace("\\n", "\n")));
+                literals.extend(inside.map(|(text, _)| unwrapped(text).replace("\\n", "\n")));
             }
             _ => {}
         }
@@ -138,7 +145,7 @@ fn values_reach_printed_commands_only_through_shell_command() {
 fn an_interpolated_command_is_told_from_other_text() {
     for command in [
         "kubectl delete node {name}",
-        "Restore it first: kubectl lifeboat put-back {} --yes",
+        "Restore it first: kubectl lifeboat restore {} --yes",
         "{COMMAND} {source}",
         "run `unknown-tool check {path}` there",
         "unknown-tool --file '{path}'",

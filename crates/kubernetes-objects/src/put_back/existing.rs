@@ -150,7 +150,7 @@ mod tests {
     fn only_objects_that_differ_ask_for_overwrite() {
         let none = Wishes::default();
         let new_life = object("1", json!({"uid": "new", "resourceVersion": "8"}));
-        assert_eq!(reason(&new_life, &none).unwrap(), "it is the same");
+        assert_eq!(reason(&new_life, &none).unwrap(), "unchanged");
         let changed = object("2", json!({}));
         assert!(reason(&changed, &none).unwrap().contains("--overwrite"));
         let wishes = Wishes {
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(reason(&changed, &wishes), None);
         let writer = json!({"manager": "operator", "fieldsV1": {"f:data": {"f:a": {}}}});
         let by_operator = object("2", json!({"managedFields": [writer]}));
-        let says = "it was changed only by operator";
+        let says = "modified only by operator";
         assert_eq!(reason(&by_operator, &none).unwrap(), says);
         assert_eq!(reason(&by_operator, &wishes).unwrap(), says);
     }

@@ -232,7 +232,7 @@ mod tests {
         // This label alone says nothing.
         assert!(managers(&[labelled], &[]).is_empty());
         let by_hand = managers(std::slice::from_ref(&tracked), &[application(json!({}))]);
-        assert!(by_hand[0].advice.contains("does not synchronise by itself"));
+        assert!(by_hand[0].advice.contains("Automated sync is off"));
         assert!(!managers(&[tracked], &[])[0].advice.contains("kubectl"));
     }
 

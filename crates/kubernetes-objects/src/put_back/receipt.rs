@@ -179,17 +179,17 @@ mod tests {
         for (now, reason) in [
             (
                 live("9", &[("helm", "1"), ("our-deploy", "2")]),
-                "by our-deploy",
+                "by our-deploy since the restore",
             ),
-            (live("9", &[("helm", "2")]), "by helm"),
-            (live("9", &[]), "was changed since"),
+            (live("9", &[("helm", "2")]), "by helm since the restore"),
+            (live("9", &[]), "modified since the restore"),
         ] {
             let found = done.check(&now).unwrap_err();
             assert!(found.ends_with(reason), "{found}");
         }
         let mut other = after.clone();
         other["metadata"]["uid"] = "2".into();
-        assert!(done.check(&other).unwrap_err().contains("made again"));
+        assert!(done.check(&other).unwrap_err().contains("recreated"));
         assert!(Done::unknown(&after).check(&after).is_err());
         let mut untracked = live("8", &[]);
         untracked["metadata"]

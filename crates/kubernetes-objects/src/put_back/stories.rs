@@ -69,11 +69,11 @@ fn the_restore_of_a_database_stays_out_and_the_plan_says_how_it_comes_back() {
     for (kind, command) in [
         (
             "Restore",
-            "put-back restore.db.example/of-monday -n shop --include Restore --yes",
+            "lifeboat restore restore.db.example/of-monday -n shop --include Restore --yes",
         ),
         (
             "Job",
-            "put-back job.batch/migrate -n shop --include Job --yes",
+            "lifeboat restore job.batch/migrate -n shop --include Job --yes",
         ),
     ] {
         let left = item(&without, kind);
@@ -129,7 +129,7 @@ fn a_database_does_not_make_empty_claims_in_place_of_those_that_have_data() {
     let set = item(&alone, "StatefulSet");
     assert_eq!(set.object["spec"]["replicas"], 0);
     assert!(
-        set.notes[0].contains("put-back pvc/data-db-0 -n shop"),
+        set.notes[0].contains("lifeboat restore pvc/data-db-0 -n shop"),
         "{:?}",
         set.notes
     );
@@ -165,7 +165,7 @@ fn a_claim_that_was_made_again_is_never_overwritten_with_its_old_volume() {
         true,
     );
     let claim = item(&plan, "PersistentVolumeClaim");
-    assert_eq!(claim.action, Action::LeaveOut("it is the same".into()));
+    assert_eq!(claim.action, Action::LeaveOut("unchanged".into()));
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn a_workload_is_not_started_on_another_disk_than_it_had() {
     let past = [database(), claim("pv-1"), volume("Delete")];
     let plan = planned(&past, &[stopped, claim("new")], &[], true);
     let database = item(&plan, "StatefulSet");
-    assert!(is_left_out(database) && database.notes[0].contains("another volume"));
+    assert!(is_left_out(database) && database.notes[0].contains("a different volume"));
 }
 
 /// A volume of the second replica, with its claim.
@@ -280,7 +280,7 @@ fn a_database_that_waits_names_the_claims_of_all_its_pods() {
     let past = [database(), volume("Retain"), second("volume")];
     let plan = planned(&past, &[], &[], false);
     let note = &item(&plan, "StatefulSet").notes[0];
-    let command = "put-back pvc/data-db-0 pvc/data-db-1 -n shop --yes";
+    let command = "lifeboat restore pvc/data-db-0 pvc/data-db-1 -n shop --yes";
     assert!(note.contains(command), "{note}");
 }
 
@@ -298,7 +298,10 @@ fn no_pod_is_added_on_an_empty_disk_while_its_data_is_on_another_one() {
     let plan = planned(&past, &live, &[], true);
     let set = item(&plan, "StatefulSet");
     assert!(is_left_out(set), "{set:?}");
-    assert!(set.notes[0].contains("put-back pvc/data-db-1"), "{set:?}");
+    assert!(
+        set.notes[0].contains("lifeboat restore pvc/data-db-1"),
+        "{set:?}"
+    );
 }
 
 #[test]
@@ -307,7 +310,7 @@ fn a_claim_that_was_made_again_is_not_called_the_same_when_its_old_data_is_gone(
     let plan = planned(&past, &[claim("pv-9")], &[], false);
     let claim = item(&plan, "PersistentVolumeClaim");
     assert!(
-        claim.notes[0].contains("NOT have its old data"),
+        claim.notes[0].contains("NOT have its original data"),
         "{claim:?}"
     );
 }
@@ -337,7 +340,7 @@ fn no_pod_is_added_on_a_claim_that_was_made_again() {
     let past = [database(), volume("Retain")];
     let plan = planned(&past, &[stopped, claim("new")], &[], true);
     let set = item(&plan, "StatefulSet");
-    assert!(is_left_out(set) && set.notes[0].contains("another volume"));
+    assert!(is_left_out(set) && set.notes[0].contains("a different volume"));
 }
 
 #[test]

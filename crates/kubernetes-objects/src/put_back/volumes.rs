@@ -405,7 +405,7 @@ mod tests {
         assert!(reason.contains(command), "{reason}");
         assert_eq!(endangered, Some("pv"));
         let kept = fate(Some(&going), &[volume("pv", "Retain", "a")], &[]);
-        assert!(waits(&kept).0.contains("its disk is kept"));
+        assert!(waits(&kept).0.contains("its disk is retained"));
     }
 
     #[test]
@@ -437,7 +437,7 @@ mod tests {
         assert!(
             waits(&taken)
                 .0
-                .contains("volume new has the disk of volume pv")
+                .contains("the disk of volume pv now belongs to volume new")
         );
         let free = fate(None, &[volume("new", "Retain", "b")], &past);
         assert!(matches!(free, Volume::Back { .. }), "{free:?}");
@@ -458,7 +458,7 @@ mod tests {
         assert!(note.contains("kubectl patch pv pv"), "{note}");
         let going = fate(None, &[deleted(volume("pv", "Delete", "a"))], &[]);
         assert_eq!(waits(&going).1, Some("pv"));
-        assert!(waits(&fate(None, &[], &[])).0.contains("nobody knows"));
+        assert!(waits(&fate(None, &[], &[])).0.contains("cannot tell yet"));
         let past = [claim("pv"), volume("pv", "Delete", "a")];
         let in_question = volumes_in_question(&past, &BTreeMap::new());
         assert_eq!(in_question, BTreeSet::from(["pv".to_string()]));

@@ -220,14 +220,17 @@ mod tests {
         for (value, reason) in [
             (
                 &b"k8s:enc:aescbc:v1:key1:\x01\x02:"[..],
-                "encrypted by aescbc with the key key1",
+                "encrypted with aescbc key key1",
             ),
-            (b"k8s:enc:", "encrypted by"),
-            (b"plain", "not an object"),
-            (b"{}", "not an object"),
-            (b"{\"kind\":", "damaged"),
-            (&damaged, "damaged: a field longer than the message"),
-            (b"", "not an object"),
+            (b"k8s:enc:", "encrypted with"),
+            (b"plain", "not a Kubernetes object"),
+            (b"{}", "not a Kubernetes object"),
+            (b"{\"kind\":", "corrupt"),
+            (
+                &damaged,
+                "corrupt: field extends past the end of the message",
+            ),
+            (b"", "not a Kubernetes object"),
         ] {
             let problem = read(value, 1).unwrap_err().to_string();
             assert!(problem.contains(reason), "{problem}");

@@ -120,6 +120,6 @@ mod tests {
         );
         assert_eq!(time("Time", b"").unwrap(), Value::Null);
         let huge = b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\x7f";
-        assert!(time("Time", huge).unwrap_err().contains("not a time"));
+        assert!(time("Time", huge).unwrap_err().contains("is out of range"));
     }
 }

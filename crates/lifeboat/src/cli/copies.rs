@@ -482,7 +482,7 @@ mod tests {
         let all = [at("a", 977), at("a", 411)];
         let error = choose(name, &all).unwrap_err();
         assert!(
-            error.contains(&format!("{name}-r977 of a, {name}-r411 of a")),
+            error.contains(&format!("{name}-r977 from a, {name}-r411 from a")),
             "{error}"
         );
         assert_eq!(choose(&format!("{name}-r411"), &all), Ok(411));
@@ -517,7 +517,9 @@ mod tests {
         // `list` shows one name for all nodes of a cluster, so a node does not decide it.
         for node in [None, Some("a"), Some("b")] {
             let error = choose(node, None, name).unwrap_err();
-            let command = format!("fetch STORE {name} --cluster ID`: 1 (a, b, c, last {other}), 2");
+            let command = format!(
+                "fetch STORE {name} --cluster ID`. Clusters: 1 (a, b, c; newest backup {other}), 2"
+            );
             assert!(error.contains(&command), "{error}");
             assert_eq!(choose(node, Some(1), name), Ok(1));
             assert_eq!(choose(node, Some(2), name), Ok(2));

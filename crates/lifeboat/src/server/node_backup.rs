@@ -557,8 +557,8 @@ mod tests {
             }),
             ..NodeBackupStatus::default()
         };
-        let (well, lost) = (with(None), with(Some("2 copies cannot come back")));
-        let news = News::Failed("2 copies cannot come back".into());
+        let (well, lost) = (with(None), with(Some("2 backups are not restorable")));
+        let news = News::Failed("2 backups are not restorable".into());
         assert_eq!(news_of_lost(Some(&well), &lost), Some(news));
         assert_eq!(news_of_lost(Some(&lost), &lost), None);
         assert_eq!(news_of_lost(Some(&lost), &well), None);
@@ -576,7 +576,9 @@ mod tests {
         assert_eq!(news(None, &member), failed("member: "));
         assert_eq!(news(Some(&member), &member), None);
         assert_eq!(news(Some(&member), &disk), failed("insufficient-space: "));
-        let over = Some(News::Recovered("backup newest was made and proven".into()));
+        let over = Some(News::Recovered(
+            "backup newest completed and was verified".into(),
+        ));
         assert_eq!(news(Some(&disk), &well), over);
     }
 }

@@ -625,7 +625,7 @@ mod tests {
         let view = observed.view(at("2026-11-23T03:00:00Z"));
         assert_eq!(
             view.not_ready().as_deref(),
-            Some("there is no proven backup: refused")
+            Some("no verified backup exists: refused")
         );
     }
 }

@@ -162,15 +162,15 @@ mod tests {
         for (problem, expected) in [
             (
                 r#"pods "a" is forbidden: unable to validate against any security context constraint: [provider "anyuid": Forbidden: not usable by user or serviceaccount, spec.volumes[0]: Invalid value: "hostPath"]"#,
-                r#"pods "a" is forbidden: unable to validate against any security context constraint; apply the manifests for this cluster"#,
+                r#"pods "a" is forbidden: unable to validate against any security context constraint; reapply the manifests with --openshift"#,
             ),
             (
                 r#"pods "a" is forbidden: violates PodSecurity "restricted:latest": host namespaces (hostNetwork=true)"#,
-                r#"pods "a" is forbidden: violates PodSecurity "restricted:latest"; give the namespace the label"#,
+                r#"pods "a" is forbidden: violates PodSecurity "restricted:latest"; label the namespace with"#,
             ),
             (
                 r#"pods "a" is forbidden: exceeded quota: q, requested: pods=1"#,
-                r#"pods "a" is forbidden: exceeded quota: q, requested: pods=1; raise the ResourceQuota"#,
+                r#"pods "a" is forbidden: exceeded quota: q, requested: pods=1; increase or delete the namespace's ResourceQuota"#,
             ),
         ] {
             let shown = with_remedy(problem).unwrap_or_default();
@@ -226,7 +226,7 @@ mod tests {
             ),
             (
                 json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "False", "message": "0/3 nodes are available. preemption: 0/3"}]}),
-                Some("pod p is not scheduled: 0/3 nodes are available"),
+                Some("pod p cannot be scheduled: 0/3 nodes are available"),
             ),
         ] {
             assert_eq!(problem(status).as_deref(), expected);

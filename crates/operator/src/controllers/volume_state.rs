@@ -128,7 +128,8 @@ mod tests {
             node_state("a", None, &[Arc::new(pod)], Some(since), now)
         };
         assert_eq!(state(1, None), NodeState::Waits);
-        let late = NodeState::Failed("pod etcd-backup-volume-a-0 is not scheduled: unbound".into());
+        let late =
+            NodeState::Failed("pod etcd-backup-volume-a-0 cannot be scheduled: unbound".into());
         assert_eq!(state(6, None), late);
         let evicted = NodeState::Failed("pod etcd-backup-volume-a-0 failed: Evicted: full".into());
         assert_eq!(state(1, Some("a")), evicted);
@@ -158,7 +159,7 @@ mod tests {
         assert_eq!(found, NodeState::Failed("full".into()));
         let (is_bad, _, message) = sum_up(2, &["a".into()], &BTreeMap::new());
         assert!(
-            !is_bad && message == "waiting for the volumes of: a",
+            !is_bad && message == "waiting for the volumes of these nodes: a",
             "{message}"
         );
     }

@@ -225,7 +225,7 @@ mod tests {
             with_sidecar(manifest, "a").unwrap_err().to_string()
         };
         for (pointer, value, expected) in [
-            ("/kind", json!("Deployment"), "not the manifest of a Pod"),
+            ("/kind", json!("Deployment"), "not a Pod manifest"),
             (
                 "/metadata/namespace",
                 json!("openshift-etcd"),

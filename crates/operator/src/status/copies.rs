@@ -102,7 +102,7 @@ mod tests {
     fn copies_that_cannot_come_back_are_named_with_the_command_that_shows_the_others() {
         let mut copies = copies("", None);
         assert_eq!(lost("node-1", &copies), None);
-        copies.lost = Some("2 copies cannot come back".into());
+        copies.lost = Some("2 backups are not restorable".into());
         let said = lost("node-1", &copies).unwrap();
         assert!(said.starts_with("node-1: ") && said.contains("offsite list s3://backups"));
     }
@@ -114,12 +114,12 @@ mod tests {
             let all: Vec<_> = times.iter().map(|at| copies("", *at)).collect();
             untried_key(&all, now)
         };
-        assert!(tried(&[None]).unwrap().contains("was not tried yet"));
+        assert!(tried(&[None]).unwrap().contains("not been tested yet"));
         let old = Some("2026-05-01T00:00:00Z");
         assert!(
             tried(&[None, old])
                 .unwrap()
-                .contains("tried since 2026-05-01")
+                .contains("not been tested since 2026-05-01")
         );
         assert_eq!(tried(&[old, Some("2026-11-01T00:00:00Z")]), None);
         assert_eq!(tried(&[]), None);

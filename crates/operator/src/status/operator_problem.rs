@@ -136,7 +136,7 @@ mod tests {
                 "no replica has ever held its lease",
             ),
             (None, None, vec![], "the operator is not installed"),
-            (ago(70), Some(refused), own(), "exceeded quota: q; raise"),
+            (ago(70), Some(refused), own(), "exceeded quota: q; increase"),
             (
                 None,
                 Some(json!({"spec": {"replicas": 0, "selector": {}, "template": {}}})),

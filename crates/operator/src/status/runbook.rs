@@ -232,10 +232,10 @@ mod tests {
         now[1].address = "10.0.0.2".into();
         now[2].version = "v2".into();
         let expected = [
-            "e is new",
-            "b has another address",
-            "c has another version",
-            "a is gone",
+            "e was added",
+            "the address of b changed",
+            "the Kubernetes version of c changed",
+            "a was removed",
         ];
         assert_eq!(changes(&before, &now), expected);
     }

@@ -41,7 +41,7 @@ fn what_a_release_removes_that_the_table_does_not_know_is_unknown_and_not_fine()
     cluster.to = Some("1.99");
     let answer = cluster.answer();
     assert!(!answer.is_free() && !answer.is_known);
-    assert!(answer.not_checked[0].contains("what Kubernetes 1.99 no longer has"));
+    assert!(answer.not_checked[0].contains("removals in Kubernetes 1.99"));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn container_runtimes_that_may_be_refused_soon_are_named_and_do_not_block() {
     assert!(
         finding
             .problem
-            .starts_with("The node worker-1 has containerd before 2.0.")
+            .starts_with("Node worker-1 runs a version of containerd older than 2.0.")
     );
 }
 
@@ -197,13 +197,13 @@ fn flags_and_feature_gates_that_keep_a_component_from_starting_are_found_where_t
     );
     assert!(
         etcd.problem
-            .contains("--experimental-initial-corrupt-check (until 3.7)"),
+            .contains("--experimental-initial-corrupt-check (removed in 3.7)"),
         "{etcd:?}"
     );
     for told in [
         "kube-apiserver",
-        "SidecarContainers (unknown from 1.37 on)",
-        "NodeDeclaredFeatures=false (always true from 1.37 on)",
+        "SidecarContainers (removed in 1.37)",
+        "NodeDeclaredFeatures=false (locked to true as of 1.37)",
     ] {
         assert!(gates.problem.contains(told), "{gates:?}");
     }
@@ -218,12 +218,17 @@ fn flags_and_feature_gates_that_keep_a_component_from_starting_are_found_where_t
         cluster
             .finding()
             .problem
-            .starts_with("kube-controller-manager")
+            .starts_with("The target version of kube-controller-manager")
     );
     cluster.kubeadm("{}");
     let kubelet = json!({"data": {"kubelet": "featureGates: {SidecarContainers: true}"}});
     cluster.add("configmaps", "kube-system/kubelet-config", kubelet);
-    assert!(cluster.finding().problem.starts_with("kubelet"));
+    assert!(
+        cluster
+            .finding()
+            .problem
+            .starts_with("The target version of kubelet")
+    );
     // It is known until then.
     cluster.to = Some("1.36.9");
     cluster.is_well();
@@ -238,8 +243,12 @@ fn a_flag_that_only_one_component_loses_is_found_there() {
     let finding = cluster.finding();
     assert!(
         finding.blocks
-            && finding.problem.starts_with("kube-apiserver has flags")
-            && finding.problem.contains("--cloud-provider (until 1.33)"),
+            && finding
+                .problem
+                .starts_with("The target version of kube-apiserver no longer supports these flags")
+            && finding
+                .problem
+                .contains("--cloud-provider (removed in 1.33)"),
         "{finding:?}"
     );
 }
@@ -259,7 +268,7 @@ fn an_api_server_that_shall_serve_a_version_that_has_gone_is_found_before_it_doe
         finding.blocks
             && finding
                 .problem
-                .contains("scheduling.k8s.io/v1alpha2 (until 1.37)"),
+                .contains("scheduling.k8s.io/v1alpha2 (removed in 1.37)"),
         "{finding:?}"
     );
 }
@@ -273,7 +282,7 @@ fn a_flag_of_etcd_that_k3s_or_rke2_passes_on_is_only_ignored() {
     );
     let finding = cluster.finding();
     assert!(
-        !finding.blocks && finding.problem.contains("is ignored from then on"),
+        !finding.blocks && finding.problem.contains("will ignore them"),
         "{finding:?}"
     );
 }
@@ -316,7 +325,7 @@ fn a_kubelet_that_the_next_api_server_does_not_take_is_found() {
         finding.blocks
             && finding
                 .problem
-                .starts_with("The node worker-1 has a kubelet of version 1.33.")
+                .starts_with("Node worker-1 runs kubelet 1.33.")
     );
     // Virtual nodes have no kubelet.
     cluster.node("worker-1", "v1.19.10-vk-azure-aci-1.6.2");
@@ -337,17 +346,27 @@ fn nodes_with_old_cgroups_are_refused_by_the_next_kubelet_or_by_kubeadm() {
         cluster
             .finding()
             .problem
-            .starts_with("The node node-2 uses cgroups of version 1")
+            .starts_with("Node node-2 uses cgroup v1")
     );
     let file = "var/lib/kubelet/kubeadm-flags.env";
     let flags = "KUBELET_KUBEADM_ARGS=\"--fail-cgroupv1=false\"";
     cluster.files.insert(file.into(), flags.into());
     // kubeadm does not ask whether the kubelet may.
-    assert!(cluster.finding().problem.contains("kubeadm refuses"));
+    assert!(
+        cluster
+            .finding()
+            .problem
+            .contains("kubeadm preflight checks will fail")
+    );
     cluster.files.clear();
     let kubelet = json!({"data": {"kubelet": "failCgroupV1: false"}});
     cluster.add("configmaps", "kube-system/kubelet-config", kubelet);
-    assert!(cluster.finding().problem.contains("kubeadm refuses"));
+    assert!(
+        cluster
+            .finding()
+            .problem
+            .contains("kubeadm preflight checks will fail")
+    );
 }
 
 #[test]
@@ -365,11 +384,12 @@ fn a_worker_that_is_behind_the_control_plane_still_has_old_cgroups_before_it() {
         panic!("{findings:#?}");
     };
     // The kubelet of node-1 has started with them, so its own file allows it.
-    assert!(of_its_file.contains("kubeadm replaces that file"));
+    assert!(of_its_file.contains("kubeadm overwrites that file"));
     assert!(
-        of_kubeadm.starts_with("The node node-1 uses") && of_kubeadm.contains("kubeadm refuses")
+        of_kubeadm.starts_with("Node node-1 uses")
+            && of_kubeadm.contains("kubeadm preflight checks will fail")
     );
-    assert!(of_kubelet.starts_with("The node worker-1 uses cgroups of version 1"));
+    assert!(of_kubelet.starts_with("Node worker-1 uses cgroup v1"));
 }
 
 /// Of the name `x`, for one year.
@@ -388,7 +408,7 @@ fn certificates_that_end_soon_are_found_and_what_is_left_over_is_not() {
     cluster.files.insert(file.into(), CERTIFICATE.into());
     let finding = cluster.finding();
     assert!(
-        !finding.blocks && finding.problem.contains("end on 2027-01-05"),
+        !finding.blocks && finding.problem.contains("expire on 2027-01-05"),
         "{finding:?}"
     );
     cluster.facts.now = super::cluster::time("2027-01-06T00:00:00Z");

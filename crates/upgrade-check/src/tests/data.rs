@@ -24,7 +24,8 @@ fn objects_that_the_next_api_server_cannot_read_are_counted_with_the_command_tha
     let finding = cluster.finding();
     assert!(finding.blocks && finding.breaks == Breaks::During);
     assert!(
-        finding.problem.starts_with("5 objects") && finding.problem.contains("a, b, c and 2 more"),
+        finding.problem.starts_with("5 PriorityClass objects")
+            && finding.problem.contains("a, b, c and 2 more"),
         "{finding:?}"
     );
     assert_eq!(
@@ -117,7 +118,7 @@ fn custom_resources_in_a_version_that_their_crd_has_lost_are_counted() {
     assert!(
         finding
             .problem
-            .starts_with("1 of 2 widgets.example.com in etcd has the version v1beta1: shop/old")
+            .starts_with("1 of 2 widgets.example.com in etcd is stored as v1beta1: shop/old")
     );
     // The second part would hide objects that the first one could not write.
     assert!(
@@ -215,10 +216,12 @@ fn programs_that_still_write_a_version_that_ends_are_named() {
         !finding.blocks
             && finding
                 .problem
-                .starts_with("helm writes objects of the kind ServiceCIDR")
+                .starts_with("Client helm writes ServiceCIDR objects")
     );
     assert!(
-        finding.problem.contains("last on 2026-12-20: more."),
+        finding
+            .problem
+            .contains("most recently on 2026-12-20: more."),
         "{finding:?}"
     );
 }

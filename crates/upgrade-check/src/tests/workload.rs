@@ -39,9 +39,9 @@ fn a_webhook_that_keeps_the_next_api_server_from_starting_is_found_with_its_plac
     let finding = cluster.finding();
     assert!(
         finding.blocks
-            && finding
-                .problem
-                .contains("ops/hook behind it does not exist. A new API server writes its roles"),
+            && finding.problem.contains(
+                "ops/hook does not exist. An upgraded API server updates the built-in RBAC roles"
+            ),
         "{finding:?}"
     );
     assert_eq!(
@@ -52,7 +52,7 @@ fn a_webhook_that_keeps_the_next_api_server_from_starting_is_found_with_its_plac
     );
     cluster.add("specs", "ops/hook", json!({}));
     cluster.add("endpointslices", "ops/hook-x", slice(false));
-    assert!(cluster.finding().problem.contains("has no ready endpoint"));
+    assert!(cluster.finding().problem.contains("has no ready endpoints"));
     // It only restarts.
     cluster
         .earlier
@@ -67,8 +67,8 @@ fn a_webhook_that_keeps_the_next_api_server_from_starting_is_found_with_its_plac
 fn a_webhook_that_stops_kubeadm_half_way_is_found_and_one_with_conditions_may_do_so() {
     let mut cluster = Cluster::of("v1.37.4", "3.7.3");
     for (rule, then) in [
-        (rule("", "configmaps"), "half upgraded"),
-        (rule("batch", "jobs"), "refuses to begin"),
+        (rule("", "configmaps"), "partially upgraded"),
+        (rule("batch", "jobs"), "refuse to start the upgrade"),
     ] {
         cluster.add(CONFIGURATIONS, "guard", hook(&rule, json!({})));
         let finding = cluster.finding();
@@ -104,7 +104,7 @@ fn a_deleted_claim_that_only_its_pod_holds_is_named_before_the_pod_moves() {
         finding.blocks
             && finding
                 .problem
-                .starts_with("The PersistentVolumeClaim shop/data was deleted")
+                .starts_with("PersistentVolumeClaim shop/data was deleted")
     );
 }
 
@@ -158,7 +158,7 @@ fn a_webhook_that_an_upgrade_does_not_need_is_no_finding() {
         !finding.blocks
             && finding
                 .problem
-                .contains("evicted from a node does not come back")
+                .contains("evicted pods will not be replaced")
     );
     cluster.add(CONFIGURATIONS, "guard", json!({}));
     cluster.add(
@@ -232,7 +232,7 @@ fn a_disruption_budget_that_never_lets_a_node_drain_is_found() {
     cluster.add(BUDGETS, "shop/web", since("2026-12-22T09:00:00Z"));
     let finding = cluster.finding();
     assert!(
-        !finding.blocks && finding.problem.contains("for 3 h now"),
+        !finding.blocks && finding.problem.contains("for the last 3h"),
         "{finding:?}"
     );
     cluster.add(BUDGETS, "shop/web", since("2026-12-20T12:00:00Z"));
@@ -298,11 +298,11 @@ fn pods_with_volumes_that_the_next_kubelet_does_not_mount_are_found() {
         cluster
             .finding()
             .problem
-            .starts_with("The pod shop/web has a volume of the type gitRepo.")
+            .starts_with("Pod shop/web uses the gitRepo volume type.")
     );
     cluster.to = Some("1.35.13");
     cluster.is_well();
     // A worker is behind, and its kubelet still has to pass that release.
     cluster.node("worker-1", "v1.32.13");
-    assert!(cluster.finding().problem.contains("version 1.33 or newer"));
+    assert!(cluster.finding().problem.contains("Kubelet 1.33 and later"));
 }

@@ -236,12 +236,12 @@ mod tests {
     #[test]
     fn a_template_that_is_none_is_refused_with_the_reason() {
         for (template, reason) in [
-            ("{.a", "} is missing"),
+            ("{.a", "missing }"),
             ("{range .items[*]}{.a}", "{end}"),
             ("{end}", "{range"),
-            ("{.a[}", "] is missing"),
-            ("{.a[?(]}", "is not a path"),
-            ("{\"a}", "} is missing"),
+            ("{.a[}", "missing ]"),
+            ("{.a[?(]}", "is not a valid path"),
+            ("{\"a}", "missing }"),
         ] {
             let problem = Template::parse(template).unwrap_err();
             assert!(problem.contains(reason), "{template}: {problem}");

@@ -274,7 +274,7 @@ mod tests {
         assert!(read(&path).unwrap().1.is_empty());
         undoing.end().unwrap();
         let again = find(Some(&paths[0]), "a").unwrap_err().to_string();
-        assert!(again.contains("undone already"), "{again}");
+        assert!(again.contains("already undone"), "{again}");
         remove_old(dir.path(), at + KEPT + SignedDuration::from_secs(1));
         assert!(all(dir.path()).unwrap().is_empty());
     }

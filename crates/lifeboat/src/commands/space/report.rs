@@ -348,7 +348,7 @@ mod tests {
         let report: Report = serde_json::from_value(answer).unwrap();
         let text = overview(&report.facts, "node-1") + &report.text("free");
         for told in [
-            "Cluster c1: 2 members, asked at node-1",
+            "Cluster c1: 2 members, queried via node-1",
             "refused",
             "1. do something new",
         ] {
