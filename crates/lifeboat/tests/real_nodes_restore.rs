@@ -687,6 +687,8 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     assert!(lost.status.success(), "{}", told(&lost));
     let said = refused(&nodes, "node1", "");
     let commands = said.lines().filter(|line| line.starts_with("   "));
+    // The steps for joining a cluster that still runs come first.
+    let commands = commands.skip_while(|line| !line.contains("tar -xzpf"));
     let commands = commands.take_while(|line| !line.contains("cluster-restore"));
     let commands: Vec<_> = commands.collect();
     assert!(commands.len() == 2, "{said}");
