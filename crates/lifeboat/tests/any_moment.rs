@@ -340,7 +340,7 @@ fn a_log_that_does_not_lead_there_is_refused_with_the_reason() {
         told
     };
     let told = refused_to(last + 1, base, &repository);
-    assert!(told.contains(&format!("--to-revision {last}")), "{told}");
+    assert!(told.contains(&format!("--at-revision {last}")), "{told}");
 
     // Another cluster, with as many changes.
     let mut other = Cluster::start(&binaries, 8);
@@ -352,7 +352,7 @@ fn a_log_that_does_not_lead_there_is_refused_with_the_reason() {
         other.go_on(other.snapshots.len() as i64);
     }
     let told = refused_to(last, base, &other.repository());
-    assert!(told.contains("no backup leads to it"), "{told}");
+    assert!(told.contains("it is outside the recovery window"), "{told}");
 
     // What is damaged, cut or removed is missing.
     let stored = ChangeLog::of(&Repository::open(&repository).unwrap()).stored();
@@ -368,7 +368,7 @@ fn a_log_that_does_not_lead_there_is_refused_with_the_reason() {
     }
     std::fs::remove_file(&segment).unwrap();
     let told = refused_to(third, base, &repository);
-    assert!(told.contains("--to-revision"), "{told}");
+    assert!(told.contains("--at-revision"), "{told}");
     std::fs::remove_dir_all(repository.join(".changes")).unwrap();
     refused_to(third, base, &repository);
 }

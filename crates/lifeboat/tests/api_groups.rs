@@ -58,7 +58,7 @@ fn servers_follow(cluster: &Operated, all: &str) {
         let server = pods.find(|pod| pod["metadata"]["labels"]["app"] == "etcd-auto-backup")?;
         let name = server["metadata"]["name"].as_str()?;
         let log = cluster.logs("etcd-lifeboat", name, "etcd-backup-server")?;
-        Some(log.matches("a backup was requested").count())
+        Some(log.matches("taking an on-demand backup").count())
     };
     let before = requested().unwrap();
     wait_until("that the server sees a request", || {
@@ -119,7 +119,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
         (kept(&cluster)[0].first() != before[0].first()).then_some(())
     });
     let asked = done(person(&cluster, &["request-backup"]));
-    assert!(asked.contains("a proven backup was made"), "{asked}");
+    assert!(asked.contains("backup taken and verified"), "{asked}");
     run_now(&cluster, "weekly", "now");
     let requests = get(&cluster, &[OWN_REQUESTS]).unwrap();
     assert_eq!(requests["items"].as_array().unwrap().len(), 2);
@@ -188,9 +188,9 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
     assert!(get(&cluster, &[OWN]).unwrap()["items"] == Value::Array(Vec::new()));
     cluster.apply("{apiVersion: lifeboat.etcd.io/v1alpha1, kind: Backup, metadata: {name: weekly}, spec: {etcd: {schedule: '@daily'}}}");
     let status = told(&person(&cluster, &["status"]));
-    assert!(status.contains("Backup weekly has no effect"), "{status}");
+    assert!(status.contains("Backup weekly is ignored"), "{status}");
     let refused = told(&person(&cluster, &["move-resources", "--yes"]));
-    assert!(refused.contains("they differ"), "{refused}");
+    assert!(refused.contains("with different settings"), "{refused}");
     let _ = cluster.kubectl_ok(&["delete", OWN, "weekly"]);
 
     let before = [OLD, OLD_REQUESTS].map(|all| get(&cluster, &[all]).unwrap());
@@ -260,7 +260,8 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
         let backups = |all: &str| get(&cluster, &[all, "default"]).is_some();
         assert!(backups(OWN) || backups(OLD), "killed at write {write}");
         // The operator must be able to update the servers while the move is incomplete.
-        if told(&killed).contains("in force") && !std::mem::replace(&mut has_switched, true) {
+        let is_switched = told(&killed).contains("switched to the target API group;");
+        if is_switched && !std::mem::replace(&mut has_switched, true) {
             wait_until("the copy to control the DaemonSet", || {
                 let set = get(&cluster, &SET)?;
                 let mut owners = set["metadata"]["ownerReferences"].as_array()?.iter();

@@ -277,7 +277,7 @@ fn a_service_of_the_node_gives_way_to_the_server_in_a_pod_and_takes_over_when_th
     };
     let mut pod = Agent::start_as(in_pod, &server, &repository, log_dir.path(), &often);
     pod.wait_for("backup completed");
-    let log = service.wait_for("another backup server makes the backups of this node");
+    let log = service.wait_for("another backup server is backing up this node");
     assert_eq!(pod.terminate(), Some(0));
     wait_until("that the service goes on", || {
         let made = |log: &str| log.matches("backup completed").count();
@@ -304,7 +304,7 @@ fn a_service_that_cannot_reach_etcd_gives_way_to_the_server_in_a_pod_that_can() 
     };
     let pod = Agent::start_as(in_pod, &server, &repository, log_dir.path(), &often);
     pod.wait_for("backup completed");
-    service.wait_for("another backup server makes the backups of this node");
+    service.wait_for("another backup server is backing up this node");
 }
 
 #[test]
@@ -324,11 +324,8 @@ fn a_bug_in_what_a_server_does_beside_its_backups_ends_none_of_them() {
         (agent.log().matches("backup completed").count() > 2).then_some(())
     });
     let log = agent.log();
-    for work in ["the change log", "health checks and metrics"] {
-        assert!(
-            log.contains(&format!("{work}: this has ended by a bug")),
-            "{log}"
-        );
+    for work in ["change log", "health and metrics endpoint"] {
+        assert!(log.contains(&format!("{work}: task crashed")), "{log}");
     }
     assert_eq!(agent.terminate(), Some(0));
 }
@@ -346,13 +343,13 @@ fn a_server_that_could_not_lock_the_repository_at_its_start_locks_it_later() {
     std::os::unix::fs::symlink("/nowhere", &in_the_way).unwrap();
     let often = ["--schedule", "@every 1s"];
     let agent = Agent::start(&server, &repository, &often);
-    agent.wait_for("cannot take the lock of the server");
+    agent.wait_for("cannot acquire the server lock");
     agent.wait_for("backup completed");
     std::fs::remove_file(&in_the_way).unwrap();
     wait_until("the lock", || in_the_way.is_file().then_some(()));
     let log_dir = TempDir::new().unwrap();
     let second = Agent::start_logging_in(&server, &repository, log_dir.path(), &often);
-    second.wait_for("another backup server makes the backups of this node");
+    second.wait_for("another backup server is backing up this node");
 }
 
 #[test]
@@ -374,7 +371,7 @@ fn a_new_cluster_id_is_reported_and_the_newest_backup_of_the_old_cluster_stays()
         let log = agent.log();
         (log.matches("removed ").count() > old_lineage.len() + 1).then_some(log)
     });
-    assert!(log.contains("the cluster id has changed"), "{log}");
+    assert!(log.contains("the cluster ID changed"), "{log}");
     agent.terminate();
     let now = names(&repository, "backup");
     assert_eq!(of_origin(&repository, "default").len(), 4, "{now:?}");
@@ -408,11 +405,8 @@ fn an_etcd_that_begins_again_with_nothing_does_not_push_the_newest_backup_from_b
         let log = agent.log();
         (log.matches("removed ").count() > before.len() + 1).then_some(log)
     });
-    assert!(
-        log.contains("the revision of this member has fallen from"),
-        "{log}"
-    );
-    assert!(!log.contains("the cluster id has changed"), "{log}");
+    assert!(log.contains("this member's revision dropped from"), "{log}");
+    assert!(!log.contains("the cluster ID changed"), "{log}");
     agent.terminate();
     let now = names(&repository, "backup");
     assert_eq!(of_origin(&repository, "default").len(), 4, "{now:?}");
@@ -443,7 +437,7 @@ fn certificates_that_rotate_between_runs_are_read_again() {
         text(&key),
     ];
     let mut agent = Agent::start(&server, &repository, &flags);
-    agent.wait_for("the member may not accept the client certificate");
+    agent.wait_for("the member may have rejected the client certificate");
     std::fs::copy(&pki.client_cert, &cert).unwrap();
     std::fs::copy(&pki.client_key, &key).unwrap();
     agent.wait_for("backup completed");
@@ -454,17 +448,17 @@ fn certificates_that_rotate_between_runs_are_read_again() {
 fn a_wrong_command_line_ends_with_2_and_says_what_to_write() {
     for (flags, told_is) in [
         (&["--schedule", "* * * * 7"][..], "Sunday is 0"),
-        (&["--schedule", "0 0 31 2 *"], "never due"),
+        (&["--schedule", "0 0 31 2 *"], "would not run at any time"),
         (&["--timezone", "Berlin"], "Europe/Berlin"),
         (&["--type", "Some"], "RetentionNumber"),
         (&["--max-number-of-backups", "0"], "0 is not in 1.."),
         (
             &["--max-size-of-backups-gb", "4"],
-            "needs --type RetentionSize",
+            "requires --type RetentionSize",
         ),
         (
             &["--type", "None", "--max-number-of-backups", "4"],
-            "leave it out",
+            "remove the flag",
         ),
         (
             &["--cert", "c.crt"],
@@ -497,7 +491,7 @@ fn a_server_that_is_not_enabled_idles_until_it_is_stopped() {
         child,
         log: dir.path().join("log"),
     };
-    agent.wait_for("not enabled");
+    agent.wait_for("backups are disabled on this node");
     assert_eq!(agent.terminate(), Some(0));
     assert!(!repository.exists());
 }

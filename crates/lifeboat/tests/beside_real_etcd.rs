@@ -139,7 +139,7 @@ fn numbers_and_hash_equal_etcds_own_tool_and_hash_kv_equals_the_members(
         client.compact(compact_revision);
         let report = assert_same_as_etcds_own_tool(&filled, &against, &binaries);
         let detail = check(&report, "member")["detail"].as_str().unwrap();
-        let compacted = format!("compacted to {compact_revision},");
+        let compacted = format!("(compact revision {compact_revision},");
         assert!(detail.contains(&compacted), "{detail}");
     }
     let compacted = server.snapshot("compacted.db", &[]);
@@ -214,7 +214,7 @@ fn a_member_that_wants_certificates_and_a_user_is_compared_with(
     assert_eq!(check(&report, "member")["ok"], true);
 
     for (flags, told) in [
-        (tls.to_vec(), "use --user"),
+        (tls.to_vec(), "--user"),
         (
             [&tls[..], &["--user", "root:wrong"]].concat(),
             "invalid user ID or password",
@@ -225,7 +225,7 @@ fn a_member_that_wants_certificates_and_a_user_is_compared_with(
         ),
         (
             tls[..4].to_vec(),
-            "the member may require a client certificate",
+            "if the member requires a client certificate",
         ),
         (
             vec!["--against", &server.endpoint, "--cacert", "/no/such/ca"],
@@ -331,7 +331,7 @@ fn the_db_of_a_running_member_that_changes_meanwhile_is_never_called_whole_by_mi
     while !writes.is_finished() {
         let (report, code) = verify(&server.db(), &["--level", "content"]);
         let errors = check(&report, "trailer")["errors"].to_string();
-        let tells = errors.contains("the file changed while it was read");
+        let tells = errors.contains("the file changed while it was being read");
         // Either nobody wrote in that moment, or it is said that somebody did.
         assert_eq!(code == 1, tells, "{report:#}");
         told += usize::from(tells);
@@ -386,9 +386,18 @@ fn a_member_with_a_certificate_of_its_own_is_reached_as_etcdctl_reaches_it(
     // Of another member.
     let pki = test_support::pki::Pki::create(server.dir());
     for (endpoint, hint) in [
-        (encrypted.as_str(), "the file of --cacert has signed it"),
-        (&encrypted.replace("https", "http"), "then use https://"),
-        (&plain.replace("http", "https"), "then use http://"),
+        (
+            encrypted.as_str(),
+            "not signed by any CA in the --cacert file",
+        ),
+        (
+            &encrypted.replace("https", "http"),
+            "uses TLS, use https://",
+        ),
+        (
+            &plain.replace("http", "https"),
+            "does not use TLS, use http://",
+        ),
     ] {
         let found = against(endpoint, &pki.ca);
         let detail = found["detail"].as_str().unwrap();
@@ -443,13 +452,17 @@ fn a_certificate_or_a_key_that_cannot_be_used_is_named_with_what_is_wrong() {
         (
             &ca,
             &write("locked.key", encrypted.as_bytes()),
-            "encrypted with a password",
+            "password-protected",
         ),
-        (&ca, &cert, "it has a certificate; expected a private key"),
+        (
+            &ca,
+            &cert,
+            "the file contains a certificate; expected a private key",
+        ),
         (
             &ca,
             &file(&pki.server_key),
-            "does not belong to the client certificate",
+            "does not match the client certificate",
         ),
         (&ca, &write("empty.key", b""), "the file is empty"),
         (
@@ -460,7 +473,7 @@ fn a_certificate_or_a_key_that_cannot_be_used_is_named_with_what_is_wrong() {
         (
             &file(&pki.client_key),
             &file(&pki.client_key),
-            "it has a private key; expected a certificate",
+            "the file contains a private key; expected a certificate",
         ),
     ] {
         let found = against(ca, key);

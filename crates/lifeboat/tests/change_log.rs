@@ -71,7 +71,7 @@ fn a_server_keeps_every_change_also_between_its_backups() {
     assert_eq!(agent.terminate(), Some(0));
     let list = lifeboat(&["list", "--backup-path", text(&repository)]);
     assert!(
-        told(&list).contains("The change log has the changes from 20"),
+        told(&list).contains("The change log covers 20"),
         "{}",
         told(&list)
     );
@@ -115,12 +115,12 @@ fn an_object_that_was_deleted_a_moment_ago_is_known_at_once() {
     // A member that does not answer is said, with the time of what is known.
     server.signal("-STOP");
     let old = ask(&["log", "configmap/web"]);
-    assert!(old.contains("are not known yet, because"), "{old}");
+    assert!(old.contains("are not available yet because"), "{old}");
     assert!(old.contains("deleted"), "{old}");
     server.signal("-CONT");
     assert_eq!(agent.terminate(), Some(0));
     let alone = ask(&["log", "configmap/web"]);
-    assert!(!alone.contains("are not known yet"), "{alone}");
+    assert!(!alone.contains("are not available yet"), "{alone}");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_log_that_cannot_be_written_is_reported_and_backups_go_on() {
         dir.path(),
         &["--schedule", "@every 2s"],
     );
-    agent.wait_for("cannot continue the change log");
+    agent.wait_for("cannot update the change log");
     let before = names(&repository, "backup");
     wait_until("more backups", || {
         (names(&repository, "backup") != before).then_some(())
@@ -204,7 +204,7 @@ fn damage_that_is_found_between_two_backups_is_reported_and_the_log_goes_on_at_o
     let newest = newest_segment(&repository);
     std::fs::write(&newest, "damaged").unwrap();
     server.client().put(b"key", b"value");
-    let log = agent.wait_for("the change log goes on without segment");
+    let log = agent.wait_for("skipping change log segment");
     let name = newest.file_name().unwrap().to_str().unwrap();
     assert!(log.contains(name), "{log}");
     wait_for_change(&server, &repository);
@@ -224,7 +224,7 @@ fn a_log_that_could_not_be_written_goes_on_as_soon_as_it_can() {
     let in_the_way = repository.join(".changes");
     std::fs::write(&in_the_way, "mine").unwrap();
     let mut agent = start(&server, &repository);
-    agent.wait_for("cannot continue the change log");
+    agent.wait_for("cannot update the change log");
     std::fs::remove_file(in_the_way).unwrap();
     wait_for_change(&server, &repository);
     assert_eq!(agent.terminate(), Some(0));
@@ -272,7 +272,7 @@ fn a_change_log_whose_disk_hangs_holds_up_neither_health_checks_nor_the_way_out(
         return;
     };
     let mut agent = start(&server, &repository);
-    agent.wait_for("cannot continue the change log: the backup disk does not respond");
+    agent.wait_for("cannot update the change log: the backup disk is not responding");
     assert_eq!(agent.get("/healthz").0, 200);
     assert_eq!(agent.terminate(), Some(0));
     drop(hanging);

@@ -30,6 +30,10 @@ fn helm_renders_what_the_manifests_are() {
         (vec![], vec![]),
         (vec!["openshift=true"], vec!["--openshift"]),
         (vec!["monitoring=true"], vec!["--monitoring"]),
+        (
+            vec!["monitoring=true", "docsUrl=https://docs.example/v1/"],
+            vec!["--monitoring", "--docs-url", "https://docs.example/v1/"],
+        ),
         (vec!["crds=true"], vec!["--crds"]),
         (
             vec!["crds=true", "openshift=true"],
@@ -129,6 +133,10 @@ fn the_chart_says_which_value_is_wrong() {
         (
             "registry=https://mirror.example",
             "at '/registry': 'https://mirror.example' does not match pattern",
+        ),
+        (
+            "docsUrl=https://docs.example/#alerts",
+            "at '/docsUrl': 'https://docs.example/#alerts' does not match pattern",
         ),
         (
             "nodeDirectories={srv}",

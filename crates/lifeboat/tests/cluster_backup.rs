@@ -94,8 +94,8 @@ fn a_member_that_freezes_or_dies_in_mid_stream_is_told_and_nothing_is_published(
         return;
     };
     for (signal, is_told) in [
-        ("-STOP", "sent nothing for 30 s"),
-        ("-KILL", "without an answer"),
+        ("-STOP", "for 30 s; the member or its disk may be hung"),
+        ("-KILL", "without responding"),
     ] {
         let server = Server::start(&binaries);
         fill(&server, 60);
@@ -238,26 +238,26 @@ fn a_stream_that_is_not_whole_is_told_for_what_it_is_and_never_published() {
     for (lie, is_told) in [
         (
             Lie::None(database.clone()),
-            "ended the snapshot stream after",
+            "closed the snapshot stream after",
         ),
         (
             Lie::EndsEarly(whole.clone(), half),
-            "ended the snapshot stream after",
+            "closed the snapshot stream after",
         ),
         (
             Lie::EndsEarly(whole.clone(), half + 32),
-            "changed in transit",
+            "corrupted in transit",
         ),
         (
             Lie::EndsEarly(whole.clone(), 0),
-            "ended the snapshot stream after 0 bytes",
+            "closed the snapshot stream after 0 bytes",
         ),
-        (Lie::None(wrong_trailer), "changed in transit"),
+        (Lie::None(wrong_trailer), "corrupted in transit"),
         (
             Lie::None(with_trailer(database[..half].to_vec())),
-            "database is damaged",
+            "database is corrupt",
         ),
-        (Lie::None(with_trailer(damaged)), "database is damaged"),
+        (Lie::None(with_trailer(damaged)), "database is corrupt"),
         (Lie::Fails(whole.clone(), half), "the disk is gone"),
         (
             Lie::SendsNothingForEver(whole.clone(), half),
@@ -265,7 +265,7 @@ fn a_stream_that_is_not_whole_is_told_for_what_it_is_and_never_published() {
         ),
         (
             Lie::IsAhead(whole.clone(), 99_999),
-            "but the cluster was at revision 99999",
+            "but the cluster had already reached revision 99999",
         ),
     ] {
         let member = LyingMember::start(lie);
@@ -411,7 +411,7 @@ fn a_frozen_member_is_a_failed_run_within_seconds_also_with_tls() {
     server.signal("-CONT");
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        told(&output).contains("within 5 s: the member may be frozen"),
+        told(&output).contains("within 5 s; the member or its disk may be hung"),
         "{}",
         told(&output)
     );
@@ -456,8 +456,11 @@ fn a_directory_that_is_a_link_is_archived_with_what_it_leads_to_and_other_links_
         "{list}"
     );
     let said = told(&output);
-    assert!(said.contains("outside: a link to ../elsewhere"), "{said}");
-    assert!(!said.contains("inside: a link"), "{said}");
+    assert!(
+        said.contains("outside: symlink target ../elsewhere"),
+        "{said}"
+    );
+    assert!(!said.contains("inside: symlink target"), "{said}");
 }
 
 #[test]

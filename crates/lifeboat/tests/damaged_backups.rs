@@ -393,7 +393,7 @@ fn a_record_that_says_something_else_than_the_snapshot_is_told() {
     let message = told(&output);
     assert_eq!(output.status.code(), Some(1), "{message}");
     let is_told = format!(
-        "backup.json says revision {}, the snapshot has {revision}",
+        "revision mismatch: {} in backup.json, {revision} in the snapshot",
         revision + 1
     );
     assert!(message.contains(&is_told), "{message}");
@@ -429,8 +429,11 @@ fn the_last_backup_of_a_lost_cluster_stays_although_a_byte_of_it_is_damaged() {
         client.put(&number.to_be_bytes(), b"");
     }
     let said = told(&stage.run(&repository));
-    assert!(said.contains("created again"), "{said}");
-    assert!(said.contains(&format!("damaged backup {name}")), "{said}");
+    assert!(said.contains("the cluster was recreated"), "{said}");
+    assert!(
+        said.contains(&format!("backup {name} is corrupt on disk:")),
+        "{said}"
+    );
     let flags = [
         "--backup-path",
         text(&repository),
@@ -457,15 +460,17 @@ fn a_damaged_byte_in_the_last_backup_is_not_taken_for_an_etcd_that_began_again(
         stage.server.client().put(b"later", b"");
         let output = stage.run(&repository);
         let said = told(&output);
-        assert!(output.status.success() && !said.contains("again"), "{said}");
+        assert!(output.status.success(), "{said}");
+        assert!(!said.contains("recreated"), "{said}");
+        assert!(!said.contains("retrying"), "{said}");
         assert_eq!(
-            said.contains(&format!("damaged backup {name}")),
+            said.contains(&format!("backup {name} is corrupt on disk:")),
             is_first,
             "{said}"
         );
     }
     let listed = told(&lifeboat(&["list", "--backup-path", text(&repository)]));
-    assert!(!listed.contains("earlier life"), "{listed}");
+    assert!(!listed.contains("reset or restored"), "{listed}");
     let data_dir = stage.dir.path().join("data");
     let places = [
         "--backup-path",
@@ -501,8 +506,8 @@ fn who_restores_the_latest_backup_learns_of_a_newer_one_whose_record_is_damaged(
         ))
     };
     std::fs::write(repository.join(&backups[2]).join("backup.json"), "{").unwrap();
-    assert!(!plan().contains("cannot be read"), "{}", plan());
+    assert!(!plan().contains("unreadable"), "{}", plan());
     std::fs::write(repository.join(&backups[0]).join("backup.json"), "{").unwrap();
-    let wanted = format!("{} is newer, and cannot be read", backups[0]);
+    let wanted = format!("{} is newer but unreadable", backups[0]);
     assert!(plan().contains(&wanted), "{}", plan());
 }

@@ -176,7 +176,7 @@ fn a_small_database_is_streamed_and_a_file_that_cannot_be_read_gives_no_backup()
     let flags = ["--source", "file"];
     for (more, wanted) in [
         (vec!["--data-dir", "/no/such/directory"], "No such file"),
-        (vec![], "unknown; set it with --data-dir"),
+        (vec![], "unknown; specify it with --data-dir"),
     ] {
         let refused = backup_once(&server, &repository, &[&flags[..], &more].concat());
         assert_eq!(refused.status.code(), Some(1));

@@ -73,7 +73,7 @@ fn a_backup_begins_after_the_defragmentation_and_has_everything() {
         let output = backup.wait_with_output().unwrap();
         let log = told(&output);
         assert!(output.status.success(), "{log}");
-        assert!(log.contains("etcd defragments its database"), "{log}");
+        assert!(log.contains("etcd is defragmenting its database"), "{log}");
         let record: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(record["linearized"], true, "{record}");
         assert_eq!(record["warnings"], Value::Null, "{record}");

@@ -151,12 +151,12 @@ fn keys_that_vanish_return_or_differ_are_shown_with_their_objects() {
     let output = lifeboat(&["diff", text(&now), text(&then)]);
     let told = told(&output);
     for line in [
-        "Widget           ns         0       0       1",
-        "(not an object)             0       1       0",
-        "all                         1       3       2",
-        "vanishes  Pod default/vanishes",
-        "returns   Pod default/returns",
-        "differs   secrets default/s",
+        "Widget           ns         0        0      1",
+        "(not an object)             0        1      0",
+        "total                       1        3      2",
+        "removed   Pod default/vanishes",
+        "added     Pod default/returns",
+        "modified  secrets default/s",
     ] {
         assert!(told.contains(line), "{line}: {told}");
     }
@@ -388,11 +388,11 @@ fn a_member_that_crashed_while_it_took_over_the_database_of_the_leader_is_read_a
     .unwrap();
     let message = refused(&[text(&crashed), text(&after)]);
     assert!(
-        message.contains("from the leader that is missing"),
+        message.contains("depends on a snapshot received from the leader, but"),
         "{message}"
     );
     assert!(
-        message.contains("to compare without the log, give"),
+        message.contains("to compare without the WAL, specify"),
         "{message}"
     );
 }
@@ -448,7 +448,7 @@ fn what_a_log_does_under_authentication_is_left_out_and_said() {
     let reason = log["left_out_because"].as_str().unwrap();
     assert!(reason.contains("authentication"), "{reason}");
     let output = told(&lifeboat(&["diff", text(&crashed), text(&empty)]));
-    assert!(output.contains("NOT included"), "{output}");
+    assert!(output.contains("NOT including"), "{output}");
 }
 
 #[test]
@@ -460,7 +460,7 @@ fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
     let data_dir = server.db().ancestors().nth(3).unwrap().to_path_buf();
     let snapshot = server.snapshot("s.db", &[]);
     let message = refused(&[text(&data_dir), text(&snapshot)]);
-    assert!(message.contains("stop this etcd first"), "{message}");
+    assert!(message.contains("stop it first"), "{message}");
     server.crash();
     let dir = TempDir::new().unwrap();
     let crashed = copied(&server, &dir);
@@ -487,16 +487,16 @@ fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
         std::fs::write(log.join(path.file_name().unwrap()), bytes).unwrap();
     }
     let message = refused(&[text(&crashed), text(&snapshot)]);
-    assert!(message.contains("at offset"), "{message}");
+    assert!(message.contains(".wal, offset "), "{message}");
     assert!(
-        message.contains("to compare without the log, give"),
+        message.contains("to compare without the WAL, specify"),
         "{message}"
     );
     for entry in std::fs::read_dir(&log).unwrap() {
         std::fs::remove_file(entry.unwrap().path()).unwrap();
     }
     let message = refused(&[text(&crashed), text(&snapshot)]);
-    assert!(message.contains("has no log of etcd"), "{message}");
+    assert!(message.contains("no WAL files (*.wal) found"), "{message}");
     // The log of another member.
     let Some(mut other) = server_that_writes_only_its_log(Version(3, 6)) else {
         return;
@@ -507,17 +507,17 @@ fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
     other.crash();
     let foreign = other.db().ancestors().nth(2).unwrap().join("wal");
     let message = refused(&["--wal-dir", text(&foreign), text(&crashed), text(&snapshot)]);
-    assert!(message.contains("is not a member"), "{message}");
+    assert!(message.contains("is not listed as a member"), "{message}");
     let message = refused(&[
         "--wal-dir",
         text(&foreign),
         text(&snapshot),
         text(&snapshot),
     ]);
-    assert!(message.contains("neither of the two is one"), "{message}");
+    assert!(message.contains("neither path is one"), "{message}");
     let message = refused(&[text(&crashed.join("member")), text(&snapshot)]);
     assert!(
-        message.contains(&format!("give {}", text(&crashed))),
+        message.contains(&format!("specify {} instead", text(&crashed))),
         "{message}"
     );
 }
@@ -572,7 +572,7 @@ fn a_key_longer_than_any_client_writes_is_named() {
     .unwrap();
     let message = refused(&[text(&file), text(&file)]);
     assert!(
-        message.contains("revision 2/0 has a key of 70000 bytes"),
+        message.contains("the key at revision 2/0 is too long to compare: 70000 bytes"),
         "{message}"
     );
 }

@@ -113,7 +113,7 @@ fn a_backup_that_somebody_reads_frees_nothing_and_no_other_is_removed_for_it() {
         let output = backup_once(&server, &repository, &[]);
         assert_eq!(output.status.code(), Some(1), "{}", told(&output));
         assert!(
-            told(&output).contains("another process may hold"),
+            told(&output).contains("may have its files open"),
             "{}",
             told(&output)
         );
@@ -141,7 +141,7 @@ fn a_backup_gets_the_space_that_it_needs_from_the_oldest_changes() {
     let output = backup_once(&server, &repository, &[]);
     assert!(output.status.success(), "{}", told(&output));
     assert!(
-        told(&output).contains("the change log begins at"),
+        told(&output).contains("the change log now starts at"),
         "{}",
         told(&output)
     );
@@ -196,7 +196,7 @@ fn a_backup_that_cannot_be_removed_costs_the_next_one_and_not_the_run() {
     set_immutable(&stuck, false);
     assert!(output.status.success(), "{}", told(&output));
     let said = told(&output);
-    assert!(said.contains("could not be removed"), "{said}");
+    assert!(said.contains("could not remove an old backup"), "{said}");
     let now = names(&repository, "backup");
     assert_eq!(now[1..4], before[..3], "{said}");
     assert_eq!(now[4..], before[4..], "{said}");
@@ -226,7 +226,7 @@ fn after_a_disk_did_not_respond_a_backup_is_written_whole_and_the_next_one_share
     let frozen = disk.freeze();
     agent.wait_for("reason=\"disk-hangs\"");
     drop(frozen);
-    agent.wait_for("shares no space with earlier ones: the disk did not respond");
+    agent.wait_for("shares no blocks with earlier ones: the disk was unresponsive");
     let before = names(&repository, "backup")[0].clone();
     wait_until("a backup that shares with a later one", || {
         let newest = names(&repository, "backup").first()?.clone();

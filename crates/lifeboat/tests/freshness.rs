@@ -37,7 +37,7 @@ fn wait_until_well(cluster: &Operated, nodes: usize) {
     };
     wait_until(&format!("that {has} backups"), || {
         let (holds, reason, message) = stale(cluster, "default")?;
-        let well = format!("{has} an up-to-date proven backup");
+        let well = format!("{has} an up-to-date verified backup");
         (!holds && reason == "AsExpected" && operated::is_well(&message, &well)).then_some(())
     });
 }
@@ -120,7 +120,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     let message = wait_until_degraded(
         &cluster,
         "node-2",
-        "it hangs, or it cannot reach the API server",
+        "the server is stuck or cannot reach the API server",
     );
     assert!(
         !message.contains("node-1") && !message.contains("node-3"),
@@ -165,7 +165,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
 
     // A member that is down: the node says so itself.
     cluster.fault(Fault::Stop, "etcd/node-2").unwrap();
-    let message = wait_until_degraded(&cluster, "node-2", "its last run failed (member): ");
+    let message = wait_until_degraded(&cluster, "node-2", "the last attempt failed (member): ");
     assert!(message.contains("refused"), "{message}");
     let told = node_backup(&cluster, "node-2").unwrap();
     assert_eq!(told["lastAttempt"]["reason"], "member");
@@ -272,7 +272,7 @@ fn nodes_that_join_leave_are_relabelled_or_have_nothing_to_back_up_are_judged_as
     cluster.apply(&format!(
         "apiVersion: v1\nkind: Node\nmetadata: {{name: node-9, labels: {{{label}: ''}}}}\n"
     ));
-    let message = wait_until_degraded(&cluster, "node-9", "it has no proven backup");
+    let message = wait_until_degraded(&cluster, "node-9", "no verified backup");
     assert!(!message.contains("node-1"), "{message}");
     // And leaves.
     let _ = cluster.kubectl_ok(&["delete", "node", "node-9"]);
@@ -282,7 +282,7 @@ fn nodes_that_join_leave_are_relabelled_or_have_nothing_to_back_up_are_judged_as
     let _ = cluster.kubectl_ok(&["label", "node", "node-2", &format!("{label}-")]);
     wait_until("that nothing is covered", || {
         let (holds, reason, message) = stale(&cluster, "default")?;
-        (holds && reason == "NoNodesCovered" && message.contains("node-3: it has no etcd member"))
+        (holds && reason == "NoNodesCovered" && message.contains("node-3: no etcd member"))
             .then_some(())
     });
 }

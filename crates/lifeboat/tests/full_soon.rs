@@ -31,7 +31,8 @@ fn backups_say_that_etcd_is_full_and_know_the_smallest_quota_of_all_members() {
         assert!(output.status.success(), "{}", told(&output));
         (told(&output), list(&backups)[0]["space"].clone())
     };
-    let is_told = |log: &str| log.contains("etcd is full and refuses every write: run `etcd-life");
+    let is_told =
+        |log: &str| log.contains("etcd is full and is rejecting all writes; run `etcd-life");
     let (log, space) = back_up(&servers[1]);
     assert!(!is_told(&log), "{log}");
     assert_eq!(space["full"], false);
@@ -53,10 +54,10 @@ fn backups_say_that_etcd_is_full_and_know_the_smallest_quota_of_all_members() {
         let output = command(&[show, "--backup-path", text(&backups)]).output();
         let log = told(&output.unwrap());
         assert!(is_told(&log), "{show}: {log}");
-        assert!(log.contains("of its quota of 24.00 MiB"), "{show}: {log}");
+        assert!(log.contains("(quota: 24.00 MiB)"), "{show}: {log}");
     }
     let mut agent = Agent::start(&servers[1], &backups, &[]);
-    agent.wait_for("etcd is full and refuses every write");
+    agent.wait_for("etcd is full and is rejecting all writes");
     let metrics = wait_until("metrics of a full etcd", || {
         let (_, metrics) = agent.get("/metrics");
         metrics.contains("etcd_full 1").then_some(metrics)
@@ -99,7 +100,9 @@ fn a_backup_names_who_will_have_filled_etcd_and_when() {
     std::fs::write(dir.path().join(FILE), day(2, 20) + &day(1, 40)).unwrap();
     let output = backup_once(&server, dir.path(), &[]);
     let log = told(&output);
-    let foretold = "etcd is full in a day, and refuses every write then: 60 example.com/reports, written by reporter, +5.0";
+    let foretold = "etcd is projected to reach its quota in 1 day and will then reject all \
+                    writes. Main source of growth: 60 example.com/reports, written by reporter, \
+                    +5.0";
     assert!(output.status.success() && log.contains(foretold), "{log}");
     let forecast = &list(dir.path())[0]["space"]["forecast"];
     assert_eq!(forecast["objects"], 60);

@@ -43,7 +43,7 @@ fn restore_reaches_changes_that_are_still_in_memory_and_an_idle_period_after_the
     let output = told(&restore(&following, ["--to", &quiet_second()]));
     assert!(output.contains("RESTORED"), "{output}");
     assert!(
-        output.contains(&format!("revision {revision}, of")),
+        output.contains(&format!("revision {revision} at ")),
         "{output}"
     );
 }
@@ -64,7 +64,7 @@ fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
     wait_until("the catch-up", || {
         let newest = get(&following, &[]);
         newest
-            .contains("has not been written to since")
+            .contains("there have been no writes since")
             .then_some(())
     });
     let output = restore(&following, ["--to", &in_gap]);
@@ -73,7 +73,10 @@ fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
     client.put(b"other", b"after the gap");
     following.wait_until_current();
     let newest = get(&following, &[]);
-    assert!(newest.contains("missing from the change log"), "{newest}");
+    assert!(
+        newest.contains("the change log is missing changes"),
+        "{newest}"
+    );
     let earlier = get(&following, &["--at", &in_gap]);
     assert!(earlier.contains("the last known state before"), "{earlier}");
 }
@@ -110,5 +113,5 @@ fn a_discarded_history_is_not_restored_for_a_time_after_etcd_was_set_back() {
     let output = restore(&following, ["--to", &time]);
     assert!(!output.status.success(), "{}", told(&output));
     let found = get(&following, &["--at", &time]);
-    assert!(found.contains("etcd was restored or emptied"), "{found}");
+    assert!(found.contains("etcd was reset or restored"), "{found}");
 }

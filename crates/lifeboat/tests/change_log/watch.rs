@@ -47,7 +47,7 @@ impl Following {
         let (_, revision) = self.server.client().member_id_and_revision();
         wait_until("the newest changes", || {
             let output = lifeboat(&log_command(&self.repository));
-            let is_known = !told(&output).contains("not known yet");
+            let is_known = !told(&output).contains("not available yet");
             (is_known && logged(&self.repository)? >= revision).then_some(())
         });
     }
@@ -229,7 +229,7 @@ fn the_last_changes_are_written_when_etcd_or_the_server_stops() {
     wait_until("the change", || {
         (logged(&repository)? >= revision).then_some(())
     });
-    following.agent.wait_for("cannot continue the change log");
+    following.agent.wait_for("cannot update the change log");
     let binaries = following.server.binaries.clone();
     following.server.start_again(&binaries);
     following.wait_until_current();
@@ -260,11 +260,11 @@ fn a_member_without_a_quorum_is_not_reported_as_up_to_date() {
     );
     let is_known = || {
         let output = lifeboat(&log_command(&repository));
-        (output.status.success() && !told(&output).contains("not known yet")).then_some(())
+        (output.status.success() && !told(&output).contains("not available yet")).then_some(())
     };
     wait_until("the newest changes", is_known);
     members[1].crash();
-    agent.wait_for("cannot continue the change log: the member cannot reach a quorum");
+    agent.wait_for("cannot update the change log: the member cannot reach a quorum");
     let output = told(&lifeboat(&log_command(&repository)));
     assert!(output.contains("cannot reach a quorum"), "{output}");
     members[1].start_again(&binaries);
