@@ -70,7 +70,9 @@ fn the_first_backup_of_each_hour_stays_and_costs_only_what_has_changed() {
     }
     assert_eq!(agent.terminate(), Some(0));
     assert!(
-        agent.log().contains("is kept as history"),
+        agent
+            .log()
+            .contains("is now retained as an hourly or daily backup"),
         "{}",
         agent.log()
     );
@@ -146,7 +148,11 @@ fn on_ext4_a_backup_of_each_day_stays_and_every_hour_between_them_can_be_restore
     let days = hours(&repository);
     assert!((3..=4).contains(&days.len()), "{days:?}");
     assert_eq!(of_origin(&repository, "default").len(), 3);
-    assert!(!agent.log().contains("no hourly and daily backups are kept"));
+    assert!(
+        !agent
+            .log()
+            .contains("hourly and daily backups are not being retained")
+    );
     let binaries = require_usual().unwrap();
     for (hour, revision) in [revisions[1], revisions[6]] {
         let revision = revision.to_string();
@@ -190,7 +196,7 @@ fn where_a_backup_takes_much_of_the_disk_there_is_no_history_unless_somebody_ask
         // The log of both.
         let said = agent.log();
         let times = said
-            .matches("no hourly and daily backups are kept: a backup needs")
+            .matches("hourly and daily backups are not being retained: a single backup takes")
             .count();
         assert_eq!(times, 1, "{said}");
     }
@@ -220,10 +226,11 @@ fn history_goes_first_when_the_disk_is_short_and_no_backup_is_missed() {
     }
     assert_eq!(agent.terminate(), Some(0));
     let log = agent.log();
-    assert!(log.contains("removed history backup"), "{log}");
+    assert!(log.contains("removed hourly or daily backup"), "{log}");
     // The change log gets even less of a short disk.
     let is_warning = |line: &&str| line.contains(" WARN ") && !line.contains("change log");
     assert_eq!(log.lines().find(is_warning), None, "{log}");
+    assert!(!log.contains("could not remove an old backup"), "{log}");
     assert!(!log.contains("backup failed"), "{log}");
     assert_eq!(of_origin(&repository, "default").len(), 3);
     assert!(!hours(&repository).is_empty());

@@ -52,7 +52,7 @@ fn a_node_that_nobody_can_parse_does_not_blind_the_operator_and_it_waits_for_its
     cluster.fault(Fault::Cut, "outside").unwrap();
     let mut operator = Operator::start(&cluster, "a", &[]);
     operator.wait_for("metrics on http://");
-    operator.wait_for("trying again until it succeeds");
+    operator.wait_for("; retrying");
     assert!(operator.child.try_wait().unwrap().is_none(), "it has ended");
     cluster.fault(Fault::Heal, "outside").unwrap();
     all_well(&cluster);
@@ -156,7 +156,7 @@ fn whoever_may_ask_for_a_backup_decides_nothing_about_those_of_others() {
         assert!(!output.status.success(), "{backup:.20}");
         let said = told(&output);
         assert!(
-            said.contains("only the CronJob of a Backup can set the annotation"),
+            said.contains("only a Backup's CronJob may set the annotation"),
             "{said:.300}"
         );
     }
@@ -199,9 +199,9 @@ fn whoever_may_ask_for_a_backup_decides_nothing_about_those_of_others() {
             "default",
             "a Backup with this name does not create EtcdBackups",
         ),
-        ("other", "this Backup does not exist"),
-        (long.as_str(), "not a valid name of a Backup"),
-        (forged, "not a valid name of a Backup"),
+        ("other", "Backup not found"),
+        (long.as_str(), "not a valid Backup name"),
+        (forged, "not a valid Backup name"),
     ]
     .into_iter()
     .enumerate()
@@ -235,7 +235,7 @@ fn whoever_may_ask_for_a_backup_decides_nothing_about_those_of_others() {
         let (outcome, message) = wait_until("its end", || end(name));
         assert_eq!(outcome, "BackupFailed");
         assert!(
-            message.contains("is not a valid name of a PersistentVolumeClaim"),
+            message.contains("is not a valid PersistentVolumeClaim name"),
             "{message:.300}"
         );
     }

@@ -53,8 +53,8 @@ fn a_mistyped_kubeconfig_is_an_error_that_says_what_to_write() {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("config");
     for (server, token, expected) in [
-        ("127.0.0.1:1", "a", "write https://127.0.0.1:1"),
-        ("https://127.0.0.1:1", "a\\nb", "copy it again"),
+        ("127.0.0.1:1", "a", "expected https://127.0.0.1:1"),
+        ("https://127.0.0.1:1", "a\\nb", "paste it again"),
         // The end of a line does no harm.
         ("https://127.0.0.1:1", "a\\n", "refused"),
     ] {
@@ -97,11 +97,11 @@ fn what_is_no_file_is_told_at_once() {
     let socket = dir.path().join("socket");
     let _socket = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     for (path, told) in [
-        (dir.path(), "contains no snapshot_*.db"),
-        (&pipe, "is a named pipe, expected a file"),
+        (dir.path(), "no snapshot_*.db file found in"),
+        (&pipe, "is a named pipe, not a regular file"),
         (&socket, "socket"),
-        (Path::new("/dev/zero"), "is a device, expected a file"),
-        (Path::new("/dev/null"), "is a device, expected a file"),
+        (Path::new("/dev/zero"), "is a device, not a regular file"),
+        (Path::new("/dev/null"), "is a device, not a regular file"),
         (Path::new("/no/such/file"), "No such file"),
     ] {
         let (code, text) = verify(path, &[]);
@@ -117,12 +117,12 @@ fn files_that_are_nothing_of_etcds_are_told() {
     let file = dir.path().join("file");
     for (bytes, told) in [
         (Vec::new(), "the file is empty"),
-        (b"hello".to_vec(), "is a text, and not a snapshot"),
+        (b"hello".to_vec(), "is a text file, not a snapshot"),
         (
             vec![0; 8192],
-            "no valid meta page: page 0: magic is 00000000",
+            "no valid meta page: page 0: magic number is 00000000",
         ),
-        (vec![b'x'; 100_000], "is a text, and not a snapshot"),
+        (vec![b'x'; 100_000], "is a text file, not a snapshot"),
         (vec![0xee; 100_000], "no valid meta page"),
         (snapshot()[..10_000].to_vec(), "the file is truncated"),
     ] {
@@ -144,7 +144,8 @@ fn a_backup_directory_is_verified_by_the_snapshot_in_it() {
     std::fs::write(dir.path().join("snapshot_2026-01-02_030406.db"), snapshot()).unwrap();
     let (code, text) = verify(dir.path(), &[]);
     assert_eq!(code, 1);
-    assert!(text.contains("several snapshots: give one of them: snapshot_2026-01-02_030405.db, "));
+    let expected = "more than one snapshot; specify one of: snapshot_2026-01-02_030405.db, ";
+    assert!(text.contains(expected), "{text}");
 }
 
 #[test]
@@ -157,8 +158,8 @@ fn damage_is_told_with_its_page_and_bucket() {
     std::fs::write(&file, &bytes).unwrap();
     let (code, text) = verify(&file, &[]);
     assert_eq!(code, 1);
-    let told =
-        "error: structure: page 2, offset 8192, bucket \"key\": the page header says it is page 77";
+    let told = "error: structure: page 2, offset 8192, bucket \"key\": \
+                page header has the wrong page ID (77)";
     assert!(text.contains(told), "{text}");
     let (_, json) = verify(&file, &["--output", "json"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
@@ -179,7 +180,7 @@ fn a_wrong_trailer_alone_is_damage() {
     std::fs::write(&file, &bytes).unwrap();
     let (code, text) = verify(&file, &[]);
     assert_eq!(code, 1);
-    assert!(text.contains("SHA-256 is"), "{text}");
+    assert!(text.contains("SHA-256 mismatch: found"), "{text}");
     // All else is told all the same.
     assert!(
         text.contains("200 records up to revision 201, 50 keys"),
@@ -190,7 +191,7 @@ fn a_wrong_trailer_alone_is_damage() {
     let (code, text) = verify(&file, &["--level", "trailer"]);
     assert_eq!(code, 1);
     assert!(
-        text.contains("33 bytes after the last full sector"),
+        text.contains("after the last full sector, found a 33-byte remainder"),
         "{text}"
     );
 }

@@ -76,7 +76,9 @@ fn on_openshift_it_has_a_namespace_of_its_own_where_a_second_operator_waits_for_
     // Times of creation have no fractions of a second.
     std::thread::sleep(std::time::Duration::from_secs(2));
     cluster.apply(&manifests(IMAGE, &["--openshift"]));
-    let message = "two operators are installed: the one in namespace etcd-lifeboat works, and the one in namespace openshift-etcd waits until the other one is uninstalled";
+    let message = "two operators are installed: the one in namespace etcd-lifeboat is active, \
+                   and the one in namespace openshift-etcd is on standby until the active one \
+                   is uninstalled";
     let _ = status(&cluster, message);
     let log = || {
         let pods = get(&cluster, &["-n", "openshift-etcd", "pods"])?;
@@ -177,7 +179,7 @@ fn status_says_why_the_operator_has_no_place_to_run_and_what_to_do() {
     let _ = kubectl(&["scale", operator, "--replicas=1"]);
     let _ = status(
         &cluster,
-        "no node has the role label control-plane, master or etcd",
+        "no node has the control-plane, master or etcd role label",
     );
 
     // The operator fits the level restricted, and the backup servers do not.
@@ -186,7 +188,7 @@ fn status_says_why_the_operator_has_no_place_to_run_and_what_to_do() {
     let _ = cluster.kubectl_ok(&["label", "node", "node-1", &format!("{role}=")]);
     let _ = kubectl(&["set", "image", operator, &format!("operator={IMAGE}")]);
     let shown = status(&cluster, "violates PodSecurity");
-    let why = "the backup server has no pod on this node";
-    let remedy = "give the namespace the label pod-security.kubernetes.io/enforce=privileged";
+    let why = "there is no backup server pod on this node";
+    let remedy = "label the namespace with pod-security.kubernetes.io/enforce=privileged";
     assert!(shown.contains(why) && shown.contains(remedy), "{shown}");
 }

@@ -116,8 +116,9 @@ fn backups_failures_restores_and_a_new_etcd_are_in_the_logbook() {
     let shown = told(&shown);
     println!("{shown}");
     for wanted in [
-        "etcd began again (another cluster ID)",
-        "etcd 3.6",
+        "etcd was reset or restored (cluster ID changed)",
+        "etcd changed from 3.5",
+        " to 3.6",
         "member 1×",
     ] {
         assert!(shown.contains(wanted), "{wanted}: {shown}");

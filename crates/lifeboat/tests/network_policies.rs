@@ -185,7 +185,7 @@ fn an_operator_that_starts_while_all_packets_are_lost_says_so_and_goes_on_when_t
     let pod = network_of_pod(&mut cluster);
     set_rules(&pod, &losing("oif eth0"));
     let mut operator = start_in(&pod, &cluster);
-    operator.wait_for("the API server does not answer: GET /apis/");
+    operator.wait_for("the API server is not responding: GET /apis/");
     set_rules(&pod, "delete table inet lost\n");
     wait_until("its first work", || {
         // On a loaded machine it can lose its Lease. Its kubelet starts it again.

@@ -10,13 +10,11 @@ use serde_json::Value;
 use std::process::Output;
 
 /// How the program says that something is of another life.
-const NAMES_ANOTHER_LIFE: [&str; 6] = [
-    "restored or emptied",
-    "began again",
+const NAMES_ANOTHER_LIFE: [&str; 4] = [
+    "reset or restored",
     "another cluster",
-    "earlier cluster",
-    "former cluster",
-    "exists twice",
+    "different cluster",
+    "is ambiguous",
 ];
 
 /// What the program has answered.
@@ -212,8 +210,9 @@ impl Story {
     pub(crate) fn ask_list(&mut self) {
         let listed = self.list();
         self.answers.push(listed.clone());
-        let spans = listed.split_once("restores any moment ");
-        let spans = spans.map_or("", |(_, spans)| spans).split(" to ").skip(1);
+        let window = listed.split_once("Recovery window: ");
+        let window = window.map_or("", |(_, rest)| rest.split_once(". Restore to").unwrap().0);
+        let spans = window.split(" to ").skip(1);
         let ends: Vec<Timestamp> = spans
             .map(|end| {
                 format!("{}T{}:00Z", &end[..10], &end[11..16])

@@ -212,11 +212,12 @@ impl Nodes {
             1 => "1 node has".to_string(),
             nodes => format!("{nodes} nodes have"),
         };
-        let well = format!("{has} an up-to-date proven backup");
+        let well = format!("{has} an up-to-date verified backup");
         wait_until(&well, || {
             let (holds, message) = self.stale()?;
             // Where nothing can be shared there is no history, and this is said.
-            let is_well = message == well || message.starts_with(&format!("{well}; no hourly"));
+            let without_history = format!("{well}; hourly and daily backups are not");
+            let is_well = message == well || message.starts_with(&without_history);
             (!holds && is_well).then_some(())
         });
     }
