@@ -112,7 +112,13 @@ pub(super) fn run(args: &Args) -> Result<()> {
     );
     let mut list = Command::new(&lifeboat);
     let listed = output(list.arg("list").arg("--backup-path").arg(&repository))?;
-    println!("{}", listed.lines().last().unwrap_or_default());
+    println!(
+        "{}",
+        listed
+            .lines()
+            .find(|line| line.starts_with("Backups use"))
+            .unwrap_or_default()
+    );
     println!(
         "| backups | wall s | CPU s | peak MiB | all use MiB | pieces of one | pieces of the database |"
     );

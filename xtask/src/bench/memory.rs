@@ -86,7 +86,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let server_peak = PeakMemory::watch(bench.server.0.id());
     let before_burst = revision();
     bench.wait_for("the first backup", |bench| {
-        bench.count_logged("backup made") > 0
+        bench.count_logged("backup completed") > 0
     })?;
     println!(
         "the first backup of {} MiB took {} s, and {:.0} s of CPU time in the server and {:.0} s in etcd",
@@ -99,7 +99,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
     let burst_began = (Timestamp::now(), Instant::now());
     write_objects(&etcd, args, (0..args.keys).step_by(10), 2);
     let after_burst = revision();
-    let backups = bench.count_logged("backup made");
+    let backups = bench.count_logged("backup completed");
     // Like every command that reads the past, it asks the server to bring the log up to date.
     bench.execute("log", &["namespace/tenant-0"])?;
     bench.wait_for("the burst in the change log", |bench| {
@@ -133,7 +133,7 @@ pub(super) fn run(args: &Args) -> Result<()> {
         "", "wall s", "peak MiB", "target MiB"
     );
     bench.wait_for("a backup after the burst", |bench| {
-        bench.count_logged("backup made") > backups
+        bench.count_logged("backup completed") > backups
     })?;
     bench.wait_for("the off-site upload", |bench| {
         bench.count_logged("sent_objects") > 0

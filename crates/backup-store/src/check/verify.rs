@@ -455,8 +455,8 @@ fn check_database(
         }
     };
     let sound = format!(
-        "{} B+tree pages intact{}",
-        checked.tree_pages,
+        "{} intact{}",
+        counted(checked.tree_pages, "B+tree page"),
         match checked.meta {
             Some(meta) => format!(
                 " (page size {} bytes, {} pages in the file, transaction {})",
@@ -534,9 +534,13 @@ async fn check_member(
     monitor.step(MEMBER, total_bytes);
     let compared =
         hash_comparison::compare(data, summary, &theirs, &mut |bytes| monitor.advance(bytes));
+    let compacted = match theirs.compact_revision {
+        ..0 => "never compacted".into(),
+        revision => format!("compact revision {revision}"),
+    };
     let at = format!(
-        "at revision {} (compact revision {}, member {:x})",
-        summary.current_revision, theirs.compact_revision, theirs.member_id
+        "at revision {} ({compacted}, member {:x})",
+        summary.current_revision, theirs.member_id
     );
     match compared {
         Comparison::Equal(ours) => Check::new(

@@ -596,36 +596,4 @@ impl View {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use backup_plan::cron::Schedule;
-    use backup_plan::history::Keep;
-    use jiff::tz::TimeZone;
-
-    fn at(text: &str) -> Timestamp {
-        text.parse().unwrap()
-    }
-
-    #[test]
-    fn a_server_without_a_proven_backup_is_not_ready_and_says_why() {
-        let fixed = Fixed {
-            repository: "/no/such/directory".into(),
-            reserve_bytes: None,
-            host_root: "/no/such/directory".into(),
-        };
-        let settings = Settings {
-            schedule_text: "*/5 * * * *".into(),
-            schedule: Schedule::parse("*/5 * * * *").unwrap(),
-            zone: TimeZone::UTC,
-            keep: Keep::newest(Policy::Number(3)),
-        };
-        let observed = Observed::new(fixed, watch::Sender::new(Plan::On(settings)).subscribe());
-        observed.read_repository();
-        observed.failure(Reason::Member, "refused".into());
-        let view = observed.view(at("2026-11-23T03:00:00Z"));
-        assert_eq!(
-            view.not_ready().as_deref(),
-            Some("no verified backup exists: refused")
-        );
-    }
-}
+mod tests;

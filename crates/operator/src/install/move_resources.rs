@@ -595,28 +595,4 @@ fn owners(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_running_job_always_has_an_owner_that_exists_and_one_controller() {
-        let owner = |uid: &str, controller| OwnerReference {
-            uid: uid.into(),
-            controller,
-            ..OwnerReference::default()
-        };
-        let (old, copy) = ("old".to_string(), owner("new", None));
-        let copies = HashMap::from([(&old, &copy)]);
-        let before = [owner("old", Some(true)), owner("a node", None)];
-        let both = owners(&before, &copies, false);
-        assert_eq!(
-            both,
-            [before[0].clone(), before[1].clone(), owner("new", None)]
-        );
-        assert_eq!(owners(&both, &copies, false), both);
-        let after = [owner("a node", None), owner("new", Some(true))];
-        assert_eq!(owners(&both, &copies, true), after);
-        assert_eq!(owners(&before, &copies, true), after);
-        assert_eq!(owners(&after, &copies, true), after);
-    }
-}
+mod tests;

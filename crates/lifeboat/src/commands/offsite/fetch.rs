@@ -23,7 +23,8 @@ use std::path::{Path, PathBuf};
 #[command(after_help = "\
 Examples:
   etcd-lifeboat offsite fetch s3://backups/etcd latest --offsite-key backup.key
-  etcd-lifeboat offsite fetch s3://backups/etcd latest --offsite-key backup.key --node node-1 --not-after 2026-11-22T03:15:00Z")]
+  etcd-lifeboat offsite fetch s3://backups/etcd latest --offsite-key backup.key \\
+      --node node-1 --not-after 2026-11-22T03:15:00Z")]
 pub(super) struct Args {
     #[command(flatten)]
     place: PlaceArgs,
