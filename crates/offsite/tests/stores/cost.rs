@@ -1,4 +1,4 @@
-//! What the provider of a store counts. `docs/offsite.md` calculates the price from it.
+//! What the provider of a store counts. `docs/how-to/offsite.md` calculates the price from it.
 
 use super::{BACKUPS, Node, open};
 use backup_store::progress::Silent;
