@@ -37,8 +37,10 @@ const DEPEND_ON_THE_MACHINE: &str =
 
 /// Writes the documented rules for `--source file` under the name `Override`.
 fn documented_override(dir: &Path) -> PathBuf {
-    let page = include_str!("../../../docs/monitoring.md");
-    let (_, rules) = page.split_once("```yaml\n").unwrap();
+    let page = include_str!("../../../docs/how-to/monitoring.md");
+    let heading = "### Back up from the database file\n";
+    let (_, section) = page.split_once(heading).unwrap();
+    let (_, rules) = section.split_once("```yaml\n").unwrap();
     let (rules, _) = rules.split_once("```").unwrap();
     let path = dir.join("override.yaml");
     std::fs::write(&path, rules.replace(FAILED_REQUESTS, "Override")).unwrap();

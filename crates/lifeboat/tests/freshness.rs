@@ -203,7 +203,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
         assert!(metrics.contains(metric), "{metric}: {metrics}");
     }
     // Each is explained, and each that is explained is there.
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let docs = std::fs::read_to_string(docs).unwrap();
     let names = |text: &str| -> BTreeSet<String> {
         text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')

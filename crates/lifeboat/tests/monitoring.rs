@@ -416,31 +416,37 @@ fn prometheus_finds_all_servers_and_the_operator_and_has_no_alert() {
     assert!(healthy > 20, "{rules}");
 }
 
-/// The commands of the page that are for a cluster with monitoring.
+/// Runs the in-cluster commands of the monitoring guide.
 fn as_documented(cluster: &Operated) {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring.md");
-    let page = std::fs::read_to_string(page).unwrap();
+    let page = include_str!("../../../docs/how-to/monitoring.md");
     let blocks = page.split("```sh monitoring\n").skip(1);
-    let blocks = blocks.map(|rest| rest.split("```").next().unwrap());
-    // A sentence also names commands: such a one has no arguments.
-    let has_arguments = |word: &&str| word.starts_with("kubectl ") && word.split(' ').count() > 2;
-    let in_sentences = page.split('`').filter(has_arguments);
-    let commands: Vec<_> = blocks.chain(in_sentences).collect();
-    assert_eq!(commands.len(), 3, "{commands:?}");
-    // The first one has installed it, with the changes that nodes on one machine need.
+    let commands: Vec<_> = blocks
+        .map(|rest| rest.split("```").next().unwrap())
+        .collect();
+    let expected_output = [
+        "kind: PodMonitor",
+        "labeled",
+        "etcd_lifeboat_last_verified_timestamp_seconds ",
+        "https://git.example.com/etcd-lifeboat/blob/main/docs/runbooks/alerts.md#",
+    ];
+    assert_eq!(commands.len(), expected_output.len(), "{commands:?}");
     let kubectl = binaries::require().unwrap().program("kubectl");
-    let path = std::env::var("PATH").unwrap();
-    for (command, expected) in commands[1..]
-        .iter()
-        .zip(["etcd_lifeboat_backups{", "labeled"])
-    {
+    let binary = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
+    let path = format!(
+        "{}:{}:{}",
+        binary.parent().unwrap().display(),
+        kubectl.parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
+    for (command, expected) in commands.into_iter().zip(expected_output) {
+        // Only print the manifests. Applying them would undo the changes that let the test's nodes
+        // share one machine.
+        let command = command.replace("| kubectl apply -f -", "");
         let output = Command::new("bash")
-            .args(["-e", "-o", "pipefail", "-c", command])
-            .env(
-                "PATH",
-                format!("{}:{path}", kubectl.parent().unwrap().display()),
-            )
+            .args(["-e", "-o", "pipefail", "-c", command.as_str()])
+            .env("PATH", &path)
             .env("KUBECONFIG", cluster.kubeconfig())
+            .env("IMAGE", IMAGE)
             .env("NODE", ADDRESSES[0])
             .output()
             .unwrap();

@@ -385,6 +385,42 @@ fn the_alerts_that_ship_fire_when_they_should_and_not_before() {
     assert!(output.status.success(), "{}", told(&output));
 }
 
+#[test]
+fn the_documented_prometheus_configuration_is_valid() {
+    if !needs("promtool") {
+        return;
+    }
+    let page = include_str!("../../../docs/how-to/monitoring.md");
+    let blocks = |fence: &str| -> Vec<&str> {
+        let blocks = page.split(fence).skip(1);
+        blocks
+            .map(|rest| rest.split("```").next().unwrap())
+            .collect()
+    };
+    let dir = TempDir::new().unwrap();
+    let alerts = dir.path().join("alerts.yaml");
+    std::fs::copy(deploy("prometheus/alerts.yaml"), &alerts).unwrap();
+    let files = ["servers-down.yaml", "prometheus.yml"];
+    for (name, content) in files.into_iter().zip(blocks("```yaml\n")) {
+        std::fs::write(dir.path().join(name), content).unwrap();
+    }
+    let commands = blocks("```sh prometheus\n");
+    assert_eq!(commands.len(), 2, "{commands:?}");
+    for command in commands {
+        let output = Command::new("bash")
+            .args(["-e", "-c", command])
+            .current_dir(dir.path())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{command}{}", told(&output));
+    }
+    let alerts = std::fs::read_to_string(alerts).unwrap();
+    assert_eq!(
+        alerts.matches("runbook_url: https://").count(),
+        alerts.matches("- alert: ").count()
+    );
+}
+
 /// The expressions of the dashboard's panels.
 fn dashboard_expressions() -> Vec<String> {
     let text = std::fs::read_to_string(deploy("grafana/dashboard.json")).unwrap();
@@ -440,7 +476,7 @@ fn the_dashboard_and_the_alerts_use_metrics_that_there_are() {
         })
         .collect();
     let alerts = std::fs::read_to_string(deploy("prometheus/alerts.yaml")).unwrap();
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let docs = std::fs::read_to_string(docs).unwrap();
     let mut used = BTreeSet::new();
     for text in dashboard_expressions().iter().chain([&alerts, &docs]) {
