@@ -538,13 +538,19 @@ fn days_after_the_installation_each_story_of_the_page_works_as_it_is_written() {
     clock.move_by(2 * HALF_AN_HOUR);
     wait_for_a_new_backup(&cluster);
 
-    for (number, block) in blocks(&page("objects")).iter().enumerate() {
-        if number == 1 {
+    let steps = blocks(&page("runbooks/restore-objects"));
+    // The page restores the namespace first, and then individual objects.
+    let first_object = steps
+        .iter()
+        .position(|block| block.commands.contains("restore secret/db"))
+        .unwrap();
+    for (number, block) in steps.iter().enumerate() {
+        if number == first_object {
             is_running();
             assert!(runs("helm list -n shop").contains("deployed"));
             runs("helm upgrade prices ./chart -n shop --set bread=3");
             assert!(in_shop(&cluster, "widget", "one").is_some());
-            runs("kubectl -n shop delete configmap web");
+            runs("kubectl -n shop delete configmap/web secret/db");
             wait_for_a_new_backup(&cluster);
         }
         let see_clock = |command: &mut Command| clock.show_to(command);
@@ -560,7 +566,7 @@ fn days_after_the_installation_each_story_of_the_page_works_as_it_is_written() {
         };
         // Yesterday it was not red yet.
         if block.commands.contains("--at yesterday") {
-            let is_plan = block.commands.contains("put-back all");
+            let is_plan = block.commands.contains("restore all");
             let blue = if is_plan { "+ blue" } else { "color: blue" };
             assert!(told.contains(blue), "{told}");
         }
@@ -568,5 +574,9 @@ fn days_after_the_installation_each_story_of_the_page_works_as_it_is_written() {
     assert_eq!(
         in_shop(&cluster, "configmap", "web").unwrap()["data"]["color"],
         "red"
+    );
+    assert_eq!(
+        in_shop(&cluster, "secret", "db").unwrap()["data"]["password"],
+        "c2VjcmV0"
     );
 }

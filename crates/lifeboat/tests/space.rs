@@ -65,9 +65,9 @@ fn takes_writes(server: &Server) -> bool {
     server.client().put_unless_full(b"/test", b"")
 }
 
-/// The commands of the page for that night.
+/// The commands that the runbook runs on a node.
 fn documented() -> Vec<String> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/space.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/runbooks/quota-exceeded.md");
     let page = std::fs::read_to_string(page).unwrap();
     let blocks = page.split("```sh full-etcd\n").skip(1);
     let commands = blocks.map(|block| block.split("\n```").next().unwrap().to_string());
@@ -92,18 +92,19 @@ fn the_commands_of_the_page_work_as_they_are_written() {
     let dir = TempDir::new().unwrap();
     fill_up(&server, KEYS);
     let commands = documented();
-    assert_eq!(commands.len(), 2);
+    assert_eq!(commands.len(), 3);
+    let mut is_freed = false;
     for line in &commands {
         let flags = line.strip_prefix("etcd-lifeboat space").unwrap();
         let mut flags: Vec<_> = flags.split_whitespace().collect();
         if flags.contains(&"--free") {
             flags = FREE.to_vec();
+            is_freed = true;
         }
         let output = space(&server, dir.path(), &flags).output().unwrap();
-        let is_free = flags.contains(&"--free");
         assert_eq!(
             output.status.success(),
-            is_free,
+            is_freed,
             "{line}: {}",
             told(&output)
         );

@@ -167,7 +167,7 @@ fn account_with(cluster: &Operated, name: &str, role: &str) -> PathBuf {
 
 /// Accounts with the documented permissions for `status`, and with only the required ones.
 fn status_accounts(cluster: &Operated) -> [PathBuf; 2] {
-    let page = page("security");
+    let page = page("concepts/security");
     let mut blocks = page
         .split("```yaml\n")
         .filter_map(|rest| rest.split("```").next());
@@ -283,7 +283,7 @@ fn reports_that_do_not_fit_are_deleted_by_those_who_may_and_come_back() {
     assert_eq!(output.status.code(), Some(1), "{log}");
     let proposed = format!("kubectl lifeboat {}", DELETE.join(" "));
     assert!(log.contains(&proposed), "{log}");
-    assert!(page("space").contains(&proposed));
+    assert!(page("runbooks/quota-exceeded").contains(&proposed));
 
     let output = kubectl_lifeboat(&cluster, &DELETE);
     let log = told(&output);

@@ -9,6 +9,7 @@
 mod operated;
 
 use operated::node::{told, wait_until};
+use operated::pages::{blocks, page};
 use operated::{Operated, Operator, cluster, get, kubectl_lifeboat};
 use serde_json::{Value, json};
 use std::process::Command;
@@ -155,6 +156,14 @@ fn what_breaks_an_upgrade_is_found_and_mended_by_the_printed_commands() {
                 .contains("1. unreadable-custom-resources: widgets.example.com v1beta1 (blocking)"),
         "{text}"
     );
+    for block in blocks(&page("how-to/upgrade-check")) {
+        let arguments = block.commands.strip_prefix("kubectl lifeboat ").unwrap();
+        let arguments: Vec<_> = arguments.split(' ').collect();
+        let output = kubectl_lifeboat(&cluster, &arguments);
+        let report = told(&output);
+        assert_eq!(output.status.code(), Some(1), "{report}");
+        assert!(report.contains("unreadable-custom-resources"), "{report}");
+    }
 
     for finding in answer["findings"].as_array().unwrap() {
         for command in finding["commands"].as_array().unwrap() {

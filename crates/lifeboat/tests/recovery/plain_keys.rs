@@ -59,9 +59,10 @@ fn keys_are_read_at_any_revision_and_written_back_after_a_plan() {
         "{shown}"
     );
 
-    let page = include_str!("../../../../docs/plain-keys.md");
+    let page = include_str!("../../../../docs/runbooks/restore-keys.md");
     for block in page.split("```sh plain-keys\n").skip(1) {
-        machine.ok(&format!("set -e\n{}", block.split("```").next().unwrap()));
+        let commands = block.split("```").next().unwrap();
+        machine.ok(&format!("set -e\ncd /root\n{commands}"));
     }
 
     let values = || -> Value {
