@@ -31,18 +31,27 @@ const PATH: &str = "export PATH=$PATH:/usr/local/bin";
 /// What a person's own shell has. The nodes of tests also name the administrator's kubeconfig, which a person has to do.
 const SHELL: &str = "unset KUBECONFIG; export PATH=$PATH:/usr/local/bin";
 
-/// A block of commands of the page, by the word after `sh`.
+const RUNBOOKS: [&str; 5] = [
+    include_str!("../../../docs/runbooks/start-here.md"),
+    include_str!("../../../docs/runbooks/quorum-loss.md"),
+    include_str!("../../../docs/runbooks/replace-member.md"),
+    include_str!("../../../docs/runbooks/roll-back.md"),
+    include_str!("../../../docs/runbooks/all-nodes-lost.md"),
+];
+
+/// The commands of the runbook block with this word after `sh`. Blocks that share a word must be
+/// identical, so that running one of them tests them all.
 fn block(word: &str) -> String {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cluster-restore.md");
-    let page = std::fs::read_to_string(page).unwrap();
-    let lines: Vec<_> = page.lines().collect();
-    let start = format!("```sh {word}");
-    let at = lines.iter().position(|line| line.trim() == start);
-    let block = lines[at.unwrap() + 1..].iter();
-    let block = block
-        .take_while(|line| line.trim() != "```")
-        .map(|line| line.trim());
-    block.collect::<Vec<_>>().join("\n")
+    let pages = RUNBOOKS.concat();
+    let start = format!("```sh {word}\n");
+    let blocks = pages.split(&start).skip(1).map(|rest| {
+        let lines = rest.lines().map(str::trim);
+        let lines: Vec<_> = lines.take_while(|line| *line != "```").collect();
+        lines.join("\n")
+    });
+    let mut blocks: BTreeSet<_> = blocks.collect();
+    assert_eq!(blocks.len(), 1, "{word}: {blocks:?}");
+    blocks.pop_first().unwrap()
 }
 
 /// A person at a node, who runs a script.
@@ -287,7 +296,8 @@ fn a_cluster_of_one_node_that_lost_all_its_data_goes_on_from_its_newest_backup()
     let next = diagnosis(&nodes, "node1")["next"].to_string();
     assert!(next.contains("cluster-restore --newest"), "{next}");
     // That would also restore the opt-out, which is in the change log.
-    let plan = run(nodes.node("node1"), &(block("newest-alone") + " --plan"));
+    let dry_run = block("newest-alone") + " --dry-run";
+    let plan = run(nodes.node("node1"), &dry_run);
     assert!(plan.status.success(), "{}", told(&plan));
     person(&nodes, "node1", "restore-alone");
     assert!(config_map(&nodes, "before-the-backup") && !config_map(&nodes, "after-the-backup"));
@@ -453,7 +463,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
 }
 
 #[test]
-#[ignore = "a long story: docs/performance.md has the times that it prints"]
+#[ignore = "slow; prints the timings in docs/reference/benchmarks.md"]
 fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
     let Some(mut nodes) = Nodes::start(3, Filesystem::Ext4) else {
         return;
@@ -602,7 +612,8 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     start_phantom(&nodes);
     let older = nodes.kept("node1").remove(0);
     let before = objects(&nodes);
-    let said = person(&nodes, "node1", "wrong");
+    person(&nodes, "node1", "backup");
+    let said = person(&nodes, "node1", "list");
     assert!(said.contains(&older), "{said}");
     assert!(nodes.kept("node1")[0] > older);
     person(&nodes, "node1", "stand-down");

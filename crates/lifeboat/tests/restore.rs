@@ -548,8 +548,7 @@ fn parts_of_a_database_that_no_page_is_in_are_not_copied() {
 
 /// The command blocks of the page with this word after `sh`.
 fn blocks(word: &str) -> Vec<String> {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/restore.md");
-    let page = std::fs::read_to_string(page).unwrap();
+    let page = include_str!("../../../docs/runbooks/manual-restore.md");
     let start = format!("```sh {word}\n");
     let blocks = page.split(&start).skip(1);
     blocks
@@ -569,7 +568,7 @@ fn the_commands_of_the_page_run_as_they_are_printed() {
     assert!(backup_once(&server, &repository, &[]).status.success());
     std::fs::copy(server.snapshot("s.db", &[]), dir.path().join("snapshot.db")).unwrap();
     let run = |block: &str, data_dir: &str, more: &[(&str, &str)]| {
-        let latest = format!("latest --backup-path {}", text(&repository));
+        let latest = format!("latest --backup-dir {}", text(&repository));
         let data_dir = dir.path().join(data_dir);
         let script = block.replace("latest", &latest).replace(
             "--data-dir /var/lib/etcd",

@@ -362,15 +362,16 @@ fn a_restore_can_be_practised_beside_the_cluster_as_the_page_says() {
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
     assert!(backup_once(&server, &repository, &[]).status.success());
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/restore.md");
-    let page = std::fs::read_to_string(page).unwrap();
-    let (_, commands) = page.split_once("```sh drill\n").unwrap();
-    let (commands, _) = commands.split_once("```").unwrap();
+    let page = include_str!("../../../docs/how-to/restore-drill.md");
+    let blocks = page.split("```sh drill\n").skip(1);
+    let commands: String = blocks
+        .map(|rest| rest.split_once("```").unwrap().0)
+        .collect();
     let drill = dir.path().join("drill");
     let commands = commands
         .replace(
             "latest",
-            &format!("latest --backup-path {}", text(&repository)),
+            &format!("latest --backup-dir {}", text(&repository)),
         )
         .replace("/var/tmp/drill", text(&drill));
     let own = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));

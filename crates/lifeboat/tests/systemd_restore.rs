@@ -580,12 +580,11 @@ fn a_cluster_goes_back_to_a_moment_after_its_only_backup() {
     let said = machines.refused(1, &far);
     assert!(said.contains(&format!("--at-revision {seen}")), "{said}");
     // As the page has it.
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cluster-restore.md");
-    let page = std::fs::read_to_string(page).unwrap();
-    let (_, block) = page.split_once("```sh moment\n").unwrap();
+    let page = include_str!("../../../docs/runbooks/roll-back.md");
+    let (_, block) = page.split_once("```sh moment-plan\n").unwrap();
     let (command, _) = block.split_once('\n').unwrap();
-    let moment = format!("--to-revision {wanted}");
-    let command = command.replace("--to 2026-11-22T03:15:00Z", &moment);
+    let moment = format!("--at-revision {wanted}");
+    let command = command.replace("--at 2026-11-22T03:15:00Z", &moment);
     machines.ok(1, &command.replace("node", "m"));
     let said = machines.killed_again_and_again(1, &restore);
     assert!(said.contains("wrote the full list of changes to"), "{said}");

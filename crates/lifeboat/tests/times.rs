@@ -227,13 +227,12 @@ fn the_commands_for_any_moment_run_as_they_are_printed() {
     let repository = dir.path().join("backups");
     assert!(backup_once(&server, &repository, &[]).status.success());
     std::fs::copy(server.snapshot("now.db", &[]), dir.path().join("now.db")).unwrap();
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/restore.md");
-    let page = std::fs::read_to_string(page).unwrap();
+    let page = include_str!("../../../docs/runbooks/manual-restore.md");
     let (_, commands) = page.split_once("```sh moment\n").unwrap();
     let (commands, _) = commands.split_once("```").unwrap();
     let commands = commands
         .replace("2026-11-22T03:15:00Z", &log_backup(&repository))
-        .replace("latest", "latest --backup-path backups")
+        .replace("latest", "latest --backup-dir backups")
         .replace("diff /var/lib/etcd", "diff now.db")
         .replace("/var/lib/etcd", "etcd");
     let program = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
