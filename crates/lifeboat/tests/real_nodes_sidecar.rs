@@ -119,7 +119,7 @@ fn add_sidecar(nodes: &Nodes) {
     let node = nodes.node("node1");
     let program = std::fs::read(env!("CARGO_BIN_EXE_etcd-lifeboat")).unwrap();
     node.write(PROGRAM, &program).unwrap();
-    let page = include_str!("../../../docs/sidecar.md");
+    let page = include_str!("../../../docs/how-to/sidecar.md");
     let (_, block) = page.split_once("```sh kubeadm-node\n").unwrap();
     let (commands, _) = block.split_once("```").unwrap();
     let steps = format!(

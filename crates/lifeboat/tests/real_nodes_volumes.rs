@@ -131,7 +131,7 @@ fn below(nodes: &Nodes, node: &str, dir: &str) -> Vec<String> {
 
 /// The commands of a page, at a place that the test runs.
 fn commands_of_page(number: usize) -> String {
-    let page = include_str!("../../../docs/volumes.md");
+    let page = include_str!("../../../docs/how-to/volumes.md");
     let block = page.split("```sh volume\n").nth(number).unwrap();
     block.split_once("```").unwrap().0.to_string()
 }

@@ -138,7 +138,7 @@ fn both_packages_have_the_program_its_service_and_its_manual_for_each_architectu
 
 /// The commands of the documentation that contain this one, for a machine whose user is root already.
 fn documented(command: &str) -> String {
-    let page = from_sources("docs/plain-etcd.md").unwrap();
+    let page = from_sources("docs/how-to/systemd.md").unwrap();
     let mut blocks = page.split("```").filter(|block| block.starts_with("sh "));
     let block = blocks.find(|block| block.contains(command)).unwrap();
     let (_, commands) = block.split_once('\n').unwrap();
