@@ -12,8 +12,9 @@ use xtask::command::{cargo, root, run as run_command, target_dir};
 use xtask::etcd;
 
 /// Integration tests that need nothing but a program, or one etcd for some seconds.
-const QUICK: [&str; 6] = [
+const QUICK: [&str; 7] = [
     "backup_server",
+    "command_line",
     "beside_real_etcd",
     "cluster_backup",
     "repository",

@@ -199,8 +199,10 @@ struct Plugin {
 #[derive(Subcommand)]
 enum PluginCommand {
     Diff(Box<commands::objects::in_cluster::DiffArgs>),
+    #[command(after_help = "Examples:\n  kubectl lifeboat status\n  kubectl lifeboat status -o json")]
     Status(status::Args),
     /// List the most recent backups on all nodes
+    #[command(after_help = "Examples:\n  kubectl lifeboat list\n  kubectl lifeboat list -o json")]
     List(status::Args),
     /// Take a backup now and wait for it to complete
     Backup(request_backup::Args),
@@ -214,6 +216,10 @@ enum PluginCommand {
     MoveResources(move_resources::Args),
     #[command(name = "restore", aliases = ["put-back", "undelete"])]
     PutBack(Box<commands::put_back::Args>),
+    #[command(after_help = "\
+Examples:
+  kubectl lifeboat runbook > runbook.md
+  kubectl lifeboat runbook -o html > runbook.html")]
     Runbook(runbook::Args),
     Space(Box<space::in_cluster::Args>),
     Top(Box<commands::objects::in_cluster::TopArgs>),

@@ -21,9 +21,9 @@ use operated::node::{examples, list, told, wait_until};
 use operated::{Operated, Operator, cluster, get, kubectl_lifeboat, stale};
 use serde_json::Value;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use test_support::kubernetes::binaries;
 use test_support::kubernetes::faults::Fault;
 
