@@ -56,8 +56,8 @@ impl Reason {
         match self {
             Reason::NewNodes => {
                 "Nodes that joined after the backup. The restored cluster has no record of \
-                 them, but they may still be running pods with volumes: power each one off, \
-                 or stop its kubelet and pods, before using --continue"
+                 them, but they may still be running pods that use volumes. Before you use \
+                 --continue, power off each node, or stop its kubelet and pods"
             }
             Reason::NewMachines => {
                 "Machines created after the backup. They keep running and incurring costs, \
@@ -77,12 +77,12 @@ impl Reason {
             }
             Reason::DeletedPods => "Pods deleted after the backup. They may start again",
             Reason::OldRights => {
-                "Permissions and accounts reverted to the backup. Any access revoked since \
-                 then is valid again"
+                "Permissions and accounts reverted to their state in the backup. Any access \
+                 revoked since the backup is granted again"
             }
             Reason::OldSecrets => {
-                "Secrets reverted to the backup. Passwords and tokens rotated since then \
-                 have their old values again"
+                "Secrets reverted to their state in the backup. Passwords and tokens \
+                 rotated since the backup have their old values again"
             }
             Reason::Webhooks => {
                 "Admission webhooks. A webhook with failurePolicy: Fail blocks writes while \

@@ -67,9 +67,9 @@ pub fn is_changed_by_people(from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
 #[must_use]
 pub fn loss_text(change: ChangeType) -> &'static str {
     match change {
-        ChangeType::Vanishes => "created since then; the restore removes it",
-        ChangeType::Returns => "deleted since then; the restore recreates it",
-        ChangeType::Differs => "modified since then; the restore reverts it",
+        ChangeType::Vanishes => "created after the recovery point; will be removed",
+        ChangeType::Returns => "deleted after the recovery point; will be recreated",
+        ChangeType::Differs => "modified after the recovery point; will be reverted",
     }
 }
 

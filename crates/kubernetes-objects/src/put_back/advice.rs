@@ -15,13 +15,15 @@ pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
     let command = ShellCommand::new("kubectl lifeboat restore")
         .arg(&item.id.name)
         .flag("-A --yes");
-    Some(format!("to restore its objects, run: {command}"))
+    Some(format!(
+        "to also restore the custom resources of this type, run: {command}"
+    ))
 }
 
 /// A controller makes the token of such a Secret.
 pub(super) fn new_token(item: &Item) -> Option<String> {
     let is_token = item.object.get("type")? == "kubernetes.io/service-account-token";
-    is_token.then(|| "gets a NEW token; update any clients that used the old one".into())
+    is_token.then(|| "a NEW token will be issued; update any clients that use the old token".into())
 }
 
 /// Whoever names no namespace gets them empty.
@@ -32,7 +34,7 @@ pub(super) fn objects_of_namespace(item: &Item, ids: &BTreeSet<Id>) -> Option<St
         let command = ShellCommand::new("kubectl lifeboat restore")
             .arg(&item.id)
             .flag("--yes");
-        format!("to restore its contents, run: {command}")
+        format!("to also restore the contents of this namespace, run: {command}")
     })
 }
 
@@ -49,7 +51,7 @@ pub(super) fn included(id: &Id) -> String {
 
 pub(super) fn paused(end: &str) -> String {
     format!(
-        "paused so that it does not start a workload whose data is missing. Once the data \
-         is restored, resume it: {end}"
+        "autoscaling is paused to keep the workload from starting without its data. After \
+         restoring the data, resume autoscaling with: {end}"
     )
 }

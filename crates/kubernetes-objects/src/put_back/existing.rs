@@ -64,9 +64,9 @@ impl Overwriting {
             return match owner.is_custom() {
                 true if self.is_whole => None,
                 true => {
-                    Some("managed by an owner object (use --overwrite=all to revert anyway)".into())
+                    Some("managed by another object (use --overwrite=all to revert anyway)".into())
                 }
-                false => Some("managed by an owner object".into()),
+                false => Some("managed by another object".into()),
             };
         }
         if live.get("type").and_then(Value::as_str) == Some(HELM_RELEASE) {

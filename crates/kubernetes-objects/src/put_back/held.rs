@@ -86,14 +86,14 @@ impl Held {
                     "PVC {} does not exist and would be recreated empty",
                     quote(claim)
                 ),
-                "Restore it",
+                "Restore the PVC first",
             ),
             several => (
                 format!(
                     "PVCs {} do not exist and would be recreated empty",
                     Vec::from_iter(several.iter().map(quote)).join(", ")
                 ),
-                "Restore them",
+                "Restore the PVCs first",
             ),
         };
         let command = ShellCommand::new("kubectl lifeboat restore")
@@ -112,7 +112,7 @@ impl Held {
         }
         if let Some((why, first)) = self.absent_of(object, id) {
             return Some(format!(
-                "not scaled back up because {why}. {first}, then run this command again"
+                "not scaled back up because {why}. {first}. Then run this command again"
             ));
         }
         let claim = used_claim(object, id, &self.replaced)?;
@@ -122,7 +122,8 @@ impl Held {
             .flag("--replicas=N");
         Some(format!(
             "not scaled back up because PVC {claim} is now bound to a different volume, \
-             which may be empty. Check its data, then scale up manually: {scale}"
+             which may be empty. Check the data on that volume, then scale up manually: \
+             {scale}"
         ))
     }
 
@@ -131,13 +132,13 @@ impl Held {
         let find = |claims| used_claim(object, id, claims).map(str::to_string);
         let (why, first) = if let Some(claim) = find(&self.empty) {
             (
-                format!("the volume of PVC {claim} is empty"),
-                "Restore its data".into(),
+                format!("PVC {claim} has an empty volume"),
+                "Restore the data first".into(),
             )
         } else if let Some(claim) = find(&self.waiting) {
             (
-                format!("the data of PVC {claim} has not been restored yet"),
-                "Follow the note for that PVC".into(),
+                format!("the data for PVC {claim} has not been restored yet"),
+                "Follow the instructions for that PVC first".into(),
             )
         } else if let Some((why, first)) = self.absent_of(object, id) {
             (why, first)
@@ -146,7 +147,7 @@ impl Held {
         };
         match kinds::stop(object, id) {
             kinds::Stopped::By(start) => Start::Later(Some(format!(
-                "not started because {why}. {first}, then start the workload: {start}"
+                "not started because {why}. {first}. Then start the workload: {start}"
             ))),
             kinds::Stopped::Before => Start::Later(None),
             kinds::Stopped::Cannot if wishes.includes(id) => Start::Now,

@@ -97,11 +97,11 @@ pub(super) fn reason(
     let is_history = id.is("apps", "ReplicaSet") || id.is("apps", "ControllerRevision");
     let is_made = is_made_by_controllers(id) && !wishes.includes(id);
     if is_of(others.comes_back) && !is_history && is_made {
-        return Some("recreated by an owner object");
+        return Some("recreated by the owning controller");
     }
     // One that exists has a history of its own, and may select other pods.
     if is_history && is_of(others.is_live) && !(others.is_live)(id) {
-        return Some("recreated by an owner object");
+        return Some("recreated by the owning controller");
     }
     // Each pod with an ephemeral volume makes the claim of it, and accepts no other.
     let is_of_pod =

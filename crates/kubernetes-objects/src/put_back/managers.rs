@@ -110,13 +110,18 @@ impl Manager {
                 };
                 pause(&suspend(true), &suspend(false))
             }
-            Manager::Flux { .. } => "Pause it first, and update its source as well".into(),
+            Manager::Flux { .. } => {
+                "Pause syncing before you restore, and update the source repository to match".into()
+            }
         }
     }
 }
 
 fn pause(begin: &ShellCommand, end: &ShellCommand) -> String {
-    format!("Pause it first: {begin}\nOnce its source is fixed, resume it: {end}")
+    format!(
+        "Pause syncing before you restore: {begin}\nAfter updating the source repository, \
+     resume syncing: {end}"
+    )
 }
 
 /// An application that synchronises by itself changes objects back, and deletes those that its source does not have.
@@ -126,19 +131,20 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
         text(application, "/metadata/name") == name && (namespace.is_empty() || of == namespace)
     });
     let Some(application) = application else {
-        return "Pause it first, and update its source as well".into();
+        return "Pause syncing before you restore, and update the source repository to match"
+            .into();
     };
     let automated = application.pointer("/spec/syncPolicy/automated");
     let Some(automated) = automated.and_then(Value::as_object) else {
-        return "Automated sync is off, so update its source before the next manual sync".into();
+        return "Automated sync is off, so update the source repository before the next manual sync".into();
     };
     let references = application.pointer("/metadata/ownerReferences");
     let references = references.and_then(Value::as_array).into_iter().flatten();
     let mut sets = references.filter(|reference| text(reference, "/kind") == "ApplicationSet");
     if let Some(set) = sets.next() {
         return format!(
-            "Pause it first through its ApplicationSet {}, which would override a pause set \
-             on the application itself",
+            "Before you restore, pause syncing in ApplicationSet {}, which overrides any \
+             pause set on the application itself",
             quote(text(set, "/name"))
         );
     }
@@ -147,7 +153,8 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
         .filter(|parent| parent.name() != format!("Argo CD application {}", quote(name)));
     if let Some(parent) = parent {
         return format!(
-            "Pause it first through {}, which would override a pause set on the application itself",
+            "Before you restore, pause syncing in the parent {}, which overrides any pause \
+             set on the child application",
             parent.name()
         );
     }

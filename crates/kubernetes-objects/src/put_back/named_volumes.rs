@@ -17,7 +17,9 @@ pub(super) fn named_volumes(wishes: &Wishes, volumes: &Volumes<'_>, planned: &[I
         let (action, object) = match volumes.live.get(name.as_str()) {
             Some(live) if is_being_deleted(live) && !is_kept(live) => {
                 notes.push(
-                    "is being deleted; reclaim policy set to Retain to protect its disk".into(),
+                    "the volume is being deleted; setting its reclaim policy to Retain to \
+                     protect the disk"
+                        .into(),
                 );
                 let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
                 (Action::Patch(patch), Value::Null)
@@ -26,7 +28,7 @@ pub(super) fn named_volumes(wishes: &Wishes, volumes: &Volumes<'_>, planned: &[I
             None => match volumes.of_lost(name) {
                 Volume::Back { volume } => (Action::Create, volume),
                 Volume::Waits { reason, .. } | Volume::Empty(reason) => leave_out(reason),
-                _ => leave_out("the state of the disk is unknown".into()),
+                _ => leave_out("cannot determine whether the disk still exists".into()),
             },
         };
         let mut item = item_of(Id::of_volume(name), action, object);

@@ -35,7 +35,7 @@ pub(super) fn waiting(
         let Some(resource) = resource.filter(|resource| !wishes.includes(resource)) else {
             continue;
         };
-        let waits = format!("waiting for {resource}");
+        let waits = format!("{resource} must be restored first");
         let claim_id = Id {
             group: String::new(),
             kind: "PersistentVolumeClaim".into(),
@@ -54,8 +54,8 @@ pub(super) fn waiting(
             .collect::<Vec<_>>()
             .join(", ");
         let (claims, create) = match claims_of_resource.len() {
-            1 => ("PVC", "this PVC with its data"),
-            _ => ("PVCs", "these PVCs with their data"),
+            1 => ("PVC", "the PVC with its original"),
+            _ => ("PVCs", "the PVCs with their original"),
         };
         let first = claims_of_resource.first().copied().unwrap_or_default();
         let show = ShellCommand::new("kubectl lifeboat get pvc")
@@ -64,9 +64,10 @@ pub(super) fn waiting(
             .flag("--at before-deletion --clean -o yaml");
         let include = ShellCommand::fragment().option("--include", &resource.kind);
         let reason = format!(
-            "{claims} {names} would have no data, so the operator of {resource} would start \
-             from an empty volume. Create {create}, labels and annotations ({show} shows \
-             them), then rerun the command. To start without the data, add {include}"
+            "the operator would start {resource} on an empty volume because {claims} \
+             {names} would have no data. Recreate {create} data, labels and annotations, \
+             then rerun the restore. To see the labels and annotations, run: {show}. To \
+             start without the data instead, add {include}"
         );
         waiting.insert(resource, reason);
     }
@@ -107,7 +108,10 @@ pub(super) fn pause(
         .arg(format!("{PAUSED}-"));
     Some((
         json!({"clusterId": cluster_id}),
-        format!("paused until its original cluster ID is restored. Resume it afterward: {start}"),
+        format!(
+            "reconciliation is paused so that the original Kafka cluster ID can be restored. \
+         After the restore, resume reconciliation with: {start}"
+        ),
     ))
 }
 

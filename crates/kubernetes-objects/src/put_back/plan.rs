@@ -103,8 +103,9 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
                 {
                     let claim = used_claim(&object, &id, &moved).unwrap_or_default();
                     notes.push(format!(
-                        "PVC {claim} is now bound to a different volume. Check its data and \
-                         update the workload manually, or use --overwrite=all"
+                        "PVC {claim} is now bound to a different volume. Check the data on \
+                         that volume, then update the workload manually or use \
+                         --overwrite=all"
                     ));
                     Action::LeaveOut("now uses a different volume".into())
                 }
@@ -281,14 +282,14 @@ fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
     } = &volume
     {
         let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-        let note = "reclaim policy set to Retain to protect its disk".to_string();
+        let note = "setting the reclaim policy to Retain to protect the disk".to_string();
         add(name, Action::Patch(patch), Value::Null, note);
     }
     if item.action != Action::Create {
         return;
     }
     prepare_claim(&mut item.object, &volume);
-    let of_claim = format!("holds the data of PVC {}", item.id.name);
+    let of_claim = format!("holds the data for PVC {}", item.id.name);
     match volume {
         Volume::New | Volume::Own | Volume::Waits { .. } => {}
         Volume::Empty(reason) => {

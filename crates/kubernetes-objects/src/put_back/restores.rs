@@ -33,8 +33,7 @@ pub(super) fn without_restore(object: &mut Value, id: &Id) -> Option<String> {
     let removed: Vec<_> = removed.map(|place| place.replace("~1", "/")).collect();
     (!removed.is_empty()).then(|| {
         format!(
-            "restored without {}; otherwise its operator would overwrite the data with an \
-             old backup",
+            "omitting {} so that the operator does not overwrite the data with an old backup",
             removed.join(", ")
         )
     })

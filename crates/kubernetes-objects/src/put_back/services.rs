@@ -23,7 +23,8 @@ pub fn without_taken(
                 remove(&mut other, "/spec", field);
             }
             if other != *service {
-                let says = format!("cluster IP {address} is already in use; a new one is assigned");
+                let says =
+                    format!("cluster IP {address} is already in use, so the Service gets a new IP");
                 return Some((other, says));
             }
         }
@@ -32,7 +33,8 @@ pub fn without_taken(
             if other != *service {
                 return Some((
                     other,
-                    "its health check node port is already in use; a new one is assigned".into(),
+                    "the health check node port is already in use, so the Service gets a new port"
+                        .into(),
                 ));
             }
         }
@@ -52,15 +54,18 @@ pub fn without_taken(
         let own = live.and_then(|live| node_port(live, other.pointer(&place)?));
         let gets = match own.filter(|own| *own != taken) {
             Some(own) => {
-                let says = format!("the Service keeps {own}");
+                let says = format!("the Service keeps its current port ({own})");
                 if let Some(port) = other.pointer_mut(&place).and_then(Value::as_object_mut) {
                     port.insert("nodePort".into(), own);
                 }
                 says
             }
-            None => "a new one is assigned".into(),
+            None => "the Service gets a new port".into(),
         };
-        return Some((other, format!("nodePort {taken} is already in use; {gets}")));
+        return Some((
+            other,
+            format!("nodePort {taken} is already in use, so {gets}"),
+        ));
     }
     None
 }

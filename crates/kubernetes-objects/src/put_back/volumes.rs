@@ -90,14 +90,17 @@ impl<'v> Volumes<'v> {
             return match is_in_danger(new) {
                 true => Volume::Waits {
                     reason: format!(
-                        "is being deleted, and the disk of volume {new} will be deleted \
-                         when the last pod stops. Protect the disk now: {}. {again}",
+                        "the PVC is being deleted, and the disk of volume {new} will be \
+                         deleted when the last pod using it stops. Protect the disk now: \
+                         {}. {again}",
                         keep(new)
                     ),
                     endangered: Some(new.into()),
                 },
                 false => Volume::Waits {
-                    reason: format!("is being deleted, but its disk is retained. {again}"),
+                    reason: format!(
+                        "the PVC is being deleted, but its disk will be retained. {again}"
+                    ),
                     endangered: None,
                 },
             };
@@ -112,9 +115,12 @@ impl<'v> Volumes<'v> {
                 ..
             } if is_in_danger(name) => (
                 Some(name.into()),
-                format!("Protect that volume now: {}. Then stop", keep(name)),
+                format!(
+                    "Protect that volume now: {}. To recover the data, stop",
+                    keep(name)
+                ),
             ),
-            Volume::Kept { .. } | Volume::Back { .. } => (None, "Stop".into()),
+            Volume::Kept { .. } | Volume::Back { .. } => (None, "To recover the data, stop".into()),
             _ => return Volume::Own,
         };
         let lost = match is_in_danger(new) {
@@ -126,9 +132,9 @@ impl<'v> Volumes<'v> {
             .option("-n", text(claim, "/metadata/namespace"));
         Volume::Waits {
             reason: format!(
-                "was recreated, but its original data is still on volume {name}. {first} \
-                 the workloads that use the PVC, delete the new PVC: {delete}{lost}, and \
-                 run this command again"
+                "the PVC was recreated, but the original data is still on volume {name}. \
+                 {first} the workloads that use the PVC. Next, delete the new PVC{lost}: \
+                 {delete}. Then run this command again"
             ),
             endangered,
         }
@@ -145,7 +151,7 @@ impl<'v> Volumes<'v> {
         }
         match self.of_missing(claim) {
             Volume::Empty(reason) => Some(format!(
-                "was recreated and does NOT have its original data: {reason}"
+                "the PVC was recreated and does NOT have its original data: {reason}"
             )),
             _ => None,
         }
@@ -183,10 +189,10 @@ impl<'v> Volumes<'v> {
         let Some(volume) = self.past.get(name) else {
             return Volume::Waits {
                 reason: format!(
-                    "cannot tell yet whether the disk of volume {name} was retained. If the \
-                     volume was just deleted, run kubectl lifeboat backup, wait a minute \
-                     and try again. To start with an empty volume, add --include \
-                     PersistentVolumeClaim"
+                    "cannot determine yet whether the disk of volume {name} was retained. \
+                     If the volume was just deleted, run `kubectl lifeboat backup`, wait a \
+                     minute and try again. To start with an empty volume instead, add \
+                     --include PersistentVolumeClaim"
                 ),
                 endangered: None,
             };
@@ -225,7 +231,7 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
         return match is_kept(volume) {
             true => Volume::Waits {
                 reason: format!(
-                    "volume {name} is being deleted, but its disk is retained. {again}"
+                    "volume {name} is being deleted, but its disk will be retained. {again}"
                 ),
                 endangered: None,
             },
@@ -241,10 +247,13 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
     }
     let free = json!({"uid": null, "resourceVersion": null});
     let (patch, note) = match (has_owner, is_kept(volume)) {
-        (false, _) => (None, format!("volume {name} still exists and is rebound")),
+        (false, _) => (
+            None,
+            format!("volume {name} still exists and will be bound to this PVC"),
+        ),
         (true, true) => (
             Some(json!({"spec": {"claimRef": free}})),
-            format!("data preserved: volume {name} still exists and is rebound"),
+            format!("data preserved: volume {name} still exists and will be bound to this PVC"),
         ),
         // Its driver has not deleted the disk yet, and does not if the policy changes.
         (true, false) => (

@@ -73,9 +73,9 @@ impl Fill {
         if let Some(growth) = &self.growth {
             let since = local(growth.since);
             text += &match growth.bytes_per_day {
-                0 => format!(". It has not grown since {since}"),
+                0 => format!(". The database has not grown since {since}"),
                 bytes => format!(
-                    ". It has grown by {} per day since {since}",
+                    ". The database has grown by {} per day since {since}",
                     output::bytes(bytes)
                 ),
             };

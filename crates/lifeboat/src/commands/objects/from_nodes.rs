@@ -151,15 +151,15 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
         rest.extend_from_slice(chunk.get(..count).unwrap_or_default());
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<_> = rest.drain(..=end).collect();
-            lines.push(
-                serde_json::from_slice(&line).context(
-                    "the node runs an incompatible version of etcd-lifeboat; upgrade it",
-                )?,
-            );
+            lines.push(serde_json::from_slice(&line).context(
+                "the node runs an incompatible version of etcd-lifeboat; upgrade the \
+                     backup server",
+            )?);
         }
         ensure!(
             rest.len() <= MAX_LINE_BYTES,
-            "invalid response from the node; upgrade etcd-lifeboat there and check its pod logs"
+            "invalid response from the backup server; check its pod logs and upgrade \
+             etcd-lifeboat on that node"
         );
     }
     if status.is_none() {

@@ -39,7 +39,7 @@ pub(crate) struct GetArgs {
     nodes: NodesArgs,
 }
 
-/// Show who changed objects, when, and which fields
+/// Show the change history of objects: who changed what, and when
 ///
 /// Queries the backup servers on the control-plane nodes, which record every change from the last
 /// few days. Status-only changes are omitted unless you pass --status.
@@ -69,7 +69,7 @@ Examples:
 pub(crate) struct DiffArgs {
     #[command(flatten)]
     which: WhichArgs,
-    /// Start time: 1h (ago), yesterday, "2026-12-20 22:00"
+    /// Start time, such as 1h (one hour ago), yesterday or "2026-12-20 22:00"
     #[arg(long, alias = "at", value_name = "WHEN")]
     since: String,
     /// End time [default: the latest known state]
@@ -281,8 +281,11 @@ pub(crate) fn upgrade_check(args: UpgradeCheckArgs) -> anyhow::Result<u8> {
     let answer = ::upgrade_check::merged(answers.collect());
     let mut answer = answer.context("the nodes returned no data")?;
     let files = problems.iter();
-    let files =
-        files.map(|problem| format!("control-plane files and etcd member on node {problem}"));
+    let files = files.map(|problem| {
+        format!(
+            "control-plane files and etcd member of a node that could not be queried ({problem})"
+        )
+    });
     answer.not_checked.extend(files);
     upgrade_check::print(answer, args.output)
 }

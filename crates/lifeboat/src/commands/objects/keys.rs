@@ -121,8 +121,8 @@ impl Reader {
     fn decrypted(&self, key: &[u8], value: &[u8], by: &Encryption) -> Result<Vec<u8>, String> {
         if by.provider == KMS {
             return Err(format!(
-                "the value is encrypted with {by}, which never leaves the KMS; read it \
-                 through an API server that uses this KMS"
+                "the value is encrypted with {by}, and KMS keys are not included in \
+                 backups; read the object through an API server that has access to this KMS"
             ));
         }
         let (keys, archives) = &mut *self.known.borrow_mut();
@@ -132,9 +132,9 @@ impl Reader {
             }
             if !archives.read_next(keys) {
                 return Err(format!(
-                    "the value is encrypted with {by}, which was not found in any \
-                     control-plane archive ({} searched); run the command on a node and \
-                     pass a file that contains the key to --encryption-config",
+                    "the value is encrypted with {by}, which is not in any control-plane \
+                     archive ({} searched). Run the command on a control-plane node, with \
+                     --encryption-config set to a file that contains the key",
                     archives.read
                 ));
             }

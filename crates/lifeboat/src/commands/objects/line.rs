@@ -74,7 +74,7 @@ fn is_zero(number: &u64) -> bool {
 /// The warning for an answer that is older than the requested time.
 pub(crate) fn earlier_state(why: &str) -> String {
     let why = crate::cli::output::one_line(why);
-    format!("warning: this is the last known state before the requested time, because {why}")
+    format!("warning: showing the last known state before the requested time because {why}")
 }
 
 /// An object name from a [`Line`], such as `minions node1`, with the resource as kubectl names it.
@@ -89,8 +89,8 @@ pub(crate) fn display_name(name: &str) -> String {
 pub(crate) fn unknown_state(names: &[String], count: u64) -> String {
     let names: Vec<_> = names.iter().map(|name| display_name(name)).collect();
     format!(
-        "cannot determine the state of {} at that time because of a gap in the change log: {}. \
-         Another node may have the missing changes",
+        "cannot determine the state of {} ({}) at the requested time because the change log \
+         has a gap. Another node may have the missing changes",
         counted(count, "object"),
         names.join(", ")
     )
@@ -109,9 +109,9 @@ pub(crate) fn incomplete(of: &[String]) -> String {
         false => format!(" to {}", Vec::from_iter(kinds).join(", ")),
     };
     format!(
-        "the change log is missing changes{of} around this time, so objects deleted shortly \
-         afterward may be missing and others may be outdated. Another node may have these \
-         changes"
+        "results may be incomplete or outdated: the change log is missing changes{of} \
+         around the requested time. Objects deleted shortly after that time may be absent. \
+         Another node may have the missing changes"
     )
 }
 

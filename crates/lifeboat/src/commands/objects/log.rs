@@ -13,7 +13,7 @@ use backup_plan::moment::moment;
 use jiff::{Timestamp, Zoned};
 use kubernetes_objects::stored::Stored;
 
-/// Show who changed Kubernetes objects, when, and which fields
+/// Show the change history of Kubernetes objects: who changed what, and when
 ///
 /// Reads the change log on this node, which records every change from the last few days.
 /// Status-only changes are omitted unless you pass --status.
@@ -39,7 +39,8 @@ pub(crate) struct Args {
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct LogArgs {
-    /// Show only changes since this time: 1h (ago), yesterday, "2026-12-20 22:00"
+    /// Show only changes since this time, such as 1h (one hour ago), yesterday or "2026-12-20
+    /// 22:00"
     #[arg(long, value_name = "WHEN")]
     pub(crate) since: Option<String>,
     /// Show the net change to each object instead of individual changes
@@ -54,7 +55,7 @@ pub(crate) struct LogArgs {
     /// Include status changes
     #[arg(long)]
     pub(crate) status: bool,
-    /// Show at most this many of the latest changes
+    /// Maximum number of changes to show, newest first
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) limit: u16,
     /// Output format

@@ -165,7 +165,10 @@ fn row(line: &Line) -> Option<[String; 4]> {
             "-".into(),
             match ended {
                 Some(life) => other_life(life),
-                None => format!("changes since {} are missing", local(*from)),
+                None => format!(
+                    "gap in the change log: changes since {} are missing",
+                    local(*from)
+                ),
             },
         ]),
         _ => None,
@@ -192,8 +195,8 @@ fn reach(line: &Line) -> String {
             match left_out {
                 0 => format!("Showing all changes from {since} to {until}\n"),
                 more => format!(
-                    "Showing the latest changes up to {until}; omitted {more} more since \
-                     {since}. Raise --limit or narrow the range with --since\n"
+                    "Showing the latest changes up to {until} ({more} more since {since} \
+                     not shown). Increase --limit, or narrow the range with --since\n"
                 ),
             }
         }

@@ -102,7 +102,7 @@ impl ObjectSource {
         };
         if let ([root], true) = (roots.as_slice(), is_first) {
             let flag = ShellCommand::fragment().option("--etcd-prefix", name(root));
-            output::note(&format!("using the API server with {flag}"));
+            output::note(&format!("auto-detected {flag}"));
         }
         *self.roots.borrow_mut() = Some((when, roots.clone()));
         Ok(roots)
@@ -161,9 +161,10 @@ impl ObjectSource {
         }
         found.ok_or_else(|| {
             anyhow!(
-                "resource type {name:?} did not exist at that time; use a name from \
-                 `kubectl api-resources`. For a raw etcd key, run `etcd-lifeboat get --raw KEY` \
-                 on a node, and `etcd-lifeboat restore-keys` to restore it"
+                "resource type {name:?} did not exist at the requested time; use a name \
+                 from `kubectl api-resources`. If this is a raw etcd key, read it with \
+                 `etcd-lifeboat get --raw KEY` or restore it with `etcd-lifeboat \
+                 restore-keys` on a control-plane node"
             )
         })
     }

@@ -191,7 +191,7 @@ impl Printer {
                 }
                 if let Some(life) = life {
                     output::note(&format!(
-                        "showing a previous cluster, from before etcd was reset or restored: {}",
+                        "showing data from before etcd was reset or restored ({})",
                         output::one_line(&life)
                     ));
                 }
@@ -209,8 +209,8 @@ impl Printer {
                 }
                 for field in unknown {
                     output::note(&format!(
-                        "{}: {:?} contains field {}, which this version of etcd-lifeboat \
-                         does not recognize (value: {}); upgrade etcd-lifeboat",
+                        "{}: {:?} contains unrecognized protobuf field {} (value: {}); \
+                         upgrade etcd-lifeboat to decode it",
                         full_name(&object),
                         field.within,
                         field.number,

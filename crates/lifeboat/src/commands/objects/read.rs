@@ -26,7 +26,10 @@ fn moment_of(place: &ObjectSource, when: &WhenArgs, which: &WhichArgs) -> anyhow
     match (place.repository(), when.at.as_deref()) {
         (_, None) => Ok(When::Newest.into()),
         (None, Some(_)) => {
-            bail!("--from reads a single point in time and cannot be combined with --at")
+            bail!(
+                "--from cannot be combined with --at, because a backup or snapshot holds only \
+             one point in time"
+            )
         }
         (Some(repository), Some(BEFORE_DELETION)) => before_deletion(repository, place, which),
         (Some(_), Some(text)) => Ok(When::Time(moment(text, &Zoned::now())?).into()),

@@ -15,8 +15,8 @@ const NAMED: usize = 5;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct PrefixArgs {
-    /// Select an API server by its own --etcd-prefix value, if several share this etcd [default:
-    /// the only prefix in use, or /registry]
+    /// Key prefix of the API server to read (its --etcd-prefix value), if several API servers share
+    /// this etcd cluster [default: the only prefix in use, or /registry]
     #[arg(long, value_name = "PREFIX")]
     etcd_prefix: Option<String>,
 }
@@ -49,8 +49,8 @@ impl PrefixArgs {
         }
         let here = self.root().map(|root| format!(" under {}", name(&root)));
         bail!(
-            "nothing found{}, but this etcd has Kubernetes objects under {}; run the \
-             command on a node and select a prefix with --etcd-prefix",
+            "no objects found{}, but etcd has Kubernetes objects under {}. Run the command \
+             on a control-plane node and select a prefix with --etcd-prefix",
             here.unwrap_or_default(),
             names(&others)
         )
@@ -81,8 +81,8 @@ pub(super) fn of_one_server(
         several if several.iter().any(is_usual) => Ok(usual()),
         [_] => Ok(found),
         several => bail!(
-            "multiple API servers share this etcd, under the prefixes {}; run the command \
-             on a node and select one with --etcd-prefix",
+            "multiple API servers share this etcd cluster (prefixes: {}). Run the command \
+             on a control-plane node and select a prefix with --etcd-prefix",
             names(several)
         ),
     }

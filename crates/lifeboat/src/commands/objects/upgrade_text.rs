@@ -8,9 +8,9 @@ use upgrade_check::{Answer, Breaks, Certainty, Finding};
 pub(super) fn text(answer: &Answer) -> String {
     let etcd = match (&answer.etcd, &answer.next_etcd) {
         (Some(from), Some(to)) if from.starts_with(&format!("{to}.")) => {
-            format!(", etcd remains at {}", one_line(to))
+            format!(" (etcd stays at {})", one_line(to))
         }
-        (Some(now), Some(next)) => format!(", etcd {} to {}", one_line(now), one_line(next)),
+        (Some(now), Some(next)) => format!(" (etcd {} to {})", one_line(now), one_line(next)),
         _ => String::new(),
     };
     let through = match answer.through.as_slice() {
@@ -18,8 +18,8 @@ pub(super) fn text(answer: &Answer) -> String {
         releases => format!(" via {}", one_line(&releases.join(", "))),
     };
     let mut text = format!(
-        "Upgrade from Kubernetes {} to {}{through}{etcd}\nBased on the latest backups of {} \
-         and subsequent changes up to {}\n\n{}\n",
+        "Upgrade from Kubernetes {} to {}{through}{etcd}\nBased on the latest backups from \
+         {} and changes recorded up to {}\n\n{}\n",
         one_line(&answer.from),
         one_line(&answer.to),
         one_line(&answer.nodes.join(", ")),

@@ -40,7 +40,10 @@ impl Versions {
         catch_up(repository, None);
         let changes = Changes::of(repository)?;
         let Some(reach) = changes.reach() else {
-            bail!("the change log is empty; it starts when a backup server takes its first backup");
+            bail!(
+                "the change log is empty; recording starts when a backup server takes its first \
+             backup"
+            );
         };
         Ok(Versions {
             selection: place.selection(which, When::Newest)?,

@@ -13,8 +13,8 @@ const DEFAULT_NAMESPACE: &str = "default";
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct WhichArgs {
-    /// Objects to select, as in `kubectl get`: deployments,services or configmap web or
-    /// configmap/web; `all` selects every resource type
+    /// Objects to select, as in `kubectl get`: "deployments,services", "configmap web" or
+    /// "configmap/web". Use `all` for every resource type
     #[arg(value_name = "KIND[/NAME]", required = true)]
     pub(crate) what: Vec<String>,
     /// Namespace of the objects
@@ -47,8 +47,8 @@ pub(crate) const BEFORE_DELETION: &str = "before-deletion";
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct WhenArgs {
-    /// Point in time: 1h (ago), yesterday, "yesterday 22:00", "2026-12-20 22:00",
-    /// 2026-12-20T22:00:00Z, or before-deletion [default: the latest known state]
+    /// Point in time, such as 1h (one hour ago), yesterday, "yesterday 22:00", "2026-12-20 22:00",
+    /// 2026-12-20T22:00:00Z or before-deletion [default: the latest known state]
     #[arg(long, value_name = "WHEN")]
     pub(crate) at: Option<String>,
     /// Use the state at this etcd revision
@@ -66,8 +66,8 @@ pub(crate) struct PlaceArgs {
     /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     pub(crate) backup_path: PathBuf,
-    /// The API server's encryption configuration file, if the keys are not in the control-plane
-    /// archives
+    /// Path to the API server's encryption configuration file. Needed only if the keys are not in
+    /// the control-plane archives
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_config: Option<PathBuf>,
     #[command(flatten)]

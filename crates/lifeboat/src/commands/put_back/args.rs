@@ -29,8 +29,8 @@ Exit codes: 0 success, 1 failure or some objects not restored, 2 usage error.",
 pub(crate) struct Args {
     #[command(flatten)]
     pub(super) which: WhichArgs,
-    /// Point in time to restore: 1h (ago), "yesterday 22:00", 2026-12-20T22:00:00Z [default: just
-    /// before the deletion]
+    /// Point in time to restore to, such as 1h (one hour ago), "yesterday 22:00" or
+    /// 2026-12-20T22:00:00Z [default: just before the deletion]
     #[arg(long, value_name = "WHEN", default_value = BEFORE_DELETION, hide_default_value = true)]
     pub(super) at: String,
     /// Restore the objects as they were at this etcd revision
@@ -42,24 +42,24 @@ pub(crate) struct Args {
     /// Apply the plan
     #[arg(long)]
     pub(super) yes: bool,
-    /// Also revert existing objects. Only fields set by users and deployment tools are reverted;
-    /// `all` includes fields written by controllers
+    /// Also revert objects that still exist. By default, only fields set by users and deployment
+    /// tools are reverted; --overwrite=all also reverts fields written by controllers
     #[arg(long, value_name = "WHAT", num_args = 0..=1, require_equals = true, default_missing_value = "changes")]
     pub(super) overwrite: Option<Overwrite>,
-    /// Restore this kind or API group even if its objects would run again, provision machines or
-    /// cloud resources, or start without their data
+    /// Restore a kind or API group that is skipped by default because restoring it could rerun
+    /// workloads, provision machines or cloud resources, or start applications without their data
     #[arg(long, value_name = "KIND")]
     pub(super) include: Vec<String>,
     /// Also restore the status of custom resources, where some operators keep their state
     #[arg(long)]
     pub(super) with_status: bool,
-    /// Print the objects as manifests for a Git repository instead of restoring them. Secrets are
-    /// omitted
+    /// Print the objects as manifests, suitable for a Git repository, instead of restoring them.
+    /// Secrets are omitted
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "yes")]
     pub(super) output: Option<Manifests>,
-    /// Undo the last restore run from this machine, or the one recorded in RECEIPT: delete the
-    /// objects it created and revert those it modified. Volumes, namespaces and custom resources
-    /// are not deleted
+    /// Undo the most recent restore performed from this machine, or the restore recorded in the
+    /// RECEIPT file. Created objects are deleted and modified objects are reverted. Volumes,
+    /// namespaces and custom resources are never deleted
     #[arg(
         long, value_name = "RECEIPT", num_args = 0..=1, require_equals = true,
         conflicts_with_all = ["what", "namespace", "all_namespaces", "selector", "at", "at_revision", "overwrite", "include", "with_status", "output"]

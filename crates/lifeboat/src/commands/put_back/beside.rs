@@ -269,7 +269,8 @@ pub(super) async fn earlier_deletion(
         .arg(format!("namespace/{name}"))
         .option("--at", before);
     Some(format!(
-        "namespace {name} was also deleted earlier. To restore its contents from that time, run: {command}"
+        "namespace {name} was deleted more than once. To restore its contents from before \
+         the previous deletion, run: {command}"
     ))
 }
 
@@ -310,8 +311,9 @@ pub(super) async fn emptied_before(
         .option("-n", name);
     (!deleted.is_empty()).then(|| {
         format!(
-            "found {} in the preceding hour. To restore those objects too, run: {command}",
-            counted(deleted.len(), "more deletion")
+            "found {} in this namespace in the hour before the recovery point. To restore \
+             the deleted objects too, run: {command}",
+            counted(deleted.len(), "other deletion")
         )
     })
 }

@@ -123,7 +123,7 @@ async fn name_missing(api: &mut Api, plan: &mut Plan) {
                 .option("-n", &item.id.namespace)
                 .flag("--yes");
             item.notes.push(format!(
-                "its pods will NOT START without {names}. Run this first: {command}"
+                "pods will NOT START without {names}. Restore the missing objects first: {command}"
             ));
         }
     }

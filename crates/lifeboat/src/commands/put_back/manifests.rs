@@ -40,8 +40,8 @@ pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
         |item: &Item| item.id.kind == "PersistentVolumeClaim" && item.action == Action::Create;
     if plan.items.iter().any(is_claim) {
         output::note(
-            "applying these PVCs would create empty volumes; run `kubectl lifeboat restore` \
-             with --yes first to recover their data",
+            "applying these PVC manifests would create empty volumes; to recover the data, \
+             run `kubectl lifeboat restore` with --yes first",
         );
     }
     for item in &plan.items {

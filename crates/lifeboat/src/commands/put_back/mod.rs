@@ -109,7 +109,7 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
     if !missing.is_empty() && past.problems.is_empty() {
         let missing = missing.join(", ");
         past.problems
-            .push(format!("{missing} did not exist at that time"));
+            .push(format!("{missing} did not exist at the requested time"));
     }
     rescue::keep_disks(&mut api, &past.objects, args.yes).await?;
     let (live, unreadable) = live_of(&mut api, &mut past.objects).await?;
@@ -152,7 +152,7 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         output::note(&emptied);
     }
     if args.overwrite.is_some() && !is_named(&args.which) {
-        output::note("objects created since then are left untouched");
+        output::note("objects created after the recovery point are left untouched");
     }
     for managed in managers(&plan.items, &beside::applications(&mut api).await) {
         output::note(&format!(
@@ -184,15 +184,15 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         Ok(all) => {
             for id in all {
                 output::note(&format!(
-                    "changes to {} cannot be undone, because its current state is not in \
-                     the change log",
+                    "changes to {} cannot be undone because its current state is not in the \
+                     change log",
                     undo::place(&id)
                 ));
             }
         }
         // Servers of an older version do not know this question.
         Err(problem) => output::note(&format!(
-            "--undo may not be able to revert these objects: {}",
+            "cannot verify that this restore can be undone: {}",
             output::with_causes(&problem)
         )),
     }

@@ -90,7 +90,7 @@ impl Receipt {
 
 fn warn(problem: &anyhow::Error) {
     output::note(&format!(
-        "cannot write the receipt, so --undo will not be able to revert this restore: {}",
+        "this restore cannot be reverted with --undo because its receipt could not be saved: {}",
         output::with_causes(problem)
     ));
 }
@@ -181,15 +181,16 @@ pub(super) fn find(
     let shown = path.display();
     ensure!(
         begun.is_of(cluster),
-        "{shown} belongs to a different cluster; select that cluster with --context"
+        "the receipt {shown} belongs to a different cluster; select that cluster with --context"
     );
     if let Some(at) = undone {
         let at = crate::commands::objects::print::local(at);
         match named {
             Some(_) => bail!("this restore was already undone at {at}"),
             None => bail!(
-                "the last restore was already undone at {at}. To undo an earlier one, pass \
-                 its receipt with --undo=FILE; receipts are in the same directory as {shown}"
+                "the last restore was already undone at {at}. To undo an earlier restore, \
+                 pass its receipt with --undo=FILE. Receipts are stored in the same \
+                 directory as {shown}"
             ),
         }
     }
@@ -200,7 +201,7 @@ pub(super) fn find(
 fn newest_of(dir: &Path, cluster: &str) -> anyhow::Result<Option<(PathBuf, Content)>> {
     for path in all(dir)? {
         let content = read(&path)
-            .context("a receipt is unreadable, so select one explicitly with --undo=FILE")?;
+            .context("cannot identify the last restore (use --undo=FILE to select a receipt)")?;
         let (begun, done, undone) = &content;
         if begun.is_of(cluster) && (undone.is_some() || !done.is_empty()) {
             return Ok(Some((path, content)));

@@ -78,18 +78,18 @@ pub(super) async fn keep_disks(
         let name = output::one_line(&name);
         if !is_allowed {
             output::note(&format!(
-                "the disk of volume {name} is about to be deleted. To protect it, add --yes \
-                 or run this now: {command}"
+                "the disk of volume {name} is about to be deleted. To protect the disk, \
+                 rerun with --yes, or run this command now: {command}"
             ));
             continue;
         }
         match api.patch(&volume, &patch).await {
             Ok(_) => output::note(&format!(
-                "retained the disk of volume {name}, which was about to be deleted"
+                "protected the disk of volume {name}, which was about to be deleted"
             )),
             Err(error) => output::error(&format!(
-                "the disk of volume {name} is about to be deleted and could not be \
-                 protected: {}. Try this now: {command}",
+                "cannot protect the disk of volume {name}, which is about to be deleted: \
+                 {}. Try this command now: {command}",
                 api_error_message(&error)
             )),
         }

@@ -216,7 +216,7 @@ async fn look(
             }),
             _ => back.refused.push((
                 id,
-                "its previous state is not in the change log. If a node is down, try again \
+                "the previous state is not in the change log. If a node is down, try again \
                  once it is back up"
                     .into(),
             )),
@@ -321,7 +321,7 @@ pub(super) async fn undo(args: &Args, named: Option<&Path>) -> anyhow::Result<u8
                 Some(KEEPS_PODS)
             } else if undone(&one.after, &one.before, &live) == live {
                 // Neither what the run wrote is there, nor what was there before it.
-                Some("modified by a later restore; undo that one first")
+                Some("modified by a later restore; undo that restore first")
             } else {
                 None
             };
@@ -441,7 +441,10 @@ fn shown(begun: &Begun, back: &Back, changes: &[Changes]) -> String {
     for (what, all) in [("keep", &back.stays), ("cannot undo", &back.refused)] {
         rows.extend(all.iter().map(|(id, reason)| row(what, id, reason)));
     }
-    let mut text = format!("Plan to undo the restore run at {}:\n", local(begun.at));
+    let mut text = format!(
+        "Plan to undo the restore performed at {}:\n",
+        local(begun.at)
+    );
     text += &output::table(["ACTION", "NAMESPACE", "OBJECT", "NOTE"], rows);
     text + &changes.iter().map(Changes::shown).collect::<String>()
 }

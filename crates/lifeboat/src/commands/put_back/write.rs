@@ -78,8 +78,9 @@ async fn write(
         if let Some(fields) = unknown_fields(&error).filter(|_| how == How::TryStrictly) {
             how = How::Try;
             notes.push(format!(
-                "restored WITHOUT {fields}, which the current schema no longer defines. If \
-                 another version of the CRD does, install that version first"
+                "will be restored WITHOUT fields that the current schema no longer defines: \
+                 {fields}. If another version of the CRD defines them, install that version \
+                 first"
             ));
             continue;
         }

@@ -61,8 +61,8 @@ pub(crate) fn run(
         array.finish();
     }
     output::note(&format!(
-        "keys that differ between {}: {count}",
-        described.join(" and ")
+        "compared {}; keys that differ: {count}",
+        described.join(" with ")
     ));
     warnings.iter().for_each(|warning| output::error(warning));
     Ok(match warnings.is_empty() {

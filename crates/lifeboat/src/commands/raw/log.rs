@@ -30,7 +30,10 @@ pub(crate) fn run(keys: &Keys, root: &Path, how: &Shown) -> anyhow::Result<u8> {
     let changes = Changes::of(&repository)?;
     let (first, last) = changes.reach().with_context(|| {
         let root = root.display();
-        format!("{root} has no change log; only `etcd-lifeboat backup-server` writes one")
+        format!(
+            "no change log found in {root}; the change log is only recorded by `etcd-lifeboat \
+         backup-server`"
+        )
     })?;
     let is_json = !matches!(how.format, LogFormat::Table);
     let (mut sorter, mut failure) = (Sorter::of_all(changes.scratch()), Ok(()));

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 /// The plan names this many keys for each action, and counts the rest.
 const MAX_NAMED: u64 = 20;
 
-/// Restore keys from a point in time into a running etcd
+/// Restore keys in a running etcd cluster to an earlier point in time
 ///
 /// For etcd clusters without Kubernetes. Shows a plan and asks for confirmation before writing.
 /// Creates missing keys, changes existing ones only with --overwrite, and never deletes a key. Keys
@@ -34,7 +34,7 @@ Examples:
   etcd-lifeboat restore-keys /gateway/routes/1 --at-revision 1234 --overwrite
   etcd-lifeboat restore-keys /gateway/ --prefix --from snapshot.db
 
-Exit codes: 0 success, 1 failure or some keys changed after planning, 2 usage error.")]
+Exit codes: 0 success, 1 failure or some keys skipped due to concurrent writes, 2 usage error.")]
 #[command(group = clap::ArgGroup::new("state").required(true).args(["at", "at_revision", "from"]))]
 pub(crate) struct Args {
     /// Key to restore
@@ -118,8 +118,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let uncertain = state.each(&keys, &mut |past| {
         ensure!(
             root_of(past.key).is_none_or(|root| !USUAL_ROOTS.contains(&root)),
-            "no changes were made: {} belongs to Kubernetes, and writing it directly would \
-             bypass the API server; use `kubectl lifeboat restore`",
+            "cannot restore {}: this is a Kubernetes key, and writing it directly would \
+             bypass the API server; no changes were made. Use `kubectl lifeboat restore` \
+             instead",
             shown(past.key)
         );
         let live = runtime.block_on(etcd.get(past.key))?;
@@ -142,7 +143,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::note(&format!("warning: {warning}"));
     }
     let (selected, at) = (keys.described(), state.described());
-    ensure!(!counts.is_empty(), "no key {selected} found as of {at}");
+    ensure!(!counts.is_empty(), "no key {selected} exists in {at}");
     let endpoint = etcd.endpoint().to_string();
     output::print(&plan_text(&counts, rows, &at, &endpoint));
     let written = [Action::Create, Action::Overwrite].map(|action| counts.get(&action));
@@ -188,7 +189,7 @@ fn plan_text(
     at: &str,
     endpoint: &str,
 ) -> String {
-    let mut text = format!("Plan to restore keys from {at} to etcd at {endpoint}:\n\n");
+    let mut text = format!("Restore plan for etcd at {endpoint}, using keys from {at}:\n\n");
     if !rows.is_empty() {
         text += &(output::table(["KEY", "ACTION"], rows) + "\n");
     }
@@ -196,10 +197,10 @@ fn plan_text(
         .iter()
         .map(|(action, count)| [count.to_string(), action.text().into()]);
     text += &output::table(["TOTAL", "ACTION"], totals);
-    text += "\nKeys created since then are left untouched.\n";
+    text += "\nKeys created after the recovery point are left untouched.\n";
     if counts.contains_key(&Action::Overwrite) {
-        text += "Overwritten values remain only in backups, the change log and etcd's uncompacted \
-         history.\n";
+        text += "Overwritten values can be recovered only from backups, the change log or etcd's \
+         uncompacted history.\n";
     }
     text
 }

@@ -68,9 +68,9 @@ impl Keys {
 pub(crate) fn when_of(args: &WhenArgs) -> anyhow::Result<When> {
     Ok(match (&args.at, args.at_revision) {
         (Some(text), _) if text == "before-deletion" => bail!(
-            "before-deletion only works for Kubernetes objects; find the revision of the \
-             deletion with `history --raw`, then pass the preceding revision to \
-             --at-revision"
+            "before-deletion only works for Kubernetes objects. Find the revision of the \
+             deletion with `etcd-lifeboat history --raw KEY`, then pass the preceding \
+             revision to --at-revision"
         ),
         (Some(text), _) => When::Time(moment(text, &Zoned::now())?),
         (None, Some(revision)) => When::Revision(revision),
@@ -89,8 +89,8 @@ impl State {
         if let Some((from, source)) = from {
             ensure!(
                 when == When::Newest,
-                "--from reads a single point in time and cannot be combined with --at or \
-                 --at-revision"
+                "--from cannot be combined with --at or --at-revision, because a backup or \
+                 snapshot holds only one point in time"
             );
             let source = source.find(from, root, &std::env::temp_dir())?;
             let record = Source::open(&source.chosen.path)
@@ -119,7 +119,7 @@ impl State {
         }
         if let Some(life) = &past.life {
             output::note(&format!(
-                "warning: this state is from before etcd was reset or restored: {life}"
+                "warning: this data is from before etcd was reset or restored ({life})"
             ));
         }
         Ok(State {
@@ -156,8 +156,8 @@ impl State {
         let is_certain = unsure.unknown_count == 0 && unsure.missing.is_empty();
         Ok((!is_certain).then(|| {
             format!(
-                "the change log has a gap near {}, so keys may be missing or outdated; use \
-                 --from to read a complete state from a backup",
+                "keys may be missing or outdated because the change log has a gap near {}; \
+                 use --from to read from a complete backup instead",
                 self.described()
             )
         }))
