@@ -16,27 +16,31 @@ const FIELDS: [(&str, &str, &str); 5] = [
     (
         "minute (the first field)",
         r"[0-5]?\d",
-        "numbers from 0 to 59, such as 5 or 0,30 or 10-20, * for every minute, or */15",
+        "numbers from 0 to 59, for example \"5\", \"0,30\", \"10-20\", \"*/15\" or \"*\" \
+         (every minute)",
     ),
     (
         "hour (the second field)",
         r"1?\d|2[0-3]",
-        "numbers from 0 to 23, such as 3 or 0,12 or 9-17, * for every hour, or */6",
+        "numbers from 0 to 23, for example \"3\", \"0,12\", \"9-17\", \"*/6\" or \"*\" (every hour)",
     ),
     (
         "day of the month (the third field)",
         r"[1-9]|[12]\d|3[01]",
-        "numbers from 1 to 31, such as 1 or 1,15 or 1-7, or * for every day. L and W are not supported",
+        "numbers from 1 to 31, for example \"1\", \"1,15\", \"1-7\" or \"*\" (every day); L \
+         and W are not supported",
     ),
     (
         "month (the fourth field)",
         r"[1-9]|1[0-2]|jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec",
-        "numbers from 1 to 12 or names from JAN to DEC, such as 1 or JAN,JUL or 4-9, or * for every month",
+        "numbers from 1 to 12 or names from JAN to DEC, for example \"1\", \"JAN,JUL\", \
+         \"4-9\" or \"*\" (every month)",
     ),
     (
         "day of the week (the fifth field)",
         r"[0-6]|sun|mon|tue|wed|thu|fri|sat",
-        "numbers from 0 (Sunday) to 6 or names from SUN to SAT, such as 0 or MON-FRI, or * for every day. 7, L and # are not supported",
+        "numbers from 0 (Sunday) to 6 or names from SUN to SAT, for example \"0\", \
+         \"MON-FRI\" or \"*\" (every day); 7, L and # are not supported",
     ),
 ];
 

@@ -54,7 +54,9 @@ pub fn judge(schedule: &Schedule, zone: &TimeZone, node: &NodeView<'_>, now: Tim
     let verified = reported.and_then(|reported| reported.last_verified.as_ref());
     match reported.map(|reported| reported.member) {
         Some(NodeMember::Learner) => {
-            return Verdict::NotApplicable("its etcd member is a non-voting learner".into());
+            return Verdict::NotApplicable(
+                "this node's etcd member is a non-voting learner".into(),
+            );
         }
         // A node that had one is not excused by what its files say today.
         Some(NodeMember::None) if verified.is_none() => {
@@ -108,8 +110,8 @@ fn why(node: &NodeView<'_>) -> String {
     } else if let Some(problem) = node.reported.and_then(|reported| reported.problem.clone()) {
         problem
     } else {
-        "the backup server is not reporting: the node is down, or the server is stuck or \
-         cannot reach the API server"
+        "the backup server is not reporting its status (the node may be down, or the server \
+         may be stuck or unable to reach the API server)"
             .into()
     };
     shortened(&format!("{has}; {reason}"))

@@ -238,7 +238,10 @@ pub fn volumes(
             )),
         },
         Storage::AutoPvc => match (&around.infrastructure, class) {
-            (None, _) => none("auto-pvc provisions volumes only for OpenShift on a cloud platform"),
+            (None, _) => none(
+                "auto-pvc provisions volumes only on OpenShift clusters that run on a cloud \
+             platform",
+            ),
             (Some(kind), _) if NO_CLOUD.contains(&kind.as_str()) => {
                 none("auto-pvc does not provision volumes on non-cloud platforms")
             }

@@ -90,9 +90,8 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
     let is_default = name == DEFAULT_BACKUP;
     if is_default && !etcd.pvc_name.is_empty() {
         return invalid(format!(
-            "spec.etcd.pvcName {:?} is not allowed on Backup/default, which stores backups \
-             on each node's local disk: remove pvcName or choose a different name for this \
-             Backup",
+            "spec.etcd.pvcName {:?} is not allowed on Backup/default, which always uses the \
+             nodes' local disks; remove pvcName or give this Backup a different name",
             etcd.pvc_name
         ));
     }
@@ -159,8 +158,8 @@ fn policy(
             Ok(Policy::SizeBytes(gib.saturating_mul(1 << 30)))
         }
         RetentionType::Other => Err(InvalidBackup(
-            "spec.etcd.retentionPolicy.retentionType is not supported by this version: use \
-             RetentionNumber or RetentionSize"
+            "spec.etcd.retentionPolicy.retentionType has a value that this version does not \
+             support: use RetentionNumber or RetentionSize"
                 .into(),
         )),
         _ if retention.retention_size.is_some() => Err(misplaced("retentionSize", "RetentionSize")),

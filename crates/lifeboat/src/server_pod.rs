@@ -73,8 +73,8 @@ pub(crate) async fn find(client: &Client, node: &str) -> anyhow::Result<ServerPo
         .map_err(anyhow::Error::msg)?;
     found.ok_or_else(|| {
         anyhow!(
-            "no backup server is running on node {node}; its backups are in {REPOSITORY} on \
-             the node"
+            "no backup server is running on node {node}; you can find its backups on the \
+             node itself, in {REPOSITORY}"
         )
     })
 }

@@ -47,7 +47,8 @@ impl VolumePod {
             .map_err(failed)?
         else {
             bail!(
-                "node {node} has no backup volume; omit --from-volume to read from its local disk"
+                "node {node} has no backup volume; omit --from-volume to read from the \
+                 node's local disk"
             )
         };
         if let Some(why) = volume_reader::not_fenced(client, node)
@@ -55,10 +56,10 @@ impl VolumePod {
             .map_err(failed)?
         {
             bail!(
-                "the volume pod for {node} is not running, and {why}; make sure the node is \
-                 powered off, then delete its Node object or taint it with \
-                 node.kubernetes.io/out-of-service, and try again (two nodes writing to the \
-                 same volume will corrupt it)"
+                "cannot safely mount the backup volume of {node}: its volume pod is not \
+                 running, but {why}. If two nodes write to the volume, it will be \
+                 corrupted. Make sure the node is powered off, then delete its Node object \
+                 or taint it with node.kubernetes.io/out-of-service, and try again"
             );
         }
         report(&format!(

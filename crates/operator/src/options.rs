@@ -86,8 +86,8 @@ impl Controllers {
                 None if word == "*" => set.extend(Self::NAMES),
                 None => {
                     return Err(format!(
-                        "unknown controller {word:?}: expected * (all) or any of {}; prefix \
-                         a name with - to disable that controller",
+                        "unknown controller {word:?}: expected \"*\" (all) or one of {}. To \
+                         disable a controller, prefix its name with \"-\"",
                         Self::NAMES.join(", ")
                     ));
                 }

@@ -104,7 +104,7 @@ fn refuse_if_crowded(cgroup: &Cgroup) -> anyhow::Result<()> {
         .count();
     if commands >= MAX_COMMANDS {
         bail!(
-            "{commands} other commands are already running in the backup server's \
+            "too many commands ({commands}) are already running in the backup server's \
              container, and another could exhaust its memory; try again when they have \
              finished"
         );
@@ -132,7 +132,8 @@ fn wait_for_turn(cgroup: &Cgroup) -> anyhow::Result<File> {
         if waited >= MAX_WAIT {
             bail!(
                 "timed out after {}s waiting for other commands in the backup server's \
-                 container; try again later, or run this command on the node",
+                 container to finish; try again later, or run etcd-lifeboat directly on the \
+                 node",
                 waited.as_secs()
             );
         }
@@ -181,9 +182,9 @@ fn watch(cgroup: &Cgroup) {
             && must_exit(own, &cgroup.others(), cgroup.limit_bytes)
         {
             output::error(&format!(
-                "out of memory: aborted after using {} to protect the backup server, which \
-                 shares its {} memory limit with this command; select fewer objects, or run \
-                 the command directly on the node",
+                "out of memory: the command was aborted at {} to keep the backup server's \
+                 container within its {} memory limit. Select fewer objects, or run \
+                 etcd-lifeboat directly on the node",
                 output::bytes(own.anonymous_bytes),
                 output::bytes(cgroup.limit_bytes)
             ));

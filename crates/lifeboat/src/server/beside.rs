@@ -29,8 +29,8 @@ pub(crate) async fn go_on<F: Future<Output = ()>>(what: &'static str, mut work: 
         }
         tracing::error!(
             retry_s = AGAIN_AFTER.as_secs(),
-            "{what}: task crashed and will be restarted; backups are not affected; this is \
-             a bug, please report it with the log lines above"
+            "background task \"{what}\" crashed and will be restarted; backups are not \
+             affected. This is a bug; please report it and include the preceding log lines"
         );
         tokio::time::sleep(AGAIN_AFTER).await;
     }

@@ -33,8 +33,7 @@ pub(super) const LAST_FLUSH_WITHIN: Duration = Duration::from_secs(3);
 const MERGE_TIME: Duration = Duration::from_secs(10);
 /// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
 const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
-const UNRECORDED: &str =
-    "etcd was restored or compacted its history, and there have been no writes since";
+const UNRECORDED: &str = "etcd has been restored or compacted, and there have been no writes since";
 
 /// Tests can shorten the interval in a debug build.
 fn flush_interval() -> Duration {
@@ -243,7 +242,7 @@ impl ChangeLogKeeper<'_> {
             let can_start = has_backup || ChangeLog::of(&repository).places().is_some();
             can_start.then_some(repository)
         };
-        let repository = disk.run("opening the repository", open).await?;
+        let repository = disk.run("opening the backup directory", open).await?;
         let repository = repository.ok_or(Interruption::NotReady)?;
         let log = ChangeLog::of(&repository)
             .without(self.observed.left_out_of_changes())
@@ -368,8 +367,8 @@ async fn answer(wishes: Wishes, problem: Option<String>, disk: &Disk) {
 fn report(taken: &Taken) {
     if taken.is_new_life {
         tracing::warn!(
-            "etcd was restored or reset, or this is a different cluster: starting a new \
-             history in the change log; the previous cluster's history remains readable"
+            "etcd was restored, reset or replaced by a different cluster; starting a new \
+             history in the change log (earlier changes remain readable)"
         );
     }
     if let Some((after, to)) = taken.gap {

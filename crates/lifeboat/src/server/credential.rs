@@ -150,10 +150,10 @@ fn why_refused(namespace: &str, error: &kube::Error) -> String {
     let why = api_error_message(error);
     if why.contains(NODE_BINDING) {
         return format!(
-            "the sidecar requires a node-bound token, which this API server does not issue: \
-             upgrade to Kubernetes 1.31, or start every API server with \
-             --feature-gates={NODE_BINDING}=true; backup servers deployed by the DaemonSet \
-             do not need this"
+            "this API server does not issue node-bound tokens, which the sidecar requires. \
+             Upgrade to Kubernetes 1.31, or start every API server with \
+             --feature-gates={NODE_BINDING}=true. Alternatively, use the DaemonSet, which \
+             does not need these tokens"
         );
     }
     format!(

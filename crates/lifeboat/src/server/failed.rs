@@ -42,7 +42,7 @@ pub(super) fn explained(error: RunError, guessed: bool) -> Failed {
             Reason::Node,
             format!(
                 "cannot locate etcd: no configuration file on this node specifies an \
-                 endpoint, and the default endpoint failed: {problem}"
+                 endpoint, and connecting to the default endpoint failed: {problem}"
             ),
         ),
         other => return other.into(),

@@ -39,10 +39,7 @@ const OOM_SCORE_ADJ: &str = "900";
 
 /// Why a server makes no backups while a `Backup` is missing.
 fn no_backup(name: &str) -> String {
-    format!(
-        "this node has not received Backup/{name} from the API server; backups will start once \
-     it does"
-    )
+    format!("waiting to receive Backup/{name} from the API server")
 }
 
 /// In etcd's own pod, all processes are protected like etcd. This one must go first.
@@ -371,7 +368,9 @@ impl Follower {
     async fn follow_annotations(&mut self, backup: &FollowedBackup) {
         match changes_without(&backup.annotations) {
             Ok(prefixes) => self.observed.leave_out_of_changes(prefixes),
-            Err(problem) => self.report(&format!("{problem}; keeping the current exclusions")),
+            Err(problem) => self.report(&format!(
+                "{problem}; keeping the current change log exclusions"
+            )),
         }
         match defragment_between(&backup.annotations) {
             Ok(window) => self.observed.defragment.set_window(window),
@@ -381,7 +380,7 @@ impl Follower {
         }
         match source(&backup.annotations) {
             Ok(source) => self.observed.source.send_modify(|old| *old = source),
-            Err(problem) => self.report(&format!("{problem}; keeping the current source")),
+            Err(problem) => self.report(&format!("{problem}; keeping the current snapshot source")),
         }
         let requested_at = backup.annotations.get(REQUESTED_AT);
         if requested_at == self.requested_at.as_ref() {
@@ -422,7 +421,7 @@ fn connect(read: Result<Credential, String>, node: &str) -> Result<(Credential, 
     let credential = read.map_err(|problem| {
         let command =
             ShellCommand::new("etcd-lifeboat sidecar-credential").option("--node-name", node);
-        format!("{problem}; to create the credential, run this on the node: {command}")
+        format!("{problem}; to create the credential, run the following on the node: {command}")
     })?;
     let client = credential.client()?;
     Ok((credential, client))

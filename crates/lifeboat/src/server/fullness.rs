@@ -29,7 +29,7 @@ impl View {
                 let is_fresh = matches!(etcd.freshness, Some(Freshness::Fresh { .. }));
                 let newest = &etcd.newest.as_ref().filter(|_| is_fresh)?.record;
                 let warning = warning(newest.snapshot.size_bytes, newest.space.as_ref(), now)?;
-                Some(format!("etcd {}: {warning}", etcd.name))
+                Some(format!("etcd instance {}: {warning}", etcd.name))
             })
         })
     }

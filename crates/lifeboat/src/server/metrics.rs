@@ -297,8 +297,8 @@ impl View {
         )?;
         out.gauge(
             "cluster_changed",
-            "Whether etcd was restored or reset in the last week and backups of the \
-             previous cluster are retained",
+            "Whether etcd was restored or reset in the last week and backups from before \
+             that are still retained",
             flag(self.kept.cluster_changed(Timestamp::now()).is_some()),
         )?;
         out.gauge(

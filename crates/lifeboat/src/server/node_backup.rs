@@ -369,8 +369,8 @@ const FORMER_CLUSTERS: usize = 8;
 fn cluster_changed(view: &View) -> Option<String> {
     let former = view.kept.cluster_changed(Timestamp::now())?;
     Some(format!(
-        "etcd was restored or reset; if this was unintended, run `etcd-lifeboat \
-         cluster-restore` on this node; the last backup of the previous cluster is {} ({})",
+        "etcd was restored or reset. The last backup taken before that is {} ({}). If this \
+         was unintended, run `etcd-lifeboat cluster-restore` on this node",
         former.backup, former.life
     ))
 }
@@ -412,7 +412,7 @@ fn problem(view: &View) -> Option<String> {
 fn other_etcd_problem(view: &View) -> Option<String> {
     let mut failing = view.others.iter().filter_map(|etcd| {
         let problem = etcd.problem.as_ref()?;
-        Some(format!("etcd {}: {problem}", etcd.name))
+        Some(format!("etcd instance {}: {problem}", etcd.name))
     });
     failing.next().or_else(|| {
         let newest = view.kept.newest.as_ref()?;
@@ -462,10 +462,12 @@ fn not_restorable_problem(view: &View) -> Option<String> {
 
 fn unreadable_problem(view: &View) -> Option<String> {
     let (name, problem) = view.kept.unreadable.first()?;
+    let corrupt = match view.kept.unreadable.len() {
+        1 => format!("backup {name} is corrupt"),
+        count => format!("{count} backups are corrupt, including {name}"),
+    };
     Some(format!(
-        "corrupt backups found: {}; the first is {name}: {problem}; salvage any files you \
-         need, then delete the backup manually",
-        view.kept.unreadable.len()
+        "{corrupt}: {problem}. Salvage any files you need, then delete the backup manually"
     ))
 }
 

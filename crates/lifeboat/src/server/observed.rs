@@ -367,7 +367,7 @@ impl Observed {
                     .into()
             }
             _ => format!(
-                "the {} operation started on this node at {} has not finished; run \
+                "the {} operation that started on this node at {} has not finished; run \
                  `etcd-lifeboat cluster-restore` on the node",
                 journal.operation.name(),
                 journal.started_at
@@ -452,8 +452,8 @@ impl Observed {
             .filter(|_| before.imported_summary != imported)
         {
             tracing::warn!(
-                "backups taken elsewhere do not count as this node's own and are not \
-                 uploaded or copied to a volume: {names}"
+                "found backups that were not taken by this node; they are not counted as \
+                 local backups and will not be uploaded or copied to a volume: {names}"
             );
         }
         if let Some(why) = self.view(now).history_off().filter(|_| !was_off) {
@@ -566,11 +566,11 @@ impl View {
         }
         let has_no_place = self.kept.history_cost == Some(Cost::WholeBackups { fitting: 0 });
         (is_wanted && has_no_place).then_some(
-            "a single backup takes more than 10% of the disk, and the filesystem does not \
-         support reflinks; use a larger disk, XFS with reflinks, or btrfs, or set the \
-         retention explicitly with the lifeboat.etcd.io/keep-hourly and \
-         lifeboat.etcd.io/keep-daily annotations on Backup/default or with --keep-hourly \
-         and --keep-daily (set both to 0 to silence this message)",
+            "a single backup exceeds 10% of the disk, and the filesystem does not support \
+             reflinks. Use a larger disk, btrfs, or XFS with reflinks. To override this \
+             limit, set --keep-hourly and --keep-daily, or the lifeboat.etcd.io/keep-hourly \
+             and lifeboat.etcd.io/keep-daily annotations on Backup/default. Setting both to \
+             0 silences this message",
         )
     }
 
@@ -586,8 +586,8 @@ impl View {
         match (&self.kept.newest, self.freshness) {
             (None, _) => Some(with_problem("no verified backup exists")),
             (Some(newest), Some(Freshness::Stale { .. })) => Some(with_problem(&format!(
-                "the newest verified backup is stale: it completed at {}, and two scheduled \
-                 runs have been due since",
+                "the newest verified backup (completed at {}) is stale because two \
+                 scheduled backups were missed",
                 newest.finished_at
             ))),
             _ => None,

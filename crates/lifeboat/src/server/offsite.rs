@@ -213,7 +213,7 @@ impl Copies {
         };
         let failed = |problem: String| {
             tracing::warn!(
-                "cannot upload a previous cluster's last backup for off-site retention: \
+                "cannot upload the last backup from before etcd was reset or restored: \
                  {problem}; will retry after the next off-site backup"
             );
         };
@@ -228,15 +228,16 @@ impl Copies {
                             if copied.copy.backup != backup {
                                 tracing::warn!(
                                     backup,
-                                    "a previous cluster's last backup is corrupt on disk, \
-                                     so an earlier one was uploaded instead; check the disk"
+                                    "the last backup from before etcd was reset or restored \
+                                     is corrupt on disk, so an earlier backup was uploaded \
+                                     instead; check the disk"
                                 );
                             }
                             tracing::info!(
                                 backup = copied.copy.backup,
                                 sent_bytes = copied.sent_bytes,
                                 expires = %copied.expires,
-                                "uploaded a previous cluster's last backup"
+                                "uploaded the last backup from before etcd was reset or restored"
                             );
                             self.change(|state| state.sent_bytes += copied.sent_bytes);
                         }

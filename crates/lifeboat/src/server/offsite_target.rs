@@ -74,7 +74,8 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<CopyPl
         .map_err(|error| format!("spec.url: {error}"))?;
     if matches!(place, StoreUrl::Directory(_)) {
         return Err(format!(
-            "spec.url {place}: local directories are not available in a pod; use an object store"
+            "spec.url {place} is a local directory, which the backup server pods cannot \
+             access; use an object store"
         ));
     }
     let or = |text: &str, default: &str| if text.is_empty() { default } else { text }.to_string();

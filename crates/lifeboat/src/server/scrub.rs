@@ -59,7 +59,7 @@ impl Scrub<'_> {
             false => Ok(Vec::new()),
         };
         let mut result = Ok(());
-        for repository in disk.run("opening the repository", opening).await?? {
+        for repository in disk.run("opening the backup directory", opening).await?? {
             let scrubber = Scrubber {
                 repository,
                 disk: disk.clone(),
@@ -131,8 +131,7 @@ impl Scrub<'_> {
             ),
             ScrubResult::Damaged { problem } => tracing::error!(
                 backup = shown,
-                "backup is corrupt on disk and no longer counts as a valid backup: \
-                 {problem}; check the disk"
+                "backup is corrupt on disk and has been marked invalid: {problem}; check the disk"
             ),
         }
         (self.on_read)();

@@ -130,7 +130,7 @@ impl Server {
         loop {
             let path = self.backup_path.clone();
             let asking = move || Seat::is_taken(&path);
-            let is_taken = self.disk.run("opening the repository", asking).await;
+            let is_taken = self.disk.run("opening the backup directory", asking).await;
             self.observed.set_standby(matches!(is_taken, Ok(Ok(true))));
             tokio::time::sleep(SEAT_AGAIN).await;
         }
@@ -149,7 +149,7 @@ impl Server {
                 true => Ok(None),
                 false => Seat::take(&path),
             };
-            let taken = self.disk.run("opening the repository", taking).await;
+            let taken = self.disk.run("opening the backup directory", taking).await;
             match taken {
                 Ok(Ok(Some(seat))) => {
                     self.observed.set_standby(false);
@@ -168,15 +168,18 @@ impl Server {
                     if self.is_in_pod && claim.is_none() {
                         let path = self.backup_path.clone();
                         let claiming = move || Seat::claim(&path);
-                        let claimed = self.disk.run("opening the repository", claiming).await;
+                        let claimed = self
+                            .disk
+                            .run("opening the backup directory", claiming)
+                            .await;
                         claim = claimed.ok().and_then(Result::ok).flatten();
                     }
                     self.stop.sleep(SEAT_AGAIN).await;
                 }
                 Ok(Err(error)) => {
                     tracing::warn!(
-                        "cannot acquire the server lock: {error}; continuing without it and \
-                         retrying before the next backup"
+                        "cannot acquire the server lock: {error}; continuing without it \
+                         (will retry before the next backup)"
                     );
                     break;
                 }
@@ -194,7 +197,7 @@ impl Server {
         }
         let path = self.backup_path.clone();
         let asking = move || Seat::is_claimed(&path);
-        let asked = self.disk.run("opening the repository", asking).await;
+        let asked = self.disk.run("opening the backup directory", asking).await;
         matches!(asked, Ok(Ok(true)))
     }
 
@@ -248,7 +251,7 @@ impl Server {
             tracing::warn!("schedule {warning}");
         }
         if self.missed(&agenda).await {
-            tracing::info!("the last scheduled backup was missed; taking it now");
+            tracing::info!("no up-to-date scheduled backup found; taking one now");
             self.run_all(&mut agenda, Trigger::CatchUp, keep, plan)
                 .await;
         }
@@ -304,7 +307,7 @@ impl Server {
             });
             own.max()
         };
-        let newest = self.disk.run("reading the repository", looking).await;
+        let newest = self.disk.run("reading the backup directory", looking).await;
         agenda.missed(newest.ok().flatten(), Timestamp::now())
     }
 
@@ -372,7 +375,7 @@ impl Server {
         if !delay.is_zero() {
             tracing::info!(
                 delay_s = delay.as_secs(),
-                "delaying the backup to stagger it with other members"
+                "delaying the backup so that members are not all backed up at the same time"
             );
             tokio::select! {
                 () = self.stop.sleep(delay) => {}
@@ -528,7 +531,7 @@ impl Server {
     ) -> Result<(), RunError> {
         let root = path.to_path_buf();
         let opening = move || Repository::create(&root);
-        let repository = self.disk.run("opening the repository", opening).await;
+        let repository = self.disk.run("opening the backup directory", opening).await;
         let repository = repository
             .map_err(RunError::DiskHangs)?
             .map_err(RunError::Repository)?;

@@ -48,8 +48,8 @@ pub(crate) async fn run(
     if nodes.is_empty() {
         let where_ = only.map_or_else(String::new, |node| format!(" on node {node}"));
         let message = format!(
-            "no backup server is running{where_} in namespace {namespace}, so there is no \
-             pod template for a backup Job; run `kubectl lifeboat status` to see why"
+            "cannot create a backup Job: no backup server pod found{where_} in namespace \
+             {namespace} to use as a template; run `kubectl lifeboat status` for details"
         );
         return Ok(RequestResult::NotCreated { message });
     }
@@ -60,7 +60,7 @@ pub(crate) async fn run(
     for (node, set) in &nodes {
         if deadline.is_some_and(|at| Instant::now() >= at) {
             failed.push(format!(
-                "on {node}: timed out before the Job could be started"
+                "node {node}: timed out before the Job could be started"
             ));
             continue;
         }
@@ -70,12 +70,12 @@ pub(crate) async fn run(
         name = created.name_any();
         report(&format!("created Job {name} on {node}"));
         if let Err(problem) = wait_for_end(client, namespace, &name, deadline).await? {
-            failed.push(format!("on {node}: {problem}"));
+            failed.push(format!("node {node}: {problem}"));
         }
     }
     let made = nodes.len() - failed.len();
     let message = format!(
-        "{made} of {} nodes have a new verified backup in {REPOSITORY}{}",
+        "{made}/{} nodes have a new verified backup in {REPOSITORY}{}",
         nodes.len(),
         failed
             .iter()

@@ -64,8 +64,8 @@ pub async fn run(
             Handler::ThisOperator => {}
             Handler::Nobody { problem, .. } if !options.pvc_name.is_empty() => {
                 let message = format!(
-                    "{problem}, so a backup to a PersistentVolumeClaim cannot be requested; \
-                     omit --pvc-name to back up to the nodes' local disks"
+                    "cannot back up to a PersistentVolumeClaim: {problem}; omit --pvc-name \
+                     to back up to the nodes' local disks"
                 );
                 return Ok(RequestResult::NotCreated { message });
             }

@@ -33,15 +33,15 @@ pub const FEATURE_GATE: &str = "AutomatedEtcdBackup";
 /// The message for `Backup/default` while the feature gate is off.
 pub(crate) fn gate_off_message() -> String {
     format!(
-        "the {FEATURE_GATE} feature gate is disabled, so no backup servers are running and \
-         existing backups are left untouched; enable it with \
+        "backup servers are not running because the {FEATURE_GATE} feature gate is \
+         disabled. Existing backups are not affected. Enable the gate with \
          --feature-gates={FEATURE_GATE}=true, or delete this Backup"
     )
 }
 
 /// The message for clusters whose control plane is hosted elsewhere.
-pub(crate) const EXTERNAL_CONTROL_PLANE: &str = "this cluster has an externally hosted control plane and its nodes do not run etcd, so the \
- operator takes no backups";
+pub(crate) const EXTERNAL_CONTROL_PLANE: &str = "the operator is not taking backups: this cluster has an externally hosted control plane, \
+ so etcd does not run on its nodes";
 
 /// The properties of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -102,9 +102,9 @@ where
     let found = all.list(&ListParams::default()).await;
     let ignored = |object: Lenient<K>| Ignored {
         problem: format!(
-            "{} {} is ignored because this cluster uses a different API group for its \
-             Backups; recreate it with apiVersion {}, or migrate all resources with \
-             `kubectl lifeboat move-resources`",
+            "{} {} is ignored because it is not in the API group that this cluster uses. \
+             Recreate it with apiVersion {}, or migrate all resources with `kubectl \
+             lifeboat move-resources`",
             K::kind(&other),
             object.name_any(),
             K::api_version(&in_force)

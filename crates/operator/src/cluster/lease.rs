@@ -163,8 +163,7 @@ impl Lease {
             Err(_) => "the API server is not responding".into(),
         };
         tracing::warn!(
-            "received a shutdown signal; cannot release the lease: {problem}; another \
-             replica can take over after {} s",
+            "cannot release the lease on shutdown: {problem}; another replica can take over in {} s",
             LEASE_DURATION.as_secs()
         );
     }

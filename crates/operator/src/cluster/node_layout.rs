@@ -66,11 +66,11 @@ pub fn node_directory(path: &str) -> Result<String, String> {
         );
     }
     if parts.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        return refused("the path must not be / or contain empty, . or .. components");
+        return refused("the path must not be \"/\" or contain empty, \".\" or \"..\" components");
     }
     let is_in = |dir: &&str| path == *dir || path.starts_with(&format!("{dir}/"));
     if NOT_FILES.iter().chain(&[REPOSITORY]).any(is_in) {
-        return refused("it does not contain control-plane files");
+        return refused("the path is reserved and does not contain control-plane files");
     }
     Ok(path.into())
 }

@@ -10,12 +10,13 @@ use std::sync::Arc;
 const REMEDIES: [(&str, &str); 7] = [
     (
         "hostPath type check failed",
-        "the files on the node do not match its layout; see \"Node layouts\" in \
+        "the node's files are not where its layout expects them; see \"Node layouts\" in \
          docs/reference/platforms.md",
     ),
     (
         "untolerated taint",
-        "remove the taint from a control-plane node, or add a toleration to the Deployment; `kubectl describe nodes` shows the taints",
+        "remove the taint from a control-plane node or add a toleration to the Deployment \
+         (run `kubectl describe nodes` to list the taints)",
     ),
     (
         "security context constraint",
@@ -23,8 +24,7 @@ const REMEDIES: [(&str, &str); 7] = [
     ),
     (
         "violates PodSecurity",
-        "label the namespace with pod-security.kubernetes.io/enforce=privileged, as the \
-         manifests do",
+        "label the namespace with pod-security.kubernetes.io/enforce=privileged",
     ),
     (
         "exceeded quota",

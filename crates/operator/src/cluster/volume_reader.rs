@@ -94,8 +94,8 @@ pub async fn create(
     });
     let image = image.ok_or_else(|| {
         format!(
-            "cannot determine the image for the pod: DaemonSet {DAEMON_SET} not found in \
-         namespace {namespace}"
+            "cannot determine which image to use for the volume reader pod: DaemonSet \
+             {DAEMON_SET} not found in namespace {namespace}"
         )
     })?;
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);

@@ -55,9 +55,9 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
 
 fn message(problem: &str) -> String {
     format!(
-        "{problem}; EtcdBackups and all Backups except Backup/{DEFAULT_BACKUP} are ignored. \
-         The backup servers keep running, and `kubectl lifeboat backup` creates its Jobs \
-         directly"
+        "{problem}. EtcdBackups and all Backups except Backup/{DEFAULT_BACKUP} are ignored. \
+         The backup servers are not affected, and `kubectl lifeboat backup` falls back to \
+         creating Jobs directly"
     )
 }
 

@@ -312,15 +312,15 @@ fn origin_and_policy(cache: &Cache, request: &EtcdBackup) -> Result<(String, Pol
     let refused = |why: &str| {
         let short: String = name.chars().take(MAX_NAME_CHARS).collect();
         Err(format!(
-            "invalid value {short:?} for annotation {BACKUP_ANNOTATION}: {why}; remove the \
-             annotation, which is reserved for a Backup's CronJob"
+            "invalid value {short:?} for annotation {BACKUP_ANNOTATION}: {why}. Remove the \
+             annotation; only a Backup's CronJob may set it"
         ))
     };
     if !is_origin(name) {
         return refused("not a valid Backup name");
     }
     if name == DEFAULT_BACKUP || name == ON_DEMAND {
-        return refused("a Backup with this name does not create EtcdBackups");
+        return refused("the name is reserved");
     }
     let Some(backup) = cache.backups.get(&ObjectRef::<Backup>::new(name)) else {
         return refused("Backup not found");

@@ -81,11 +81,7 @@ pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String
         current.get_or_insert(&request.name);
         all.push(if own.is_empty() {
             let job = request.job.as_deref().unwrap_or_default();
-            write_outcome(
-                request,
-                Outcome::Failed,
-                format!("its Job {job} was deleted"),
-            )
+            write_outcome(request, Outcome::Failed, format!("Job {job} was deleted"))
         } else {
             next_action(request, &own, &nodes_of_request(request, nodes))
         });
@@ -116,8 +112,8 @@ pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String
         },
     });
     let message = format!(
-        "skipped because EtcdBackup {} is running and only one can run at a time; create a \
-         new EtcdBackup when it has finished",
+        "skipped because EtcdBackup {} is already running and only one can run at a time; \
+         wait for it to finish, then create a new EtcdBackup",
         first.name
     );
     all.extend(
@@ -136,10 +132,9 @@ fn nodes_of_request(request: &RequestView, nodes: &[String]) -> Vec<String> {
 fn no_node_message(request: &RequestView) -> String {
     match &request.node {
         Some(node) => format!("{node} is not a control-plane node with a voting etcd member"),
-        None => {
-            "no node with the control-plane, master or etcd role label has a voting etcd member"
-                .into()
-        }
+        None => "no voting etcd member found on any node with the control-plane, master or etcd \
+             role label"
+            .into(),
     }
 }
 
@@ -162,7 +157,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
     if let Some(job) = running {
         let pod = job.pod_problem.iter().map(|pod| format!(": {pod}"));
         let so_far = if request.pvc.is_none() {
-            format!("{done} of {} nodes done; ", nodes.len().max(jobs.len()))
+            format!("{done}/{} nodes done; ", nodes.len().max(jobs.len()))
         } else {
             String::new()
         };
@@ -203,7 +198,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
         );
     }
     let mut message = if request.pvc.is_none() {
-        format!("{done} of {} nodes have a new backup. ", jobs.len())
+        format!("{done}/{} nodes have a new backup. ", jobs.len())
     } else {
         String::new()
     };

@@ -63,7 +63,8 @@ async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), ku
             }
             Some(_) => {
                 tracing::warn!(
-                    "not following OpenShift's Backup/{name}: its settings are not valid for etcd-lifeboat"
+                    "cannot sync settings from OpenShift's Backup/{name}: they are not \
+                     valid for etcd-lifeboat"
                 );
                 context.state.count_error(NAME);
             }

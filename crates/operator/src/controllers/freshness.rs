@@ -365,7 +365,7 @@ fn evaluate_requests(
     }
     if matches!(freshness, Freshness::Stale { .. }) {
         let last = completed.map_or("no backup has been taken yet".to_string(), |at| {
-            format!("the latest backup is from {at}")
+            format!("the latest backup completed at {at}")
         });
         let message = format!(
             "two scheduled backups were missed ({last}); check the CronJob's Jobs and pods"

@@ -186,8 +186,8 @@ async fn recreate(
     let mut note = format!("recreated Backup/{name} in {crd} with its previous settings");
     if let Some(uid) = followed {
         annotations.insert(FOLLOW_OPENSHIFT.into(), follow_only(&uid));
-        note +=
-            "; it follows the original in OpenShift's API group for as long as the original exists";
+        note += "; its settings will be kept in sync with OpenShift's Backup of the same name \
+             until that one is deleted";
     }
     let all: Api<Backup> = Api::all_with(context.client.clone(), &group);
     let params = PostParams::default();
@@ -309,8 +309,8 @@ async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
     let (text, omitted) = encode(&saved.backups);
     if omitted > 0 {
         tracing::warn!(
-            "ConfigMap {CONFIG_MAP} is too small for the settings of {omitted} of the \
-             Backups; those settings will be lost if the CRD is deleted"
+            "cannot save the settings of every Backup: ConfigMap {CONFIG_MAP} is full \
+             ({omitted} omitted). The unsaved settings will be lost if the CRD is deleted"
         );
     }
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);

@@ -73,10 +73,7 @@ pub(crate) fn sum_up(
     problems: &BTreeMap<String, String>,
 ) -> (bool, StatusReason, String) {
     if problems.is_empty() && !waiting.is_empty() {
-        let message = format!(
-            "waiting for the volumes of these nodes: {}",
-            waiting.join(", ")
-        );
+        let message = format!("waiting for backup volumes on {}", waiting.join(", "));
         return (false, StatusReason::BackupPending, message);
     }
     if problems.is_empty() {
@@ -95,8 +92,8 @@ pub(crate) fn sum_up(
         named.push(format!("and {} more", problems.len() - NODES_NAMED));
     }
     let message = format!(
-        "the backup volumes of these nodes are unhealthy, so their latest backups may exist \
-         only on local disk: {}",
+        "backup volumes are unhealthy on the following nodes, so their latest backups may \
+         exist only on local disk: {}",
         named.join("; ")
     );
     (true, StatusReason::VolumeProblem, message)

@@ -195,8 +195,8 @@ async fn provide(
                     .arg(&name)
                     .arg(format!("pvc/{}", volume_claim_name(node)));
                 let message = format!(
-                    "the StorageClass, size and access mode of an existing volume cannot be \
-                     changed; to recreate the volume for {node}, run `{delete}`. This \
+                    "cannot change the StorageClass, size or access mode of an existing \
+                     volume. To recreate the volume for {node}, run `{delete}`. This \
                      deletes the backups on the volume, but not those on the node's local \
                      disk"
                 );
@@ -304,8 +304,8 @@ async fn delete_sets(
             continue;
         }
         tracing::info!(
-            "deleting StatefulSet {name}: its node was removed or volumes were disabled; \
-             its PersistentVolumeClaim is retained"
+            "deleting StatefulSet {name} because its node was removed or backup volumes \
+             were disabled; the PersistentVolumeClaim is retained"
         );
         let params = DeleteParams::background();
         ignore_not_found(context.write(sets.delete(&name, &params)).await)?;

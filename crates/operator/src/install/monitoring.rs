@@ -331,8 +331,8 @@ fn alerts() -> Value {
             "5m",
             "warning",
             "The etcd-lifeboat operator has stopped checking etcd backups",
-            "The operator has not checked whether the nodes' backups are up to date for 15 \
-             minutes. See the operator logs for the cause.",
+            "The operator has not checked backup freshness in the last 15 minutes. See the \
+             operator logs for the cause.",
         ),
         alert(
             "EtcdLifeboatUnreadableObjects",

@@ -236,7 +236,7 @@ fn still_terminating(name: &str) -> String {
 
 fn changed_meanwhile(name: &str) -> MoveError {
     MoveError(format!(
-        "the CRD {name} was not deleted because another client modified it during the \
-         migration; rerun this command"
+        "cannot delete the CRD {name}: another client modified it during the migration; \
+         rerun `kubectl lifeboat move-resources`"
     ))
 }

@@ -87,9 +87,9 @@ impl Move {
         // On OpenShift, adding --crds would install a second operator, so the move creates them.
         if !is_openshift && plan.crds.ownership(&own).await?.is_none() {
             return Err(MoveError(format!(
-                "the CRD {own} does not exist; install this version with `etcd-lifeboat \
-                 manifests --image IMAGE --crds | kubectl apply -f -` or with the chart \
-                 value crds=true, then try again"
+                "the CRD {own} is not installed. Install it with `etcd-lifeboat manifests \
+                 --image IMAGE --crds | kubectl apply -f -` or the Helm chart value \
+                 crds=true, then try again"
             )));
         }
         match to {
@@ -131,24 +131,24 @@ impl Move {
             match ownership {
                 Ownership::Ours => self.deleted_crds.push(name),
                 Ownership::Shared(manager) if is_leftover => self.notes.push(format!(
-                    "the CRD {name} and its objects are retained because field manager \
-                     {manager:?} owns its spec; if nothing else needs them, run `{}` after \
-                     the migration",
+                    "keeping the CRD {name} and its objects because field manager \
+                     {manager:?} owns its spec. If they are no longer needed, run `{}` \
+                     after the migration",
                     ShellCommand::new("kubectl delete crd").arg(&name)
                 )),
                 Ownership::Shared(manager) => self.notes.push(format!(
-                    "the CRD {name} and its objects are retained because field manager \
+                    "keeping the CRD {name} and its objects because field manager \
                      {manager:?} owns its spec"
                 )),
                 Ownership::Foreign if is_openshift => self.notes.push(format!(
-                    "the CRD {name} and its objects are retained because the CRD was not \
-                     created by etcd-lifeboat"
+                    "keeping the CRD {name} and its objects because etcd-lifeboat did not \
+                     create the CRD"
                 )),
                 Ownership::Foreign => {
                     return Err(MoveError(format!(
-                        "cannot migrate the objects of the CRD {name} because it was not \
-                         created by the etcd-lifeboat operator; recreate the objects you \
-                         need with apiVersion {}",
+                        "cannot migrate objects from the CRD {name}: the etcd-lifeboat \
+                         operator did not create this CRD. Recreate the objects you need \
+                         with apiVersion {}",
                         Backup::api_version(&Group::Lifeboat)
                     )));
                 }
@@ -161,8 +161,9 @@ impl Move {
         let refused = |why: String| {
             let hint = if is_openshift {
                 format!(
-                    "; to follow OpenShift's Backup/default, annotate the Backup/default in \
-                     lifeboat.etcd.io with {FOLLOW_OPENSHIFT}=true"
+                    ". To sync settings from OpenShift's Backup/default instead, annotate \
+                     Backup/default in the lifeboat.etcd.io API group with \
+                     {FOLLOW_OPENSHIFT}=true"
                 )
             } else {
                 String::new()
@@ -185,7 +186,11 @@ impl Move {
             }
         }
         if is_openshift {
-            self.notes.push("warning: CRDs in OpenShift's API groups can block an OpenShift upgrade; run this command without --back before you upgrade".into());
+            self.notes.push(
+                "warning: CRDs in OpenShift's API groups can block an OpenShift upgrade; run \
+             `kubectl lifeboat move-resources` without --back before upgrading"
+                    .into(),
+            );
         }
         let pairs = resources(Group::Lifeboat)
             .into_iter()
@@ -252,7 +257,7 @@ impl Move {
             ..PostParams::default()
         };
         let problem = format!(
-            "the API server has not applied the CRD {}.{} yet; rerun this command",
+            "timed out waiting for the API server to apply the CRD {}.{}; try again",
             resource.plural, resource.group
         );
         wait_until(&problem, || async {
@@ -483,8 +488,8 @@ impl Move {
     }
 
     async fn wait_for_operator(&self) -> Result<(), MoveError> {
-        let problem = "the operator has not switched to the target API group yet, so the original objects \
-         were not deleted; run `kubectl lifeboat status` to see why, then rerun this command";
+        let problem = "the operator has not switched to the target API group, so the original objects \
+         were not deleted. Run `kubectl lifeboat status` to find the cause, then try again";
         wait_until(problem, || async {
             if read_group(&self.client).await? != self.to {
                 return Err(MoveError(problem.into()));
@@ -511,8 +516,7 @@ impl Move {
                 match write(all.delete(&copied.name, &params)).await {
                     Err(kube::Error::Api(status)) if status.code == 409 => {
                         return Err(MoveError(format!(
-                            "{} {} was not deleted because it was modified during the \
-                             migration; rerun this command",
+                            "cannot delete {} {}: it was modified during the migration; try again",
                             copied.from.kind, copied.name
                         )));
                     }

@@ -308,7 +308,7 @@ fn privilege_rules() -> Vec<Value> {
             &format!(
                 "{of_pod}.?seLinuxOptions.orValue({{}}).all(field, field == 'type' && {of_pod}.seLinuxOptions.type == 'spc_t')"
             ),
-            "may set no SELinux option other than the type spc_t",
+            "must not set any SELinux option other than type spc_t",
         ),
         rule(
             &format!(
@@ -324,8 +324,8 @@ fn privilege_rules() -> Vec<Value> {
                 )
             ),
             &format!(
-                "must be unprivileged, must have a read-only root filesystem, and may add \
-                 only the {READ_CAPABILITY} capability"
+                "must be unprivileged, use a read-only root filesystem, and add no \
+                 capability other than {READ_CAPABILITY}"
             ),
         ),
         rule(

@@ -140,8 +140,8 @@ pub fn with_sidecar(mut manifest: Value, image: &str) -> Result<Value, NotSuppor
     let host_network = manifest.pointer("/spec/hostNetwork");
     if host_network != Some(&Value::Bool(true)) {
         return refused(
-            "the pod does not use the host network (spec.hostNetwork), so the sidecar could \
-             not reach the API server or etcd's loopback address",
+            "the pod must use the host network (spec.hostNetwork) so that the sidecar can \
+             reach the API server and etcd's loopback address",
         );
     }
     let Some(containers) = manifest

@@ -40,8 +40,8 @@ pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String>
     let newest = copies.other_server.as_ref()?;
     Some(format!(
         "{node}: another backup server is uploading to {} with this node's identity (latest \
-         backup: {newest}); if it belongs to another cluster, give each cluster its own \
-         bucket or prefix",
+         backup: {newest}). If that server belongs to another cluster, give each cluster \
+         its own bucket or prefix",
         copies.url
     ))
 }

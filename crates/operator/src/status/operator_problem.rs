@@ -42,7 +42,7 @@ impl Operator {
         }
         let why = self.reason(pods);
         let effect = if self.is_new() {
-            "Scheduled backups will not start until it is running"
+            "Scheduled backups will not start until the operator is running"
         } else {
             "The nodes are still taking backups, but changes to Backup resources are not \
              being applied"
@@ -77,8 +77,8 @@ impl Operator {
         let why = refused
             .or_else(of_pod)
             .unwrap_or_else(|| match self.renewed_at {
-                Some(at) => format!("its lease was last renewed at {at:.0}"),
-                None => "no replica has ever held its lease".into(),
+                Some(at) => format!("its leader lease was last renewed at {at:.0}"),
+                None => "no replica has acquired the leader lease yet".into(),
             });
         with_remedy(&why).unwrap_or_else(|| format!("{why}; check Deployment {OPERATOR_APP}"))
     }

@@ -37,10 +37,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Without such a node, the operator cannot run either, so nobody else says this.
-const NO_CONTROL_PLANE_NODE: &str = "no node has the control-plane, master or etcd role label, so backup servers cannot be \
- scheduled next to etcd; if the control-plane machines are not Kubernetes nodes (the \
- default in k0s), run `etcd-lifeboat backup-server` on them as a service (see \
- docs/how-to/systemd.md)";
+const NO_CONTROL_PLANE_NODE: &str = "cannot schedule backup servers: no node has the control-plane, master or etcd role label. \
+ If the control-plane machines are not Kubernetes nodes (the default in k0s), run \
+ `etcd-lifeboat backup-server` as a service on each machine (see docs/how-to/systemd.md)";
 
 /// The backups of a cluster. Scripts depend on its JSON.
 #[derive(Debug, Clone, Serialize)]

@@ -46,10 +46,11 @@ impl EtcdWrites {
     pub(super) fn problem(self) -> Option<String> {
         (self == EtcdWrites::Refused).then(|| {
             format!(
-                "etcd is not accepting writes: its revision has not changed for {} s, so \
-                 the node and operator status is out of date. The usual cause is that etcd \
-                 has exceeded its quota (NOSPACE alarm). Run `kubectl lifeboat space`, or \
-                 `etcd-lifeboat space` as root on a control-plane node",
+                "etcd is not accepting writes: its revision has not changed for {} s. The \
+                 reported node and operator status is out of date. This usually means that \
+                 etcd has exceeded its quota (NOSPACE alarm). To check, run `kubectl \
+                 lifeboat space`, or run `etcd-lifeboat space` as root on a control-plane \
+                 node",
                 MAX_SILENCE.as_secs()
             )
         })

@@ -178,8 +178,8 @@ impl Door {
         };
         if !self.is_failing.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "cannot authorize metrics requests with the API server: {problem}; metrics \
-                 are unavailable until it responds, but nothing else is affected"
+                "cannot authorize metrics requests: {problem}; metrics are unavailable \
+                 until the API server responds, but nothing else is affected"
             );
         }
         Err(())
