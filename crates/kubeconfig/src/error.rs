@@ -40,7 +40,7 @@ pub enum Error {
     #[error("cannot refresh the OIDC token: {0}")]
     Oidc(String),
     #[error(
-        "auth-provider {0:?} has been removed from kubectl; use a credential plugin such as \
+        "auth-provider {0:?} is no longer supported; use a credential plugin such as \
          gke-gcloud-auth-plugin or kubelogin"
     )]
     AuthProvider(String),

@@ -82,8 +82,8 @@ pub(crate) fn run(exec: &Exec, cluster: &Cluster) -> Result<Status, Error> {
     }
     // client-go accepts JSON and YAML.
     let parsed = serde_json::from_slice(&output).or_else(|_| serde_saphyr::from_slice(&output));
-    let ExecCredential { status } =
-        parsed.map_err(|_| failed("did not print an ExecCredential with a status".into()))?;
+    let ExecCredential { status } = parsed
+        .map_err(|_| failed("did not return a valid ExecCredential with a status field".into()))?;
     let has_certificate = status.client_certificate_data.is_some();
     if has_certificate != status.client_key_data.is_some()
         || (!has_certificate && status.token.is_none())

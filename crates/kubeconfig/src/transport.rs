@@ -70,7 +70,8 @@ pub(crate) fn authorization(scheme: &str, token: &str) -> Result<HeaderValue, Er
         .filter(|_| value.is_ascii());
     let mut header = header.ok_or(Error::invalid(
         "token",
-        "it contains a line break or another invalid character; paste it again as a single line",
+        "the value contains a line break or another invalid character; paste it again as a \
+         single line",
     ))?;
     header.set_sensitive(true);
     Ok(header)

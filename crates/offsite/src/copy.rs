@@ -194,7 +194,7 @@ impl<'s> Shipment<'s> {
         } = resume(state, fresh, store, dir, now, monitor)?;
         let hash_key = state.hash_key().ok_or_else(|| {
             state_error(io::Error::other(
-                "the hash key is invalid; remove this directory",
+                "the stored hash key is invalid; remove the directory",
             ))
         })?;
         state.begin_lock(store.lock());

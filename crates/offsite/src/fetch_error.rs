@@ -24,8 +24,9 @@ pub enum FetchError {
     #[error("invalid backup metadata in {name}: {source}")]
     Record { name: String, source: RecordError },
     #[error(
-        "{name} was signed by {found}, expected {expected}: it was written by another node \
-         or by someone else. Use `--node` to select a specific node's backups"
+        "unexpected signer for {name}: expected {expected}, found {found}. The backup was \
+         written by another node or by a third party. Use `--node` to select a specific \
+         node's backups"
     )]
     Signer {
         name: String,
@@ -33,8 +34,8 @@ pub enum FetchError {
         expected: String,
     },
     #[error(
-        "{one} and {other} are independent etcd servers with different data; select one \
-         with --node, or append its name to the URL, as in s3://BUCKET/PREFIX#{one}"
+        "{one} and {other} are independent etcd servers with different data. Select one \
+         with --node or in the URL, for example s3://BUCKET/PREFIX#{one}"
     )]
     Servers { one: String, other: String },
     #[error("{name} is not restorable: {pack} {loss}; use another backup")]
@@ -43,7 +44,7 @@ pub enum FetchError {
         pack: String,
         loss: Loss,
     },
-    #[error("{name} is corrupt: its SHA-256 is {found}, expected {expected}; use another backup. {}", heals(*.is_marked))]
+    #[error("{name} is corrupt: expected SHA-256 {expected}, found {found}. Use another backup. {}", heals(*.is_marked))]
     Pack {
         name: String,
         found: String,
@@ -52,8 +53,8 @@ pub enum FetchError {
         is_marked: bool,
     },
     #[error(
-        "{file} does not match what was uploaded: its hash is {found}, expected {expected}; \
-         use another backup"
+        "{file} does not match what was uploaded: expected hash {expected}, found {found}. \
+         Use another backup"
     )]
     Content {
         file: String,
@@ -65,8 +66,8 @@ pub enum FetchError {
     #[error("cannot write {path}: {source}")]
     Write { path: PathBuf, source: io::Error },
     #[error(
-        "this backup has already been downloaded to {place}; if `verify` reports it as \
-         corrupt, move it aside and download it again"
+        "this backup has already been downloaded to {place}. If `verify` reports it as \
+         corrupt, move that directory out of the way and download the backup again"
     )]
     Brought { place: PathBuf },
     #[error(transparent)]
@@ -77,8 +78,10 @@ pub enum FetchError {
 
 fn heals(is_marked: bool) -> &'static str {
     match is_marked {
-        true => "The node will send this data again with its next upload",
-        false => "Delete this object so that the node sends the data again with its next upload",
+        true => "The node will replace the corrupt data during its next upload",
+        false => {
+            "Delete the corrupt object so that the node replaces the data during its next upload"
+        }
     }
 }
 

@@ -87,6 +87,7 @@ pub(crate) fn copy(
     }
     Err(CopyError::Backup {
         name: last.name().into(),
-        problem: "it is corrupt, and no earlier intact backup remains; check the disk".into(),
+        problem: "the backup is corrupt, and there is no earlier intact backup; check the disk"
+            .into(),
     })
 }

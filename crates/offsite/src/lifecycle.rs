@@ -59,9 +59,9 @@ impl fmt::Display for EarlyRule {
         };
         write!(
             f,
-            "a bucket lifecycle rule deletes objects after {} days, which is too early; \
-             replace it with the rules that `etcd-lifeboat offsite lifecycle` prints for \
-             your --keep setting. This is checked again on the {next}",
+            "a bucket lifecycle rule deletes objects after {} days, before the backups \
+             expire. Replace it with the rules that `etcd-lifeboat offsite lifecycle` \
+             prints for your --keep setting. The rule will be rechecked during the {next}",
             self.days
         )
     }

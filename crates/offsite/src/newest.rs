@@ -147,7 +147,7 @@ impl NodeCopies<'_> {
         warnings.extend(copied.health.other_server.as_ref().map(|newest| {
             format!(
                 "another server is uploading to {} with the same node name and cluster ID \
-                 (its newest backup is {newest}); if it belongs to a different cluster, \
+                 (newest backup: {newest}). If that server belongs to a different cluster, \
                  give each cluster its own destination",
                 store.name()
             )
@@ -172,8 +172,9 @@ impl NodeCopies<'_> {
         let mut warnings = Vec::new();
         if is_on_node(store, self.backup_path) {
             warnings.push(format!(
-                "{} is on this node's own disk and would be lost with the node; if it \
-                 should be on another disk or a network share, mount that first",
+                "{} is on this node's own disk, so the backups would be lost with the node. \
+                 If you meant to use another disk or a network share, check that it is \
+                 mounted",
                 store.name()
             ));
         }

@@ -103,7 +103,7 @@ impl Probe<'_> {
             let rule = format!("a lifecycle rule deletes objects after {found} days");
             let result = match Some(found) < days(Keep::default(), Class::Month) {
                 true => Err(format!(
-                    "{rule}, which is too early for the default --keep; replace it with the \
+                    "{rule}, which is too short for the default --keep; replace it with the \
                      rules from `etcd-lifeboat offsite lifecycle`"
                 )),
                 false => Ok(format!(
@@ -116,8 +116,8 @@ impl Probe<'_> {
 
     fn check_disk(&mut self) {
         if is_on_node(self.store, Path::new("/")) {
-            let found = "this machine's system disk; if the directory should be on another disk or a \
-             network share, mount that first";
+            let found = "the directory is on this machine's system disk; if you meant to use another \
+             disk or a network share, check that it is mounted";
             self.note("disk", Err(found.into()), false);
         }
     }
@@ -147,7 +147,7 @@ impl Probe<'_> {
 
     fn check_create_only(&mut self) {
         let again = match self.store.put(&self.name, "overwritten\n".into()) {
-            Ok(Put::Exists) => Ok("yes, on request".into()),
+            Ok(Put::Exists) => Ok("yes, with conditional writes".into()),
             Ok(Put::Created) => {
                 self.made(&self.name.clone());
                 Err("no: the destination ignores If-None-Match".into())
@@ -170,7 +170,7 @@ impl Probe<'_> {
             false => Ok("yes".into()),
             true => Err(
                 "no: the destination accepts data that was corrupted in transit. `fetch` \
-                 detects the corruption, but you then need another backup"
+                 will detect the corruption, but the affected backup will be unusable"
                     .into(),
             ),
         };

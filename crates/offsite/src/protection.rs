@@ -84,9 +84,9 @@ impl Bucket<'_> {
         if software == Software::Amazon {
             if can(&theft.overwrites) {
                 steps.push(step(
-                    "Configure the bucket to reject overwrites. This command replaces the \
-                     bucket policy, so if you already have one, add the statement to it \
-                     instead",
+                    "Configure the bucket to reject overwrites. The following command \
+                     replaces the bucket policy; if the bucket already has a policy, add \
+                     the statement to it instead",
                     vec![self.put_policy(&self.written_once())],
                 ));
             }
@@ -113,7 +113,7 @@ impl Bucket<'_> {
         }
         if theft.ends_locks == Some(Tried::Refused) {
             steps.push(step(
-                "Alternatively, lock the backups with `copy --lock governance`: these \
+                "Alternatively, lock the backups with `copy --lock governance`, since these \
                  credentials cannot bypass a lock",
                 Vec::new(),
             ));
@@ -138,10 +138,10 @@ impl Bucket<'_> {
     /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>
     fn rights(&self, software: Software, locks_days: Option<i64>) -> Instruction {
         let text = match locks_days {
-            None => "Grant the nodes' user only these permissions".into(),
+            None => "Grant the nodes' user only the following permissions".into(),
             Some(days) => format!(
-                "If you use `copy --lock`, grant these permissions instead. They allow the \
-                 user to lock objects for up to {days} days; raise that limit if your \
+                "If you use `copy --lock`, grant the following permissions instead. They \
+                 allow objects to be locked for up to {days} days; raise that limit if your \
                  `--keep` is longer than the default"
             ),
         };
@@ -181,7 +181,7 @@ impl Bucket<'_> {
             ),
             // https://min.io/docs/minio/linux/reference/minio-mc-admin/mc-admin-policy.html
             Software::MinIo => step(
-                &format!("{text}. ALIAS is your mc alias for this server"),
+                &format!("{text}. Replace ALIAS with your mc alias for this server"),
                 vec![
                     ShellCommand::new("echo")
                         .arg(policy(&statements))
@@ -208,23 +208,23 @@ impl Bucket<'_> {
                 }
                 let more = match locks_days {
                     None if software == Software::Versity => {
-                        "USER is the nodes' access key. It must not be the bucket owner, \
-                         who always has full access"
+                        "Replace USER with the nodes' access key. Do not use the bucket \
+                         owner, who always has full access"
                     }
                     None => {
-                        "USER must not be the bucket owner, who always has full access. On \
-                         Backblaze B2, give the nodes an application key without \
-                         deleteFiles instead"
+                        "Replace USER with the nodes' user name. Do not use the bucket \
+                         owner, who always has full access. On Backblaze B2, give the nodes \
+                         an application key without deleteFiles instead"
                     }
                     Some(_) => {
-                        "Some providers ignore the limit, in which case stolen credentials \
-                         can lock objects indefinitely at your expense"
+                        "Some providers ignore the lock limit, so an attacker with stolen \
+                         credentials could lock objects indefinitely at your expense"
                     }
                 };
                 step(
                     &format!(
-                        "{text}. This command replaces the bucket policy, so if you already \
-                         have one, add the statements to it instead. {more}"
+                        "{text}. The command replaces the bucket policy; if the bucket \
+                         already has a policy, add the statements to it instead. {more}"
                     ),
                     vec![self.put_policy(&policy(&statements))],
                 )
@@ -254,8 +254,9 @@ fn azure(container: &str, now: Timestamp) -> Vec<Instruction> {
         .option("--expiry", in_a_year.strftime("%Y-%m-%d"))
         .flag("--https-only --output tsv");
     vec![step(
-        "On the nodes, set AZURE_STORAGE_SAS_TOKEN to the output of this command instead of \
-         using the account key. Renew the token before it expires",
+        "Generate a SAS token with the following command, and set it as \
+         AZURE_STORAGE_SAS_TOKEN on the nodes in place of the account key. Renew the token \
+         before it expires",
         vec![command.into()],
     )]
 }

@@ -31,7 +31,7 @@ impl Signer {
         let damaged = |error| {
             let path = path.display();
             io::Error::other(format!(
-                "{path} is corrupt ({error}); remove it to have a new key generated"
+                "{path} is corrupt ({error}); delete it and a new key will be generated"
             ))
         };
         Ok(Signer(Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(damaged)?))

@@ -25,7 +25,10 @@ impl Consent {
             return Ok(());
         }
         if !std::io::stdin().is_terminal() {
-            bail!("{what} Confirmation is required: run this command in a terminal, or pass --yes");
+            bail!(
+                "confirmation is required; run the command in a terminal, or pass --yes to \
+             confirm the following:\n{what}"
+            );
         }
         eprint!("\n{what}\nType {called} ({word}) to continue: ");
         std::io::stderr()
@@ -36,7 +39,7 @@ impl Consent {
             .read_line(&mut line)
             .context("cannot read the response")?;
         if line.trim() != word {
-            bail!("aborted because the response did not match {word}; nothing was changed");
+            bail!("aborted: the response did not match {word}; no changes were made");
         }
         Ok(())
     }
@@ -49,12 +52,12 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
         let others: Vec<_> = others.iter().map(text).collect();
         let other = if others.len() > 1 {
-            "another"
+            "a different one"
         } else {
-            "the other"
+            "the other one"
         };
         output::note(&format!(
-            "{question} Defaulting to {}. To use {other} one, specify it by name: {}",
+            "{question} Defaulting to {}. To use {other}, specify it by name: {}",
             text(first),
             others.join("; ")
         ));
@@ -72,7 +75,7 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
         let mut line = String::new();
         let bytes = std::io::stdin().read_line(&mut line);
         if bytes.context("cannot read the response")? == 0 {
-            bail!("aborted because no response was given; nothing was changed");
+            bail!("aborted: no response was given; no changes were made");
         }
         let number = line.trim().parse::<usize>().ok();
         if let Some((name, _)) = number.and_then(|number| options.get(number.checked_sub(1)?)) {

@@ -76,7 +76,7 @@ fn newest_whole<'c>(
         if brought.is_ok() {
             output::note(&format!(
                 "warning: the newest off-site backup, {}, is not restorable; using {} from \
-                 {} instead: {error}",
+                 {} instead. Cause: {error}",
                 newest.backup, copy.backup, copy.key.holder.node
             ));
         }
@@ -162,8 +162,7 @@ impl WantedCopy<'_> {
         });
         let names: Vec<_> = names.collect();
         anyhow::bail!(
-            "{} contains several different backups with this name; specify one by including \
-             its revision: {}",
+            "{} contains several different backups with this name; specify one of the following: {}",
             store.name(),
             names.join(", ")
         );
@@ -201,8 +200,8 @@ impl WantedCopy<'_> {
         }
         if clusters.len() > 1 {
             output::note(&format!(
-                "{store} contains backups from several successive clusters: {}. To select \
-                 one, use `offsite fetch --cluster ID`",
+                "{store} contains backups from before and after a restore or rebuild, under \
+                 different cluster IDs: {}. To select one, use `offsite fetch --cluster ID`",
                 described(&clusters)
             ));
         }
@@ -299,8 +298,9 @@ impl WantedCopy<'_> {
             .filter(|copy| copy.key.holder == newest.key.holder && copy.made <= newest.made);
         earlier.find(|copy| copy.revision <= most).ok_or_else(|| {
             anyhow::anyhow!(
-                "{} and the off-site backups leading up to it are all later than revision \
-                 {most}; choose another backup from `{}` and pass it as URL#NAME",
+                "cannot use {}: this off-site backup and those leading up to it were all \
+                 taken after revision {most}. Choose another backup from `{}` and pass it \
+                 as URL#NAME",
                 newest.backup,
                 ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
             )
@@ -332,7 +332,7 @@ impl WantedCopy<'_> {
         let copy = self.before_revision(&all, meant.as_ref().unwrap_or(copy), store)?;
         if !self.has_name(copy) {
             output::note(&format!(
-                "the backup that {} took at about that time is {} (revision {})",
+                "using the backup that {} took at about the same time: {} (revision {})",
                 copy.key.holder.node, copy.backup, copy.revision
             ));
         }
@@ -363,9 +363,9 @@ impl WantedCopy<'_> {
             );
             if let (Some(seen), Err(FetchError::Brought { place })) = (seen, &fetched) {
                 output::note(&format!(
-                    "warning: other off-site backups show that clients have seen revision \
-                     {seen}. If the restore plan starts at a lower revision, move {} aside \
-                     and download the backup again",
+                    "warning: other off-site backups show that the cluster reached revision \
+                     {seen}. If the restore plan would start etcd at a lower revision, move \
+                     {} out of the way and download the backup again",
                     place.display()
                 ));
             }
@@ -401,8 +401,8 @@ impl WantedCopy<'_> {
         fetched.map_err(|error| match needs_other_key && self.name.is_none() {
             // After a cluster was lost, the next one can have another key.
             true => anyhow::anyhow!(
-                "{error}. This key may match older backups: choose one from `{}` and \
-                 download it by name",
+                "{error}. Your key may still decrypt older backups; choose one from `{}` \
+                 and download it by name",
                 ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
             ),
             false => error.into(),

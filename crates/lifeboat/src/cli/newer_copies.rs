@@ -58,10 +58,10 @@ pub(crate) fn related(
     }
     if let Some(error) = failure.or(clusters.err()) {
         output::note(&format!(
-            "warning: cannot list the other off-site backups: {error}. If the cluster was \
-             restored after this backup was taken, the next restore may start at too low a \
-             revision. Move the downloaded directory aside and download the backup again, \
-             or use `restore --bump-to-revision`"
+            "warning: cannot list the other off-site backups: {error}. If the cluster has \
+             already been restored since this backup was taken, the revision bump may be \
+             too small. Either move the downloaded directory out of the way and download \
+             the backup again, or set the revision with `restore --bump-to-revision`"
         ));
     }
     all
@@ -78,8 +78,8 @@ pub(crate) fn of_other_node(
     let newer = newer_than(chosen, &all)?;
     let (node, other) = (&chosen.key.holder.node, &newer.copy.key.holder.node);
     Some(format!(
-        "warning: {other} has a newer off-site backup, {}, while {node} has no data newer \
-         than {}; to use the newer backup, pass `{}`",
+        "warning: {other} has a newer off-site backup, {}. The data from {node} has not \
+         changed since backup {}. To use the newer backup, pass `{}`",
         newer.copy.backup,
         newer.unchanged_since.backup,
         ShellCommand::fragment().option("--node", other)
@@ -100,9 +100,10 @@ pub(crate) fn without_manifest(chosen: &Copy, missing: &BTreeSet<Key>) -> Option
     });
     let (revision, backup, node) = later.max()?;
     Some(format!(
-        "warning: {node} started uploading a later backup, {backup} (revision {revision}), \
-         but its manifest is missing: either the upload did not finish or the manifest was \
-         deleted. If the bucket is versioned, it may still be recoverable"
+        "warning: a newer backup from {node}, {backup} (revision {revision}), cannot be \
+         used because its manifest is missing. Either the upload did not finish or the \
+         manifest was deleted. If the bucket is versioned, you may be able to recover the \
+         manifest"
     ))
 }
 
@@ -136,12 +137,12 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
     let life = brought.record.life.as_ref();
     let advice = match life.and_then(|since| with_more(copy, &all, since)) {
         Some(more) => format!(
-            "Backup {} from {} contains more data, up to revision {}; to use it, specify \
-             its name without a node",
+            "Backup {} from {} has more recent data (revision {}); to use that backup, \
+             specify its name and do not select a node",
             more.backup, more.key.holder.node, more.revision
         ),
         None => format!(
-            "If the other members kept running without it, run `{}` to find their backups",
+            "If the other members kept running, use `{}` to find their backups",
             ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
         ),
     };

@@ -24,9 +24,8 @@ use {
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Off-site backups")]
 pub(crate) struct SourceArgs {
-    /// Private key file for decrypting an off-site backup. s3://BUCKET/PREFIX selects the newest
-    /// backup; s3://BUCKET/PREFIX#NAME selects the named backup, or the newest backup from the
-    /// named node
+    /// Private key file for decrypting an off-site backup. Specify the backup as s3://BUCKET/PREFIX
+    /// for the newest one, or append #NAME to select a backup or node by name
     #[cfg(feature = "offsite")]
     #[arg(long, value_name = "FILE")]
     offsite_key: Option<PathBuf>,
@@ -82,9 +81,10 @@ impl SourceArgs {
                 let path = copy.bring(self.offsite_key.as_deref(), &fetched.0.path);
                 let path = path.map_err(|error| match error.downcast_ref() {
                     Some(FetchError::Write { .. }) => anyhow::anyhow!(
-                        "{error}. The backup is first downloaded to {}; download it to \
-                         another disk with `etcd-lifeboat offsite fetch --to` and pass its \
-                         path instead",
+                        "{error}. Off-site backups are temporarily stored in {}. To use \
+                         another disk, download the backup with `etcd-lifeboat offsite \
+                         fetch --to DIR` and pass the downloaded directory instead of the \
+                         URL",
                         dir.display()
                     ),
                     _ => error,
@@ -153,9 +153,9 @@ impl SourceArgs {
                 FetchError::Brought { place } => place,
                 // Another node can have backed up in the same second.
                 FetchError::Transfer(TransferError::There { place }) => anyhow::bail!(
-                    "{} already exists and contains a different backup; download this one \
-                     to another directory with `etcd-lifeboat offsite fetch` and pass its \
-                     path instead",
+                    "cannot download the backup: {} already contains a different backup. \
+                     Download to another directory with `etcd-lifeboat offsite fetch --to \
+                     DIR` and pass the downloaded directory instead of the URL",
                     place.display()
                 ),
                 other => return Err(other.into()),

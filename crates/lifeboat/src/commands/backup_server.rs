@@ -53,7 +53,7 @@ const LISTEN: &str = "127.0.0.1:29379";
 /// Take verified backups of this node's etcd on a schedule
 ///
 /// The server discovers etcd from the node's configuration files. If a backup fails, the server
-/// logs the reason and retries. It runs until it is stopped by a signal.
+/// logs the reason and retries. The server runs until it receives a termination signal.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -90,14 +90,14 @@ pub(crate) struct Args {
     /// [default: 24 with --type RetentionNumber on btrfs or XFS with reflinks, otherwise 0]
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_hourly: Option<u64>,
-    /// Also keep the first backup of each of the last N days; 0 disables daily retention [default:
-    /// 7 with --type RetentionNumber; without reflinks, only as many as fit in 10% of the disk, or
-    /// 0 if --keep-hourly is set]
+    /// Also keep the first backup of each of the last N days; 0 disables daily retention. On
+    /// filesystems without reflinks, the default is limited to as many backups as fit in 10% of the
+    /// disk, and is 0 if --keep-hourly is set [default: 7 with --type RetentionNumber]
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_daily: Option<u64>,
-    /// Automatically defragment this node's member during this maintenance window, such as
-    /// 02:00-05:00 in the schedule's time zone. Members are defragmented one at a time, and only if
-    /// the database has reached 80% of its quota and would shrink by at least 10% [default: never]
+    /// Maintenance window for automatic defragmentation of the local member, such as 02:00-05:00
+    /// (in the schedule's time zone). Members are defragmented one at a time, and only if the
+    /// database has reached 80% of its quota and would shrink by at least 10% [default: never]
     #[arg(long, value_name = "HH:MM-HH:MM", help_heading = None)]
     defragment_between: Option<Window>,
     #[command(flatten)]
@@ -105,8 +105,8 @@ pub(crate) struct Args {
     #[cfg(feature = "offsite")]
     #[command(flatten)]
     offsite: OffsiteArgs,
-    /// Read the schedule and retention policy from this Backup resource; no backups are taken
-    /// unless it exists. Requires the node's credential (see `sidecar-credential`)
+    /// Read the schedule and retention policy from this Backup resource. No backups are taken until
+    /// the resource exists. Requires a token created by `sidecar-credential`
     #[cfg(feature = "kubernetes")]
     #[arg(
         long,
@@ -121,7 +121,8 @@ pub(crate) struct Args {
     #[cfg(feature = "kubernetes")]
     #[command(flatten)]
     secure_metrics: SecureMetricsArgs,
-    /// Print the discovered configuration and where it was found, then exit without taking a backup
+    /// Print the discovered configuration and the files it came from, then exit without taking a
+    /// backup
     #[arg(long, help_heading = None)]
     dry_run: bool,
     /// Output format for --dry-run
@@ -195,9 +196,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                         });
                     }
                     None => tracing::error!(
-                        "--secure-listen-address requires a pod service account, because the \
-                     API server authorizes access to the metrics; continuing without the \
-                     TLS endpoint"
+                        "cannot serve metrics over TLS: --secure-listen-address requires a \
+                         pod service account to authorize requests with the API server; \
+                         continuing without the TLS endpoint"
                     ),
                 }
             }
@@ -300,7 +301,8 @@ impl Args {
         if let Some(name) = &self.follow_backup {
             if !is_origin(name) {
                 return Err(format!(
-                    "--follow-backup {name:?} is not a valid Backup name: use default"
+                    "--follow-backup {name:?} is not a valid Backup name: use a name such \
+                     as \"default\""
                 ));
             }
             self.node.check()?;
@@ -315,7 +317,7 @@ impl Args {
         })?;
         if schedule.next_after(Timestamp::now(), &zone).is_none() {
             return Err(format!(
-                "--schedule {:?} would not run at any time in the next five years: change \
+                "--schedule {:?} would not trigger a backup in the next five years; check \
                  the schedule",
                 self.schedule
             ));

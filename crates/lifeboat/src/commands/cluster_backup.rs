@@ -40,11 +40,11 @@ pub(crate) struct Args {
     /// Directory in which to create the backup
     #[arg(long, alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_dir: PathBuf,
-    /// Origin to record for the backup, such as the name of a Backup resource; retention is applied
-    /// to each origin separately
+    /// Name that identifies what requested the backup, such as the name of a Backup resource.
+    /// Retention is applied separately to each origin
     #[arg(long, value_name = "NAME", default_value = ON_DEMAND)]
     origin: String,
-    /// Retention policy to apply to this origin once the backup is complete
+    /// Retention policy to apply to backups with the same --origin once the backup is complete
     #[arg(
         long = "type",
         value_enum,
@@ -88,9 +88,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let runs = args.node.runs(&args.origin, Trigger::Command)?;
     let repository = Repository::create(&args.backup_dir)?;
     if let Err(problem) = sandbox::write_only_below(&args.backup_dir) {
-        output::error(&format!(
-            "cannot restrict writes to the backup directory: {problem}; continuing without \
-             this restriction"
+        output::note(&format!(
+            "warning: cannot restrict writes to the backup directory: {problem}; continuing \
+             without this restriction"
         ));
     }
     let runtime = runtime()?;

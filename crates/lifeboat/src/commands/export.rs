@@ -36,11 +36,11 @@ const COMPLAINT_WITHIN: Duration = Duration::from_secs(2);
 /// Download a backup from a node and verify it locally
 ///
 /// The backup is streamed through the API server and must match its entry in the node's NodeBackup.
-/// Because it contains the cluster's private keys, it is written to a new directory that only you
-/// can read.
+/// Because the backup contains the cluster's private keys, it is written to a new directory that
+/// only you can read.
 ///
-/// You need permission to get NodeBackups and, in the backup servers' namespace, to list pods and
-/// DaemonSets and to exec into pods (get and create on pods/exec).
+/// You need permission to get NodeBackups. In the backup servers' namespace, you also need
+/// permission to list pods and DaemonSets and to exec into pods (get and create on pods/exec).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -58,13 +58,13 @@ pub(crate) struct Args {
     /// Directory to download the backup into
     #[arg(long, value_name = "DIR", default_value = ".")]
     to: PathBuf,
-    /// Export a backup that is not listed in the node's NodeBackup, which shows only the newest 20.
-    /// This skips the check that the download is the backup the node actually took
+    /// Export a backup that is not among the 20 newest listed in the node's NodeBackup. The
+    /// download is not checked against the NodeBackup, so its origin cannot be confirmed
     #[arg(long)]
     unlisted: bool,
     /// Read the backup from the node's volume instead of its disk. If the node is lost, a pod on
-    /// another node mounts the volume; first make sure that the lost node is powered off, then
-    /// delete its Node object or taint it with node.kubernetes.io/out-of-service
+    /// another node mounts the volume. In that case, first make sure that the lost node is powered
+    /// off, then delete its Node object or taint it with node.kubernetes.io/out-of-service
     #[arg(long)]
     from_volume: bool,
     #[command(flatten)]
@@ -82,8 +82,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     if args.from_volume && backup.etcd.is_some() {
         output::error(
-            "only backups of the main etcd are copied to a volume: omit either \
-             --from-volume or the name of the additional etcd",
+            "--from-volume cannot be used with an additional etcd, because only backups of \
+             the main etcd are copied to the volume",
         );
         return Ok(exit_code::USAGE);
     }
@@ -128,8 +128,8 @@ async fn export(args: &Args, backup: &BackupOnNode, bar: &Bar) -> anyhow::Result
     }
     output::print(&for_people(&name, &report));
     output::error(
-        "the backup is corrupt on the node (the transfer was not at fault), so the download \
-         was removed; try another backup",
+        "the backup is corrupt on the node itself, not as a result of the transfer. The \
+         download was removed; try another backup",
     );
     Ok(exit_code::FAILED)
 }
@@ -179,8 +179,8 @@ impl Expected {
                 .map(|entry| output::one_line(&entry.name))
                 .collect();
             bail!(
-                "NodeBackup/{node} does not list {what}, so the download cannot be checked \
-                 against it (listed backups: {}); pass --unlisted to skip this check",
+                "cannot validate the download: NodeBackup/{node} does not list {what} \
+                 (listed backups: {}). Pass --unlisted to skip this check",
                 if listed.is_empty() {
                     "none".into()
                 } else {
@@ -190,8 +190,9 @@ impl Expected {
         };
         let Some(sha256) = entry.sha256.clone() else {
             bail!(
-                "NodeBackup/{node} lists {} without a SHA-256 because the backup server is \
-                 too old; upgrade the server, or pass --unlisted to skip this check",
+                "cannot validate the download: NodeBackup/{node} has no SHA-256 for {} \
+                 because the backup server is too old. Upgrade the server, or pass \
+                 --unlisted to skip this check",
                 entry.name
             );
         };

@@ -30,10 +30,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let name = &args.name;
     let done = if args.release {
         repository.release(name)?;
-        "is released and subject to retention again"
+        "is no longer held; the retention policy applies to it again"
     } else {
         repository.hold(name)?;
-        "is held and will not be removed automatically"
+        "is now held and will not be removed automatically"
     };
     output::print(&format!("{name} {done}\n"));
     Ok(exit_code::DONE)

@@ -155,8 +155,8 @@ fn reach_of(repository: &Repository) -> String {
                 more => format!(" (plus {})", counted(more, "earlier range")),
             };
             format!(
-                "Recovery window: {newest}{more}. Restore to any point within it with \
-             `cluster-restore latest --at TIME`.\n"
+                "Recovery window: {newest}{more}. To restore to a point in this window, run \
+                 `cluster-restore latest --at TIME`.\n"
             )
         }
     }
@@ -283,8 +283,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             );
             let mut text = Painter::stdout().columns(&table, &["KIND", "VERIFIED"]);
             text += &format!(
-                "Backups use {} of disk space in total. EXCLUSIVE is the space that \
-                 removing only that backup would free.\n",
+                "Backups use {} of disk space in total. EXCLUSIVE shows how much space \
+                 removing each backup would free.\n",
                 output::bytes(used_bytes)
             );
             text += &space;

@@ -21,11 +21,11 @@ pub(crate) struct Args {
     /// Include the lifeboat.etcd.io CRDs; use this for all new installations
     #[arg(long)]
     crds: bool,
-    /// Install on OpenShift, adding SecurityContextConstraints; without --crds, the operator runs
-    /// in the openshift-etcd namespace, as in earlier versions
+    /// Generate manifests for OpenShift, including SecurityContextConstraints. Without --crds, the
+    /// operator runs in the openshift-etcd namespace, as in earlier versions
     #[arg(long)]
     openshift: bool,
-    /// Install on MicroShift, adding SecurityContextConstraints
+    /// Generate manifests for MicroShift, including SecurityContextConstraints
     #[arg(long, conflicts_with = "openshift")]
     microshift: bool,
     /// Let Prometheus scrape the operator and all backup servers over TLS, and include alerts and a
@@ -74,12 +74,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 
 fn legacy_warning(target: Target) -> &'static str {
     if target == Target::OpenShiftEtcd {
-        "without --crds, the operator runs in OpenShift's openshift-etcd namespace, and \
-         an existing installation keeps CRDs that can block an OpenShift upgrade; add --crds for \
-         a new installation, or run `kubectl lifeboat move-resources` to migrate an existing one"
+        "without --crds, the operator runs in OpenShift's openshift-etcd namespace, and an \
+         existing installation keeps CRDs that can block an OpenShift upgrade. For a new \
+         installation, add --crds. To migrate an existing one, run `kubectl lifeboat \
+         move-resources`"
     } else {
-        "without --crds, a new installation uses the deprecated API groups config.openshift.io \
-         and operator.openshift.io; add --crds, and to migrate an existing installation, also run \
-         `kubectl lifeboat move-resources`"
+        "without --crds, a new installation uses the deprecated API groups \
+         config.openshift.io and operator.openshift.io. Add --crds to use lifeboat.etcd.io \
+         instead. To migrate an existing installation, also run `kubectl lifeboat \
+         move-resources`"
     }
 }

@@ -8,12 +8,12 @@ use crate::cli::runtime::runtime;
 use cluster_api::group::Group;
 use operator::install::move_resources::Move;
 
-/// Move all Backups and EtcdBackups to the lifeboat.etcd.io API group, or back
+/// Move all Backups and EtcdBackups to or from the lifeboat.etcd.io API group
 ///
-/// Earlier versions of the operator created both kinds in OpenShift's API groups. Those CRDs can
+/// Earlier versions of the operator created both kinds in OpenShift's API groups. The old CRDs can
 /// block an OpenShift upgrade, and can mislead other software into assuming that it runs on
-/// OpenShift. A CRD is deleted only if etcd-lifeboat created it, no other field manager owns its
-/// spec, and all its objects have been copied.
+/// OpenShift. An old CRD is deleted only if etcd-lifeboat created it, no other field manager owns
+/// its spec, and all its objects have been copied.
 ///
 /// Backups continue during the move. If the move is interrupted, rerun the command. You need
 /// cluster-admin permissions.
@@ -75,7 +75,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         consent.ask_for(
             "the confirmation word",
             "move",
-            &format!("These objects will be moved to {place}. Backups continue during the move."),
+            &format!(
+                "The objects listed above will be moved to {place}. Backups continue during the \
+             move."
+            ),
         )?;
         prepared.run(&report_step).await?;
         output::print(&format!("all Backups and EtcdBackups are in {place}\n"));

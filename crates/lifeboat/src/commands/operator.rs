@@ -49,13 +49,12 @@ pub(crate) struct Args {
     /// for an individual node [default: detected from the cluster]
     #[arg(long, value_name = "LAYOUT")]
     node_layout: Option<String>,
-    /// Additional host directory to mount into the pods for the control-plane archive; the
-    /// installed manifests must allow it
+    /// Additional host directory to mount so that its files can be included in the control-plane
+    /// archive. The installed manifests must allow this directory
     #[arg(long, value_name = "DIR", value_parser = node_directory)]
     node_directory: Vec<String>,
-    /// Where to store the backups of Backup/default in addition to the nodes' disks: auto,
-    /// auto-pvc, hostPath or pvc. The lifeboat.etcd.io/storage annotation on Backup/default
-    /// overrides this
+    /// Storage for the backups of Backup/default, in addition to the nodes' disks: auto, auto-pvc,
+    /// hostPath or pvc. The lifeboat.etcd.io/storage annotation on Backup/default overrides this
     #[arg(long, value_name = "STORAGE", default_value = "auto")]
     storage: String,
     /// Listen address for /metrics, /healthz and /readyz; port 0 selects a free port

@@ -18,9 +18,9 @@ use std::path::PathBuf;
 /// The policy is applied to each origin separately. The newest verified backup, held backups and
 /// files that etcd-lifeboat did not create are never removed.
 ///
-/// The last two backups of a previous cluster are retained for 13 months, or until you remove them
-/// with --forget. This applies to the two most recent previous clusters and to the one with the
-/// most keys.
+/// When etcd is reset or restored, the last two backups of the previous cluster history are
+/// retained for 13 months, or until you remove them with --forget. Up to three previous histories
+/// are retained: the two most recent, and the one with the most keys.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -42,8 +42,8 @@ pub(crate) struct Args {
     kind: Option<Type>,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Remove all backups of a previous cluster instead of applying a policy. BACKUP is any backup
-    /// of that cluster, as shown by `list`
+    /// Instead of applying a policy, remove all backups of a previous cluster history (from before
+    /// etcd was reset or restored). BACKUP is any backup from that history, as shown by `list`
     #[arg(long, value_name = "BACKUP", conflicts_with = "kind", help_heading = None)]
     forget: Option<String>,
     /// Show what would be removed and why, without removing anything

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// Create an EtcdBackup and wait for the result
 ///
-/// When this command runs in a Job, the Job owns the EtcdBackup, which is deleted along with it.
+/// When this command runs in a Job, the Job owns the EtcdBackup, so deleting the Job also deletes
+/// the EtcdBackup.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -74,8 +75,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let report = |what: &str| eprintln!("{}", output::one_line(what));
         let requested = tokio::select! {
             requested = backup_request::run(client, &options, &report) => requested,
-            () = stop.wait() => bail!("interrupted; if the EtcdBackup was already created, it keeps running: check \
-             with `kubectl get etcdbackups`"),
+            () = stop.wait() => bail!("interrupted. If the EtcdBackup was already created, the backup will continue; \
+             check its status with `kubectl get etcdbackups`"),
         };
         let requested = requested.map_err(|error| {
             anyhow!(
@@ -96,8 +97,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             output::print(&format!("{name}: {}\n", output::one_line(&message)));
             if let Some(url) = copies {
                 output::note(&format!(
-                    "this backup is stored on the nodes; off-site backups to {url} run on a \
-                     separate schedule (see `kubectl lifeboat status` for the latest one)"
+                    "this backup is stored on the nodes only. Uploads to {url} run on a \
+                     separate schedule; run `kubectl lifeboat status` to see the latest \
+                     upload"
                 ));
             }
             Ok(exit_code::DONE)

@@ -13,9 +13,9 @@ const MAX_BYTES: u64 = 1 << 20;
 
 /// Print etcd's static pod manifest with a backup server sidecar added
 ///
-/// The sidecar takes no backups until Backup/default exists, and picks up changes to it without
-/// restarting etcd. The image must already be present on the node. Run `sidecar-credential` on the
-/// node first.
+/// The sidecar takes no backups until Backup/default exists. Changes to that resource take effect
+/// without restarting etcd. The image must already be present on the node. Run `sidecar-credential`
+/// on the node first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -16,9 +16,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// Create the credential for the backup server sidecar on this node
 ///
 /// Static pods cannot use a service account, so this command uses your credentials to request a
-/// token for the etcd-lifeboat-sidecar service account, bound to this node, and stores it next to
-/// the backups. The backup server renews the token daily. If the node is down for 30 days, the
-/// token expires and you must rerun this command.
+/// token for the etcd-lifeboat-sidecar service account. The token is bound to this node and stored
+/// next to the backups. The backup server renews the token daily. If the node is down for 30 days,
+/// the token expires and you must rerun this command.
 ///
 /// You need permission to get Nodes, and to create serviceaccounts/token in the operator's
 /// namespace.
@@ -55,8 +55,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     });
     if let Err(problem) = direct {
         output::note(&format!(
-            "warning: the backup server does not use a proxy and may be unable to reach the \
-             API server: {problem}"
+            "warning: cannot connect to the API server directly: {problem}. The backup \
+             server does not use a proxy, so it may be unable to connect"
         ));
     }
     Repository::create(&args.backup_path)?;

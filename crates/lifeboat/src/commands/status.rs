@@ -122,8 +122,9 @@ pub(crate) fn list(args: Args) -> anyhow::Result<u8> {
 async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<Overview> {
     let read = tokio::time::timeout(ANSWER_WITHIN, overview::read_overview(client, now)).await;
     read.context(
-        "the API server is not responding; on a node, run `etcd-lifeboat list` to see its \
-         backups and `etcd-lifeboat space` to check whether etcd is full",
+        "the API server is not responding. On a control-plane node, run `etcd-lifeboat \
+         list` to see the local backups and `etcd-lifeboat space` to check whether etcd is \
+         full",
     )?
     .map_err(|error| {
         let problem = operator::api_error_message(&error);

@@ -76,7 +76,7 @@ pub(crate) struct Args {
     kind: Type,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Name of the node whose NodeBackup receives the volume's status
+    /// Name of this node; the volume's status is reported in its NodeBackup
     #[arg(long, value_name = "NAME", env = "NODE_NAME", help_heading = None)]
     node_name: Option<String>,
     /// Copy the existing backups and exit

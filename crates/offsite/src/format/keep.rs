@@ -89,8 +89,8 @@ impl Default for Keep {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid retention {0:?}: expected a value such as h=48,d=14,w=8,m=12, with each count at \
- most {MAX_PERIODS}"
+    "invalid retention {0:?}: expected a value such as h=48,d=14,w=8,m=12 (maximum \
+     {MAX_PERIODS} each)"
 )]
 pub struct KeepError(String);
 

@@ -48,9 +48,9 @@ pub enum StoreError {
     #[error("object {name} not found in {store}")]
     Missing { store: String, name: String },
     #[error(
-        "{name} in {store} has been moved to archive storage; restore it with your \
-         provider's tools, which can take hours, or use another backup. Change the \
-         lifecycle rule to prevent this from happening again"
+        "{name} in {store} has been moved to archive storage. Restore it with your \
+         provider's tools (this can take hours), or use another backup. To prevent this in \
+         the future, change the bucket's lifecycle rules"
     )]
     Archived { store: String, name: String },
     #[error(
@@ -76,7 +76,7 @@ pub enum StoreError {
         ShellCommand::new("etcd-lifeboat offsite prune").arg(store)
     )]
     Full { store: String, problem: String },
-    #[error("{name} in {store} is {bytes} bytes, expected at most {max_bytes}")]
+    #[error("{name} in {store} is too large: {bytes} bytes (maximum {max_bytes})")]
     TooLarge {
         store: String,
         name: String,

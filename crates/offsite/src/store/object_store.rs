@@ -244,7 +244,7 @@ impl Objects {
         let cause = first_cause(error);
         let problem = match self.answer.get().other_region {
             Some(region) => {
-                format!("the bucket is in region {region}; set AWS_REGION accordingly")
+                format!("the bucket is in region {region}; set AWS_REGION to that region")
             }
             None => problem_of(&cause),
         };

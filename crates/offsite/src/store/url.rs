@@ -67,7 +67,7 @@ pub enum UrlError {
     NoCredentials { place: String, protocol: Protocol },
     #[error("cannot read the credentials in {}: {problem}", .dir.display())]
     Credentials { dir: PathBuf, problem: String },
-    #[error("{0} does not support locking individual backups; only S3-compatible storage does")]
+    #[error("cannot lock backups in {0}: object lock is only supported on S3-compatible storage")]
     NoLock(String),
     #[error("invalid settings for {place}: {problem}")]
     Settings { place: String, problem: String },

@@ -4,8 +4,8 @@ use backup_plan::restore::revision::Bump;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BumpArgs {
-    /// Bump the revision so that watch clients resync: `auto`, or a number to add to the snapshot's
-    /// last revision. `auto` picks a revision safely above the snapshot and all verified backups
+    /// Bump the revision by N so that watch clients resync. `auto` picks a revision safely above
+    /// that of the snapshot and of every verified backup
     #[arg(long, value_name = "N|auto", conflicts_with = "bump_to_revision")]
     bump_revision: Option<String>,
     /// Bump the revision to exactly this value
@@ -36,8 +36,8 @@ pub(crate) fn parse_bump(args: &BumpArgs) -> Result<Bump, String> {
         (0, false) => Ok(Bump::None),
         (0, true) => Err("--mark-compacted requires --bump-revision".into()),
         (_, false) => Err(
-            "--bump-revision requires --mark-compacted, or watch clients would not notice \
-             the restore"
+            "--bump-revision requires --mark-compacted; without it, watch clients would not \
+             notice the restore"
                 .into(),
         ),
         (number, true) => i64::try_from(number)

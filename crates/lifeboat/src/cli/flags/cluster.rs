@@ -118,14 +118,14 @@ impl ClusterArgs {
     /// Which cluster that is, for a person who is about to change it.
     pub(crate) async fn described(&self) -> String {
         let Ok(settings) = self.connection().map(Connection::settings) else {
-            return "Cluster at an unknown address".into();
+            return "Target cluster: unknown".into();
         };
         // These flags select another cluster than that of the context.
         let is_of_context = self.cluster_name.is_none() && self.server.is_none();
         let context = settings.context.as_ref().filter(|_| is_of_context);
-        let context = context.map_or_else(String::new, |context| format!(" {context}"));
+        let context = context.map_or_else(String::new, |context| format!(" (context {context})"));
         let address = &settings.config.cluster_url;
-        output::one_line(&format!("Cluster{context} at {address}"))
+        output::one_line(&format!("Target cluster: {address}{context}"))
     }
 
     fn connection(&self) -> Result<&Connection, kubeconfig::Error> {

@@ -40,8 +40,8 @@ pub(crate) struct NodeArgs {
     /// Node name to record in each backup's metadata [default: the hostname]
     #[arg(long, value_name = "NAME", env = "NODE_NAME")]
     node_name: Option<String>,
-    /// Snapshot source; `file` uses less CPU but triggers the etcdHighNumberOfFailedGRPCRequests
-    /// alert
+    /// How to take the snapshot; `file` uses less CPU but triggers the
+    /// etcdHighNumberOfFailedGRPCRequests alert
     #[arg(long, value_enum, default_value = "auto")]
     source: Source,
     /// Data directory of this node's etcd member [default: discovered from the node's files]
@@ -199,8 +199,8 @@ impl NodeArgs {
             // One that is elsewhere is backed up where its members are.
             let Some(endpoint) = etcd.endpoints.iter().find(|endpoint| is_here(endpoint)) else {
                 not_backed_up.push(format!(
-                    "etcd {} has no member on this node and is not backed up here; \
-                     according to {}, it runs at {}",
+                    "etcd {} is not backed up from this node because it has no local \
+                     member; according to {}, its endpoints are {}",
                     etcd.name,
                     etcd.found_in,
                     etcd.endpoints.join(", ")
@@ -314,8 +314,8 @@ fn own_endpoint(endpoints: &str) -> Result<String, String> {
             .map(|endpoint| (*endpoint).to_string())
             .ok_or_else(|| {
                 format!(
-                    "no endpoint in {} belongs to this node: specify only the endpoint of \
-                     this node's member",
+                    "none of the endpoints in {} is on this node; specify only the local \
+                     member's endpoint",
                     ShellCommand::fragment().option("--endpoints", endpoints)
                 )
             }),

@@ -30,15 +30,15 @@ pub(crate) struct OffsiteArgs {
     /// Number of hourly, daily, weekly and monthly off-site backups to retain
     #[arg(long, value_name = "PERIODS", default_value_t, requires = "offsite")]
     offsite_keep: Keep,
-    /// Object lock mode that prevents deletion before a backup expires: privileged users can bypass
-    /// governance, but no one can bypass compliance
+    /// Object lock mode, which protects backups from deletion until they expire. Privileged users
+    /// can bypass a governance lock; no one can bypass a compliance lock
     #[arg(long, value_name = "LOCK", default_value_t, requires = "offsite", value_parser = PossibleValuesParser::new(Lock::ALL.map(Lock::name)).try_map(|name| name.parse::<Lock>()))]
     offsite_lock: Lock,
     /// Upload bandwidth limit, in MiB per second
     #[arg(long, value_name = "MIB", requires = "offsite", value_parser = clap::value_parser!(u64).range(1..))]
     offsite_max_bandwidth: Option<u64>,
-    /// Directory of off-site credentials and settings, such as a mounted Secret, with one file per
-    /// environment variable; takes precedence over the environment
+    /// Directory of off-site credentials and settings, such as a mounted Secret. Each file is named
+    /// after an environment variable and overrides that variable
     #[arg(long, value_name = "DIR")]
     pub(crate) offsite_credentials: Option<PathBuf>,
     /// Upload backups as configured by the cluster's OffsiteTarget
@@ -55,9 +55,9 @@ impl OffsiteArgs {
         };
         let Some(recipients) = &self.offsite_recipients else {
             return Err(
-                "--offsite requires --offsite-recipients: backups contain the cluster's private \
-             keys and must be encrypted; generate a key pair with `etcd-lifeboat offsite \
-             keygen`"
+                "--offsite requires --offsite-recipients, because backups contain the \
+                 cluster's private keys and must be encrypted. Generate a key pair with \
+                 `etcd-lifeboat offsite keygen`"
                     .into(),
             );
         };

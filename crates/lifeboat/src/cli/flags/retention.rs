@@ -27,8 +27,8 @@ pub(crate) struct RetentionArgs {
     /// Number of backups to keep; requires --type RetentionNumber
     #[arg(long, alias = "maxNumberOfBackups", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     max_number_of_backups: Option<u64>,
-    /// Maximum total disk space for backups, in GiB, counting shared data once; requires --type
-    /// RetentionSize
+    /// Maximum total disk space for backups, in GiB (data shared between backups is counted once);
+    /// requires --type RetentionSize
     #[arg(long, alias = "maxSizeOfBackupsGb", value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..))]
     max_size_of_backups_gb: Option<u64>,
 }

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Metrics over TLS")]
 pub(crate) struct SecureMetricsArgs {
-    /// Also serve /metrics over TLS on this address, to clients whose bearer token the API server
-    /// authorizes; port 0 selects a free port
+    /// Also serve /metrics over TLS on this address (port 0 selects a free port). Clients must
+    /// present a bearer token that the API server authorizes
     #[arg(
         long,
         value_name = "ADDRESS",

@@ -49,8 +49,8 @@ pub(super) struct Args {
     /// Number of hourly, daily, weekly and monthly off-site backups to retain
     #[arg(long, value_name = "PERIODS", default_value_t)]
     keep: Keep,
-    /// Object lock mode that prevents deletion before a backup expires: privileged users can bypass
-    /// governance, but no one can bypass compliance
+    /// Object lock mode, which protects backups from deletion until they expire. Privileged users
+    /// can bypass a governance lock; no one can bypass a compliance lock
     #[arg(long, value_name = "LOCK", default_value_t, value_parser = PossibleValuesParser::new(Lock::ALL.map(Lock::name)).try_map(|name| name.parse::<Lock>()))]
     lock: Lock,
     /// Upload bandwidth limit, in MiB per second
@@ -91,7 +91,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         }
         (None, false, _) => {
             output::error(
-                "backups contain the cluster's private keys and must be encrypted; generate \
+                "backups contain the cluster's private keys and must be encrypted. Generate \
                  a key pair with `etcd-lifeboat offsite keygen` and pass the public key \
                  file with --recipients",
             );
@@ -179,8 +179,8 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
     bar.finish();
     let warn = |problem: String| {
         output::note(&format!(
-            "warning: cannot upload the last backup of a previous cluster for long-term \
-             retention (the next `offsite copy` will retry): {problem}"
+            "warning: cannot upload the last backup from before etcd was reset or restored: \
+             {problem}. The next `offsite copy` will retry"
         ));
     };
     match former {
@@ -189,14 +189,15 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
             for (name, copied) in former {
                 match copied {
                     Ok(copied) if copied.copy.backup != name => output::note(&format!(
-                        "warning: {name}, the last backup of a previous cluster, is corrupt \
-                         on disk; uploaded {} instead, kept until {} UTC",
+                        "warning: {name}, the last backup from before etcd was reset or \
+                         restored, is corrupt on disk; uploaded {} instead (kept until {} \
+                         UTC)",
                         copied.copy.backup,
                         shown(copied.expires)
                     )),
                     Ok(copied) => output::note(&format!(
-                        "also uploaded {name}, the last backup of a previous cluster: {}, \
-                         kept until {} UTC",
+                        "also uploaded {name}, the last backup from before etcd was reset \
+                         or restored ({}, kept until {} UTC)",
                         output::bytes(copied.sent_bytes),
                         shown(copied.expires)
                     )),

@@ -32,14 +32,15 @@ pub(super) struct Args {
     name: String,
     #[command(flatten)]
     which: Which,
-    /// Select the newest backup taken at or before this time: 1h (ago), "yesterday 22:00",
-    /// 2026-11-22T03:15:00Z
+    /// Select the newest backup taken at or before this time, such as 1h (ago), "yesterday 22:00"
+    /// or 2026-11-22T03:15:00Z
     #[arg(long, value_name = "TIME", value_parser = |text: &str| moment(text, &Zoned::now()))]
     not_after: Option<Timestamp>,
     /// Private key file for decrypting the backup
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Require the backup to be signed by this node key, as printed by `copy --output json`
+    /// Require the backup to be signed with this key. Each node's signing key is printed by `copy
+    /// --output json`
     #[arg(long, value_name = "KEY")]
     signer: Option<String>,
     /// Directory to download into, created if needed. The backup is saved in its own subdirectory
@@ -56,8 +57,8 @@ fn hold(to: &Path, place: &Path) {
     });
     if let Some(name) = held {
         output::note(&format!(
-            "the backup is now held, so retention will not delete it. When you no longer \
-             need it, run: {}",
+            "the downloaded backup is held so that the retention policy does not remove it. \
+             To release the hold, run: {}",
             ShellCommand::new("etcd-lifeboat hold --release")
                 .arg(name)
                 .option("--backup-dir", to.display())

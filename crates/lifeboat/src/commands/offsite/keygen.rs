@@ -9,9 +9,9 @@ use std::path::PathBuf;
 /// Generate a key pair for encrypting off-site backups
 ///
 /// Writes the private key to FILE and prints the public key, which you install on the nodes. The
-/// backups cannot be decrypted without the private key, so store it outside the cluster, and
-/// generate a second key to keep in a different location. The keys are compatible with
-/// `age-keygen`.
+/// backups cannot be decrypted without the private key, so store it outside the cluster. As a
+/// safeguard, generate a second key pair and store it in a different location. The keys are
+/// compatible with `age-keygen`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -17,7 +17,7 @@ pub(super) struct Args {
     /// Off-site destination: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
     #[arg(value_name = "URL")]
     place: StoreUrl,
-    /// Off-site retention; must match the setting on the nodes
+    /// Off-site retention policy; must match the policy configured on the nodes
     #[arg(long, value_name = "KEEP", default_value_t)]
     keep: Keep,
 }
@@ -32,11 +32,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     };
     output::print(&format!("{:#}\n", lifecycle.rules));
     output::note(&format!(
-        "If you have shortened --keep, do not apply these rules yet: they would delete \
-         older objects that existing backups still need. First wait as many days as the \
-         longest rule specifies.\nTo apply the rules, save them as lifecycle.json and run \
-         the command below. It replaces all existing rules, so first add any that you want \
-         to keep to the file:\n  {}",
+        "If you recently shortened --keep, do not apply these rules yet, because they would \
+         delete objects that existing backups still need. Wait for the number of days in \
+         the longest rule first.\nTo apply the rules, save them as lifecycle.json and run \
+         the following command. The command replaces all of the bucket's lifecycle rules, \
+         so copy any that you want to keep into the file first:\n  {}",
         lifecycle.command
     ));
     Ok(exit_code::DONE)

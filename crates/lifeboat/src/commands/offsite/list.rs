@@ -20,11 +20,11 @@ use std::path::PathBuf;
 /// List off-site backups and the nodes that uploaded them, newest first
 ///
 /// LAST READ shows when the node last confirmed that the destination still has the backup's data.
-/// Each node reads back part of its data every day, provided that its credentials have read access.
+/// Each node reads back part of its uploaded data every day if its credentials allow it.
 ///
 /// Each node uploads its own backup; use `fetch NAME --node NODE` to download the one from a
-/// specific node. If the cluster was rebuilt, backups of the previous cluster are marked as such.
-/// With the private key, the list also shows when that cluster was created.
+/// specific node. If the cluster was rebuilt, backups from before the rebuild are marked "previous
+/// cluster". With --offsite-key, the list also shows when the previous cluster was created.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -192,7 +192,7 @@ impl Listed {
         });
         let ahead = self.copies.iter().filter_map(|copy| {
             let arrived = shown(copy.arrived_at?);
-            let words = format!("node clock was wrong, uploaded at {arrived}");
+            let words = format!("uploaded at {arrived} (the node's clock was wrong)");
             Some((copy.node.as_str(), words))
         });
         let mut by_words: BTreeMap<String, Vec<&str>> = BTreeMap::new();
@@ -224,14 +224,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let lineages: BTreeSet<_> = copies.iter().map(|copy| &copy.key.holder).collect();
     if lineages.len() > MOST_LINEAGES {
         output::note(
-            "did not check whether these backups are restorable because they come from more \
-             than 100 nodes; narrow the list with --node or --cluster",
+            "skipped the restorability check because the backups come from more than 100 \
+             nodes; narrow the list with --node or --cluster",
         );
     } else if found.contains(&Condition::Unknown) {
         output::note(
-            "cannot tell whether the backups with `-` under LAST READ are restorable: \
-             either these credentials lack read access or an older version uploaded them. \
-             Run `etcd-lifeboat offsite verify` to check",
+            "cannot determine whether backups with `-` in the LAST READ column are \
+             restorable. Either your credentials lack read access, or an older version \
+             uploaded the backups. Run `etcd-lifeboat offsite verify` to check them",
         );
     }
     let keys = copies.iter().map(|copy| copy.key.clone());

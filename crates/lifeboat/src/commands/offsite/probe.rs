@@ -13,8 +13,8 @@ use offsite::theft::Harm;
 /// Test a destination and check whether stolen credentials can destroy backups
 ///
 /// Writes small test objects, reads them back, and tries to overwrite and delete them. Run this
-/// command with a node's credentials. If the backups are at risk, it prints the commands that
-/// protect them.
+/// command with a node's credentials. If the backups are at risk, the output includes the commands
+/// to run to protect them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -41,7 +41,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             Harm::None => vec![format!("{who} cannot overwrite or delete objects.")],
             Harm::Hidden => vec![format!(
                 "{who} can hide backups but cannot destroy them, because the bucket keeps \
-                 previous versions. If that happens, recover them promptly: the rules from \
+                 previous versions. Recover any hidden backups promptly: the rules from \
                  `etcd-lifeboat offsite lifecycle` delete noncurrent versions after 32 days."
             )],
             Harm::Destroyed => {
@@ -53,9 +53,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         };
         if theft.harm() != Harm::Destroyed && matches!(place, StoreUrl::Bucket { .. }) {
             lines.push(
-                "`probe` did not try to change the bucket's versioning, lifecycle rules or \
-             policy. Anyone who can change them can destroy all backups, so denying deletes \
-             is not enough: grant the nodes only write and list permissions."
+                "The probe does not test whether these credentials can change the bucket's \
+                 versioning, lifecycle rules or policy. Anyone who can change those \
+                 settings can destroy all backups, so denying deletes is not enough. Grant \
+                 the nodes only write and list permissions."
                     .into(),
             );
         }

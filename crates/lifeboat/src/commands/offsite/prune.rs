@@ -54,8 +54,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         if clusters.len() > 1 {
             output::error(&format!(
                 "several clusters at this destination have a node with this name: {}. \
-                 Select one with --cluster so that the other clusters keep their last \
-                 backups",
+                 Select one with --cluster to avoid deleting backups of the others",
                 clusters.join(", ")
             ));
             return Ok(exit_code::USAGE);
@@ -75,9 +74,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     ));
     if pruned.keeps_versions {
         output::note(
-            "the bucket keeps deleted objects as noncurrent versions; their space is freed \
-             only when a NoncurrentVersionExpiration rule deletes them (see `etcd-lifeboat \
-             offsite lifecycle`)",
+            "the bucket is versioned, so space is not freed until a \
+             NoncurrentVersionExpiration rule removes the deleted objects' versions (see \
+             `etcd-lifeboat offsite lifecycle`)",
         );
     }
     if pruned.removed + pruned.kept + pruned.refused == 0 {
@@ -93,8 +92,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         output::error(&refusal.to_string());
     }
     output::error(&format!(
-        "could not delete {} (see the errors above): a policy or object lock may still \
-         apply, or the destination may have failed. The next run will retry",
+        "could not delete {} (see the errors above). A bucket policy or object lock may be \
+         preventing deletion, or the destination may be unavailable. The next run will retry",
         counted(pruned.refused, "expired object")
     ));
     Ok(exit_code::FAILED)

@@ -16,9 +16,9 @@ use std::path::PathBuf;
 
 /// Verify that off-site backups are intact and can be decrypted
 ///
-/// Reads each node's newest off-site backup without writing anything to disk, then records at the
-/// destination that the private key works. `kubectl lifeboat status` reminds you if the key has not
-/// been verified for 180 days.
+/// Reads each node's newest off-site backup without writing anything to disk, then writes a marker
+/// to the destination to record that the private key was verified. `kubectl lifeboat status`
+/// reminds you if the key has not been verified for 180 days.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -32,7 +32,8 @@ pub(super) struct Args {
     /// Private key file for decrypting the backups
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Require the backups to be signed by this node key, as printed by `copy --output json`
+    /// Require the backups to be signed with this key. Each node's signing key is printed by `copy
+    /// --output json`
     #[arg(long, value_name = "KEY")]
     signer: Option<String>,
     /// Verify all unexpired backups, not just each node's newest
@@ -102,8 +103,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     for cluster in decrypted {
         if let Some(newest) = proven_key::not_opened(&*store, cluster, identities.as_ref()) {
             output::note(&format!(
-                "this key cannot decrypt the cluster's newest off-site backup ({} from {}), \
-                 so it was not recorded as verified",
+                "the key was not recorded as verified because it cannot decrypt the \
+                 cluster's newest off-site backup ({} from {})",
                 newest.backup, newest.key.holder.node
             ));
         } else if let Err(error) = proven_key::note(&*store, cluster, Timestamp::now()) {

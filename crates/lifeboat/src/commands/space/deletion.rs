@@ -299,15 +299,16 @@ pub(super) async fn delete(
         "the number of objects",
         &objects.to_string(),
         &format!(
-            "This will take a verified backup and then delete {}. {cluster}. Members that are \
-             nearly full will then be defragmented one at a time, and each will be unresponsive \
-             for a few seconds.",
+            "{cluster}\nThis will take a verified backup and delete {}. Members that are \
+             nearly full will then be defragmented one at a time, and each will be \
+             unresponsive for a few seconds.",
             counted(objects, "object")
         ),
     )?;
-    back_up
-        .await
-        .context("cannot take a verified backup, so nothing was deleted")?;
+    back_up.await.context(
+        "cannot take the verified backup that is required before deleting objects; no \
+         changes were made",
+    )?;
     let mut problems = Vec::new();
     for flood in &floods {
         let kind = flood.deletion.kind();
@@ -316,8 +317,8 @@ pub(super) async fn delete(
                 report_step(&format!("deleted {} {kind}", outcome.deleted));
                 if outcome.has_newer {
                     output::note(&format!(
-                        "skipped {kind} that were written after counting, because the \
-                         backup may not contain them"
+                        "skipped {kind} that were created or modified after the initial \
+                         count, because the backup may not contain them"
                     ));
                 }
                 if !outcome.failed.is_empty() {
@@ -336,8 +337,8 @@ pub(super) async fn delete(
     }
     for (who, command) in writers(&floods) {
         output::note(&format!(
-            "If {who} creates these objects, stop it as soon as etcd accepts writes, for \
-             example from another terminal:\n  {command}"
+            "If {who} is creating these objects, stop it as soon as etcd accepts writes, \
+             for example by running this in another terminal:\n  {command}"
         ));
     }
     Ok(floods)

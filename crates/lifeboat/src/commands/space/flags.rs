@@ -10,8 +10,8 @@ pub(super) struct HowArgs {
     #[arg(long)]
     pub(super) free: bool,
     /// Also delete all objects of this kind, such as policyreports.wgpolicyk8s.io, through the API
-    /// server. Only reports and events are allowed, because they are just historical records.
-    /// Objects with finalizers are skipped. You can use this before etcd is full
+    /// server. Only reports and events can be deleted, because they are purely historical records.
+    /// Objects with finalizers are skipped. This flag also works when etcd is not yet full
     #[cfg(feature = "kubernetes")]
     #[arg(
         long,
@@ -23,11 +23,11 @@ pub(super) struct HowArgs {
     /// Skip the confirmation prompt
     #[arg(long, requires = "free")]
     pub(super) yes: bool,
-    /// Longest acceptable pause for a member while it is defragmented, in seconds
+    /// Maximum time that a member may be unresponsive during defragmentation, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub(super) max_pause: u64,
-    /// Confirm that every member's disk has enough free space for defragmentation. Needed only for
-    /// older etcd versions, in which case the command reports how much space is required
+    /// Confirm that every member's disk has enough free space for defragmentation. Only needed with
+    /// older etcd versions; the command tells you how much space is required
     #[arg(long)]
     pub(super) disks_have_room: bool,
     /// Continue without taking a new backup, for example if the backup disk is full. Current

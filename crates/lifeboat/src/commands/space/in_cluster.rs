@@ -24,12 +24,12 @@ const SILENT_AT_MOST: Duration = Duration::from_secs(1800);
 /// Show etcd's space usage, and recover from a NOSPACE alarm
 ///
 /// Runs `etcd-lifeboat space` in a backup server pod. In that pod's namespace, you need permission
-/// to list pods and DaemonSets and to exec into pods (get and create on pods/exec). If this fails,
-/// run the same command as root on a control-plane node, which always works.
+/// to list pods and DaemonSets and to exec into pods (get and create on pods/exec). If no pod is
+/// reachable, run `etcd-lifeboat space` as root on a control-plane node instead.
 ///
-/// Without --free, nothing is changed. With --free, the command takes a verified backup, compacts
+/// Without --free, no changes are made. With --free, the command takes a verified backup, compacts
 /// old revisions, defragments the members one at a time and clears the alarm. With --delete, it
-/// also deletes objects using your credentials. If it is interrupted, run it again.
+/// also deletes objects using your credentials. If the command is interrupted, run it again.
 ///
 /// On k0s, the command handles only one member: run it with --node for each controller in turn.
 #[derive(Debug, clap::Args)]
@@ -82,8 +82,7 @@ impl Asked<'_> {
     async fn free(&self, how: &HowArgs) -> anyhow::Result<Report> {
         let said = self.said(&how.free_command(), SILENT_AT_MOST).await;
         let said = said.context(
-            "cannot determine how far the operation got; rerun the command to resume from \
-             etcd's current state",
+            "cannot determine whether the operation completed; rerun the command to resume it",
         )?;
         report(said)
     }
@@ -102,7 +101,8 @@ fn report(said: Said) -> anyhow::Result<Report> {
             bail!(complaint)
         }
         _ => report.context(
-            "cannot parse the response of the backup server, which runs a different version",
+            "cannot parse the backup server's response (the server may be running a \
+             different version)",
         ),
     }
 }
@@ -128,7 +128,7 @@ fn on_a_node(problem: &anyhow::Error, how: &HowArgs) -> anyhow::Error {
         .options("--delete", &how.delete);
     anyhow!(
         "{}\nThe plugin requires the API server and a running backup server. If either is \
-         unavailable, run this as root on a control-plane node: {command}",
+         unavailable, run the following as root on a control-plane node: {command}",
         output::with_causes(problem)
     )
 }
@@ -227,9 +227,9 @@ fn confirm(consent: Consent, cluster: &str, report: &Report) -> anyhow::Result<(
     consent.ask(
         &output::one_line(&here),
         &format!(
-            "This will apply the steps above to the cluster's live etcd. {cluster}. While a \
-             member is paused, clients connected only to that member will block, and leases \
-             shorter than the pause will expire."
+            "{cluster}\nThis will run the steps above on the live etcd cluster. While a \
+             member is being defragmented, clients connected only to that member will \
+             block, and leases shorter than the pause will expire."
         ),
     )
 }

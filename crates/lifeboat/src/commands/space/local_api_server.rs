@@ -35,7 +35,12 @@ pub(super) async fn connect(
     {
         let url = output::one_line(&local.url);
         match connect_at(&cluster, &local.url).await {
-            Ok(client) => return Ok((client, format!("This node's cluster at {url}"))),
+            Ok(client) => {
+                return Ok((
+                    client,
+                    format!("Target cluster: {url} (this node's API server)"),
+                ));
+            }
             Err(problem) => output::note(&format!(
                 "cannot use this node's API server at {url}: {}; falling back to the \
                  address in the kubeconfig",
@@ -50,7 +55,7 @@ async fn connect_at(cluster: &ClusterArgs, url: &str) -> anyhow::Result<Client> 
     let client = cluster.client_at(url).await?;
     tokio::time::timeout(ANSWER_WITHIN, client.apiserver_version())
         .await
-        .context("it is not responding")?
+        .context("request timed out")?
         .map_err(|error| anyhow!(operator::api_error_message(&error)))?;
     Ok(client)
 }

@@ -31,13 +31,13 @@ const FREE: &str = "etcd-lifeboat space --free";
 
 /// Show etcd's space usage, and recover from a NOSPACE alarm
 ///
-/// Run this command as root on a control-plane node or a standalone etcd host. Without --free, it
-/// changes nothing: it shows each member's database size and quota, what is using the space, and
-/// what --free would do.
+/// Run this command as root on a control-plane node or a standalone etcd host. Without --free, the
+/// command makes no changes and only shows each member's database size and quota, what is using the
+/// space, and what --free would do.
 ///
-/// With --free, it takes a verified backup, compacts old revisions, defragments the members one at
-/// a time and clears the alarm. No objects are deleted unless you specify their kind with --delete.
-/// If the command is interrupted, run it again.
+/// With --free, the command takes a verified backup, compacts old revisions, defragments the
+/// members one at a time and clears the alarm. No objects are deleted unless you specify their kind
+/// with --delete. If the command is interrupted, run it again.
 ///
 /// If members accept only local client connections, as on k0s, the command handles only the local
 /// member: run it on each node in turn.

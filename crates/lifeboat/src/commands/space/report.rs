@@ -177,8 +177,9 @@ impl Report {
         }
         text += &self.caveats_text();
         if !self.delete_first.is_empty() {
-            text += "\nCurrent objects alone fill the database. The following command also deletes \
-             objects that are only historical records, and asks for confirmation first:\n";
+            text += "\nThe database is full of live objects, so compaction alone will not free \
+             enough space. To also delete reports and events (you will be asked to \
+             confirm), run:\n";
             let command = ShellCommand::new(free).options("--delete", &self.delete_first);
             text += &format!("  {command}\n");
             return text;
@@ -192,13 +193,15 @@ impl Report {
             text += &format!("\nNext:\n  {free}\n");
         }
         if self.facts.is_nearly_full() && self.facts.is_nearly_full_of_objects() {
-            text += "\nMost of this space is used by current objects, so etcd will remain nearly \
-             full until you delete some of them or raise the quota.\n";
+            text += "\nMost of the space is used by live objects, so etcd will remain nearly full \
+             until you delete some of them or raise the quota.\n";
             let kinds: Vec<_> = large_kinds(&self.facts, &self.deletable).collect();
             if cfg!(feature = "kubernetes") && !kinds.is_empty() {
                 let command = ShellCommand::new(free).options("--delete", kinds);
-                text +=
-                    &format!("To delete objects that are only historical records:\n  {command}\n");
+                text += &format!(
+                    "To delete reports and events, which are only historical records, \
+                     run:\n  {command}\n"
+                );
             }
         }
         text
@@ -240,7 +243,7 @@ fn state(facts: &Facts) -> String {
     if facts.is_nearly_full() {
         "etcd accepts writes, but is nearly full and may soon start rejecting them.".into()
     } else if is_any_unknown || serving.any(|(_, serving)| serving.quota_bytes.is_none()) {
-        "etcd accepts writes. Its remaining space could not be determined.".into()
+        "etcd accepts writes, but its remaining space could not be determined.".into()
     } else {
         "etcd accepts writes and has enough free space.".into()
     }
@@ -301,7 +304,7 @@ fn member_row(name: String, serving: &Serving) -> [String; 7] {
 
 fn objects_table(all: &[Used]) -> String {
     if all.is_empty() {
-        return "Cannot determine what is using the space, because this node has no backup of this etcd".into();
+        return "Cannot determine what is using the space, because this node has no backup to analyze".into();
     }
     let rows = all.iter().take(SHOWN).map(|used| {
         [
