@@ -36,8 +36,8 @@ pub enum ChangesError {
     #[error("changes after revision {after} are missing from the change log")]
     Missing { after: i64 },
     #[error(
-        "the change log does not follow from this backup: either they belong to different \
-         clusters or etcd was restored in between"
+        "the change log does not match this backup: they come from different clusters, or \
+         one of them predates a restore of etcd"
     )]
     OtherLife,
     #[error(
@@ -45,7 +45,7 @@ pub enum ChangesError {
          recorded in the change log; choose an earlier recovery point"
     )]
     NoValue { key: String, revision: i64 },
-    #[error("more than {MAX_LEASES} leases have been granted since the backup")]
+    #[error("too many leases (more than {MAX_LEASES}) have been granted since the backup")]
     TooManyLeases,
     #[error("stopped")]
     Stopped,

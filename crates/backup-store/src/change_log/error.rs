@@ -38,8 +38,8 @@ pub enum ChangeLogError {
     #[error("the member cannot reach a quorum, so the cluster may have newer changes")]
     NoQuorum,
     #[error(
-        "not enough disk space for new changes: only {} available to the change log; free \
-         up some space",
+        "not enough disk space to record new changes: only {} is available for the change \
+         log; free up space on the backup disk",
         mib(*.max_bytes)
     )]
     NoRoom { max_bytes: u64 },
@@ -51,7 +51,7 @@ pub enum ChangeLogError {
     Learner(u64),
     #[error(transparent)]
     Watch(#[from] WatchError),
-    #[error("cannot take a snapshot to catch up: {0}")]
+    #[error("cannot take the snapshot needed to bring the change log up to date: {0}")]
     Snapshot(RunError),
 }
 

@@ -31,29 +31,30 @@ impl fmt::Display for ChangeLogEvent {
             ChangeLogEvent::SetAside { segment, problem } => write!(
                 f,
                 "skipping change log segment {segment}: {problem}. The backup server will \
-                 retry it in an hour. Check the disk"
+                 try to read the segment again in an hour. Check the backup disk"
             ),
             ChangeLogEvent::Readable { segment } => write!(
                 f,
-                "segment {segment} is readable again and has been returned to the change log"
+                "change log segment {segment} is readable again and is back in use"
             ),
             ChangeLogEvent::Lost { segment, problem } => write!(
                 f,
-                "removed segment {segment} from the change log because it is still \
-                 unusable: {problem}. Check the disk"
+                "removed change log segment {segment} because it is still unusable: \
+                 {problem}. Check the backup disk"
             ),
             ChangeLogEvent::Shortened { since, max_bytes } => write!(
                 f,
                 "the change log now starts at {since}: older changes were removed because \
-                 it is limited to {} on this disk. To retain seven days of changes, free up \
-                 space or use a larger disk",
+                 the change log is limited to {} on this disk. To retain seven days of \
+                 changes, free up space or use a larger disk",
                 mib(*max_bytes)
             ),
             ChangeLogEvent::LeasesUnknown { count, problem } => write!(
                 f,
-                "could not record the TTL of {} in the change log: {problem}. Keys whose lease \
-                 is not in any backup will expire one minute after a point-in-time restore. If \
-                 this happens again, check the health of the etcd leader",
+                "could not record the TTL of {} in the change log: {problem}. After a \
+                 point-in-time restore, the attached keys will expire in one minute unless \
+                 a backup contains their lease. If this happens again, check the health of \
+                 the etcd leader",
                 counted(count, "new lease")
             ),
         }

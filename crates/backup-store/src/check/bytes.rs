@@ -49,13 +49,13 @@ pub(super) fn check_trailer(
     let data_bytes = match trailer {
         Trailer::Present { data_bytes } => data_bytes,
         Trailer::Absent if is_optional => {
-            let detail = "no SHA-256 trailer, so completeness cannot be verified; only use this file if \
-             it came from a stopped member";
+            let detail = "cannot verify that the file is complete because it has no SHA-256 \
+                 trailer; use it only if it came from a stopped member";
             return Check::new(TRAILER, None, detail, start);
         }
         Trailer::Absent => {
-            let detail = "no SHA-256 trailer: the file is truncated or is not a snapshot; to verify the \
-             database of a stopped member, use --level content";
+            let detail = "no SHA-256 trailer: the file is truncated or is not a snapshot. To \
+                 verify the database of a stopped member, use --level content";
             return Check::new(TRAILER, Some(false), detail, start);
         }
         Trailer::Misplaced { odd_bytes } => {

@@ -198,7 +198,8 @@ impl Search<'_> {
         let mut whole = head.as_slice().chain(source);
         match format {
             Format::Database if self.found.is_some() => Err(io::Error::other(
-                "it contains more than one snapshot; extract it manually and specify one of them",
+                "the archive contains more than one snapshot; extract it manually and \
+                 specify the snapshot to use",
             )),
             Format::Database => {
                 self.found = Some(self.write(&mut whole)?);

@@ -287,7 +287,7 @@ fn repair(
     let mut problems: Vec<_> = other.into_iter().collect();
     if let Some(first) = places.first() {
         problems.push(format!(
-            "snapshot checksum mismatch, first at offsets {} to {}; corrupt blocks: {}",
+            "snapshot checksum mismatch at offsets {} to {} (total corrupt blocks: {})",
             first.start,
             first.end,
             places.len()

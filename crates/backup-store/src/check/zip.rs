@@ -60,7 +60,7 @@ pub(crate) fn read_files(
 
 fn not_read(problem: &str) -> io::Error {
     io::Error::other(format!(
-        "a file in the zip archive {problem}; extract it first with `unzip`"
+        "a file in the zip archive {problem}; extract the archive first with `unzip`"
     ))
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn create_file(dir: &Path) -> io::Result<File> {
         let dir = dir.display();
         io::Error::new(
             error.kind(),
-            format!("in {dir}: {error}; set TMPDIR to another directory"),
+            format!("{dir}: {error}; set TMPDIR to another directory"),
         )
     })
 }

@@ -160,8 +160,9 @@ async fn tls(connection: &Connection) -> Result<(ClientTlsConfig, Trust), Member
     };
     let ca = connection.ca_file.as_ref().ok_or_else(|| {
         wrong(
-            "https requires the member's CA certificate; specify it with --cacert (for example \
-             /etc/ssl/certs/ca-certificates.crt, if this machine already trusts the CA)",
+            "https requires a CA certificate; specify one with --cacert. If this machine \
+             already trusts the member's CA, use the system bundle, such as \
+             /etc/ssl/certs/ca-certificates.crt",
         )
     })?;
     let unusable = |problem| MemberError::File {

@@ -123,8 +123,8 @@ pub(crate) fn hint(endpoint: &str, had_certificate: bool) -> &'static str {
         (false, _) => "; if the member uses TLS, use https:// and --cacert",
         (true, false) => "; if the member requires a client certificate, use --cert and --key",
         (true, true) => {
-            "; the member may have rejected the client certificate, so check its issuer and \
-             expiration date"
+            "; the member may have rejected the client certificate. Check the certificate's \
+             issuer and expiration date"
         }
     }
 }

@@ -58,8 +58,8 @@ fn wrong(problem: String) -> io::Error {
 fn instead(text: &str, expected: &str) -> String {
     let has = |label: &str| text.contains(&format!("{label}-----"));
     let found = if has("ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        "the private key is password-protected, which etcd clients do not support (remove \
-         the password with `openssl pkey -in FILE -out NEWFILE`)"
+        "the key is password-protected, which etcd clients do not support; remove the \
+         password with `openssl pkey -in FILE -out NEWFILE`"
     } else if text.trim().is_empty() {
         "the file is empty"
     } else if has("CERTIFICATE REQUEST") {
@@ -72,9 +72,9 @@ fn instead(text: &str, expected: &str) -> String {
         "the file contains a certificate"
     } else if text.starts_with('0') {
         // The first byte of DER is that of the digit.
-        "the file appears to be in binary DER format (convert it with `openssl`)"
+        "the file appears to be in binary DER format; convert it with `openssl`"
     } else {
         "the file has no -----BEGIN line"
     };
-    format!("{found}; expected {expected} in PEM format")
+    format!("expected {expected} in PEM format, but {found}")
 }

@@ -41,7 +41,7 @@ impl Archived {
             count if count <= NAMED => self.lacks.push(format!("{}: {why}", path.display())),
             count if count == NAMED + 1 => self
                 .lacks
-                .push("additional files are missing (not listed)".into()),
+                .push("additional missing files are not listed".into()),
             _ => {}
         }
     }

@@ -32,15 +32,17 @@ pub enum PastError {
     #[error(transparent)]
     Timeline(#[from] TimelineError),
     #[error(
-        "etcd was reset or restored after {at}, and no earlier backup remains on this disk; \
-         try another node, or use --from to read an off-site backup"
+        "no history is available for {at}: etcd has since been reset or restored, and no \
+         earlier backup remains on this disk. Try another node, or use --from to read an \
+         off-site backup"
     )]
     NoBackup { at: Timestamp },
-    #[error("no verified backup in {}, so no history is available; run `etcd-lifeboat list` for details", .0.display())]
+    #[error("no history is available: {} has no verified backup; run `etcd-lifeboat list` for \
+         details", .0.display())]
     Nothing(PathBuf),
     #[error(
         "no history is available for {wanted}: the oldest backup on this disk was taken at \
-         {first}; another node or an off-site destination may have an older one"
+         {first}. Another node or an off-site destination may have an older backup"
     )]
     TooEarly { wanted: String, first: Timestamp },
     #[error("revision {wanted} not found: the newest revision on this disk is {newest}")]

@@ -120,7 +120,7 @@ impl Repository {
         (mode & 0o077 != 0).then(|| {
             format!(
                 "{} has mode {mode:04o}, so other users can read the backups, which contain \
-                 the cluster's private keys; run `chmod 0700` on it",
+                 the cluster's private keys. Run `chmod 0700` on the directory",
                 self.root.display()
             )
         })
@@ -139,8 +139,8 @@ impl Repository {
         is_in_memory(&self.root, &self.root.join(LOCK_FILE)).then(|| {
             format!(
                 "{} is on an in-memory filesystem, so all backups will be lost when this \
-                 machine reboots; mount a disk there, or configure the operating system to \
-                 persist the directory",
+                 machine reboots. Mount a disk at this path, or configure the operating \
+                 system to persist the directory",
                 self.root.display()
             )
         })

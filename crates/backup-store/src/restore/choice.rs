@@ -120,8 +120,9 @@ fn of_foreign(foreign: Option<&Candidate>, best: &Candidate) -> String {
     let foreign = foreign.filter(|foreign| foreign.keys > best.keys);
     foreign.map_or_else(String::new, |foreign| {
         format!(
-            ". {} has more keys ({} versus {}), but belongs to another cluster, or to a \
-             previous cluster with different certificates; to restore it, specify it by name",
+            ". {} has more keys ({} versus {}), but belongs to a different cluster or to an \
+             earlier installation with different certificates. To restore that backup \
+             instead, specify it by name",
             foreign.name, foreign.keys, best.keys
         )
     })
@@ -136,8 +137,9 @@ fn of_unreadable(entries: &[Entry], best: &Candidate) -> String {
     let newer = newest.filter(|name| **name > best.name);
     newer.map_or_else(String::new, |name| {
         format!(
-            ". {name} is newer but unreadable; run `etcd-lifeboat list` to see why. If `verify` \
-         reports that its snapshot file is intact, you can pass that file to `restore`"
+            ". {name} is newer but unreadable; run `etcd-lifeboat list` to see why. If \
+             `etcd-lifeboat verify` reports that the snapshot file in that backup is \
+             intact, you can restore directly from the file"
         )
     })
 }

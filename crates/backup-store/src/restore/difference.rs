@@ -128,9 +128,10 @@ impl Difference {
         if wal_dir.is_some() && ![from, to].iter().any(|path| path.join(DB_FILE).exists()) {
             return Err(RestoreError::Unreadable {
                 path: from.into(),
-                problem: "--wal-dir applies only to a data directory, and neither path is one; \
-                     omit the flag"
-                    .into(),
+                problem:
+                    "--wal-dir applies only when one of the two paths is a data directory; omit \
+                 the flag"
+                        .into(),
             });
         }
         let one = read_side(from, wal_dir, "old keys", &mut fingerprints, monitor)?;
@@ -176,7 +177,7 @@ fn read_side(
             return Err(RestoreError::Unreadable {
                 path: path.into(),
                 problem: format!(
-                    "it is a subdirectory of a data directory; specify {} instead",
+                    "this path is inside a data directory; specify {} instead",
                     above.display()
                 ),
             });
@@ -240,8 +241,8 @@ fn database_of(data_dir: &Path, db: PathBuf, log: &LogSummary) -> Result<PathBuf
                     data_dir,
                     &db,
                     format!(
-                        "the WAL after entry {index} depends on a snapshot received from \
-                         the leader, but {} does not exist",
+                        "the WAL entries after index {index} depend on a snapshot received \
+                         from the leader, but {} does not exist",
                         received.display()
                     ),
                 )),

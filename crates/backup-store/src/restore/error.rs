@@ -32,34 +32,34 @@ pub enum RestoreError {
     #[error(transparent)]
     Revision(#[from] RevisionProblem),
     #[error(
-        "{path} has no SHA-256 trailer: it is truncated or is not a snapshot; to restore \
-         the database of a stopped member, use --skip-hash-check"
+        "{path} has no SHA-256 trailer: the file is truncated or is not a snapshot. To \
+         restore the database of a stopped member, use --skip-hash-check"
     )]
     NoTrailer { path: PathBuf },
     #[error("{path} is corrupt: {problem}; use another backup")]
     Damaged { path: PathBuf, problem: String },
     #[error(
-        "no WAL files (*.wal) found in {path}; if the WAL is in another directory, specify \
+        "no WAL files (*.wal) found in {path}. If the WAL is in another directory, specify \
          it with --wal-dir (or with --replaced-wal-dir when using --replaces)"
     )]
     NoLog { path: PathBuf },
     #[error("cannot compare the keys in {path}: {problem}")]
     Unreadable { path: PathBuf, problem: String },
     #[error(
-        "backup {path} is corrupt: {problem}; use another backup, or restore directly from \
-         its snapshot file, which has its own checksum"
+        "backup {path} is corrupt: {problem}. Use another backup, or restore directly from \
+         this backup's snapshot file, which has its own checksum"
     )]
     DamagedBackup { path: PathBuf, problem: String },
-    #[error("{path} is not restorable because {refusal}; {}", .refusal.advice())]
+    #[error("{path} is not restorable: {refusal}. {}", .refusal.advice())]
     Refused { path: PathBuf, refusal: Refusal },
     #[error(
-        "the member in {path} was removed from its cluster, so its data is stale; restore \
-         from a backup or from another member's disk"
+        "the data in {path} is stale because its member was removed from the cluster; \
+         restore from a backup or from another member's disk"
     )]
     Removed { path: PathBuf },
     #[error("{path} {what}; specify a new or empty directory")]
     NotEmpty { path: PathBuf, what: &'static str },
-    #[error("etcd is running on data directory {path}; stop it first")]
+    #[error("etcd is still using data directory {path}; stop etcd first")]
     EtcdRuns { path: PathBuf },
     #[error("another restore is in progress in {path}; wait for it to finish")]
     Busy { path: PathBuf },
@@ -71,8 +71,8 @@ pub enum RestoreError {
     )]
     WalDirInside { path: PathBuf },
     #[error(
-        "{path} was written but could not be flushed to disk: {source}; run `sync` so that \
-         it survives a power failure"
+        "{path} was written but could not be flushed to disk: {source}. Run `sync`, or the \
+         data may be lost in a power failure"
     )]
     NotSynced { path: PathBuf, source: io::Error },
     #[error("cannot verify {path}: {problem}")]
@@ -87,27 +87,28 @@ pub enum RestoreError {
         needed_bytes: u64,
     },
     #[error(
-        "{path} contains backups; write the snapshot to another directory so that it is not \
-         mistaken for one"
+        "{path} is a backup directory; write the snapshot elsewhere so that it is not \
+         mistaken for a backup"
     )]
     InRepository { path: PathBuf },
     #[error(
-        "--bump-revision auto may choose a different revision on each node; use \
-         --bump-to-revision with the revision that `restore` printed on the first node"
+        "cannot use --bump-revision auto with --restore-id, because each node might choose \
+         a different revision. Use --bump-to-revision with the revision that `etcd-lifeboat \
+         restore` printed on the first node"
     )]
     AutoWithId,
     #[error(
-        "{path} or the requested revisions differ from what the first node restored with \
-         this --restore-id, so this member would be unable to join the others. Use the \
-         flags printed on the first node and the same snapshot (an off-site backup is not \
-         identical to its local original). With --at-revision, change logs can differ \
-         between nodes: write the recovery point to a file with `restore --to-snapshot`, \
-         then restore that file on every node"
+        "this member would be unable to join the others: {path} or the requested revisions \
+         differ from what the first node restored with this --restore-id. Use the same \
+         snapshot as the first node, with the flags printed by that restore. Note that an \
+         off-site backup is not identical to its local original, and that change logs can \
+         differ between nodes. If you use --at-revision, write the recovery point to a file \
+         with `restore --to-snapshot` and restore that file on every node"
     )]
     NotAsOnFirstNode { path: PathBuf },
     #[error(
-        "{path} changed while it was being read; restore from a snapshot or a clone of the \
-         member's database instead"
+        "{path} changed while it was being read; restore from a snapshot or a copy-on-write \
+         clone of the member's database instead"
     )]
     Changed { path: PathBuf },
     #[error(transparent)]
@@ -122,7 +123,7 @@ pub enum RestoreError {
     },
     #[error(
         "revision {revision} is ambiguous: it occurred at both {older} and {newer} because \
-         etcd was restored in between; use --at to specify a time"
+         etcd was restored in between. Use --at to specify a time instead"
     )]
     AmbiguousRevision {
         revision: i64,
@@ -165,9 +166,9 @@ impl RestoreError {
     pub fn reason(&self) -> String {
         match self {
             RestoreError::Damaged { problem, .. } | RestoreError::DamagedBackup { problem, .. } => {
-                format!("it is corrupt: {problem}")
+                format!("the data is corrupt: {problem}")
             }
-            RestoreError::NoTrailer { .. } => "it is truncated".into(),
+            RestoreError::NoTrailer { .. } => "the snapshot is truncated".into(),
             RestoreError::NoLog { path } => format!("{} has no WAL files", path.display()),
             RestoreError::Refused { refusal, .. } => refusal.to_string(),
             RestoreError::Removed { .. } => "the member was removed from its cluster".into(),

@@ -73,7 +73,8 @@ fn compacted_text(backup: &Path, wanted: Wanted) -> Option<String> {
     (is_before && earlier.start > 1 && !earlier.is_empty()).then(|| {
         let oldest = earlier.start;
         format!(
-            "etcd had already compacted it, and the oldest revision in this snapshot is {oldest}"
+            "etcd had already compacted that revision. The oldest revision in this snapshot \
+             is {oldest}"
         )
     })
 }
@@ -286,7 +287,7 @@ pub fn find_point(
         return Err(RestoreError::NoSuchMoment {
             wanted: text_of(wanted),
             why: format!(
-                "{} belongs to another cluster with different certificates",
+                "{} belongs to another cluster (its certificates do not match)",
                 named.path.display()
             ),
             nearest: "choose a backup of this cluster".into(),

@@ -125,8 +125,8 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     };
     if earlier_revisions(source)?.contains(&point.revision) {
         return Ok(vec![format!(
-            "only keys are rolled back: etcd users, roles and leases are restored as they \
-             are in the snapshot, and keys whose lease has since ended will expire \
+            "only keys are rolled back; etcd users, roles and leases are restored unchanged \
+             from the snapshot. Keys whose lease is no longer in the snapshot will expire \
              {ENDED_LEASE_TTL_S} s after the restore"
         )]);
     }
@@ -141,13 +141,13 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     {}
     let mut caveats = vec![
         "the change log records only keys, so etcd users, roles and unused leases are \
-         restored as they are in the backup"
+         restored unchanged from the backup"
             .to_string(),
     ];
     if !changes.left_out().is_empty() {
         caveats.push(format!(
-            "the change log excludes these prefixes, so their keys are restored as they are \
-             in the backup: {}",
+            "keys under these prefixes are excluded from the change log, so they are \
+             restored unchanged from the backup: {}",
             changes.left_out().join(", ")
         ));
     }

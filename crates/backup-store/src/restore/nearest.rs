@@ -46,10 +46,10 @@ fn text_of_nearest(before: Option<Mark>, after: Option<Mark>) -> String {
     };
     match (before.map(text), after.map(text)) {
         (Some(before), Some(after)) => {
-            format!("the nearest recovery points are {before} and {after}")
+            format!("use one of the nearest recovery points: {before} or {after}")
         }
-        (Some(before), None) => format!("the latest recovery point is {before}"),
-        (None, Some(after)) => format!("the earliest recovery point is {after}"),
+        (Some(before), None) => format!("use the latest recovery point instead: {before}"),
+        (None, Some(after)) => format!("use the earliest recovery point instead: {after}"),
         (None, None) => "there is no verified backup".into(),
     }
 }

@@ -21,14 +21,14 @@ pub(super) fn to_change(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Strin
         Some((other, owner)) => {
             let (user, group) = (owner.uid(), owner.gid());
             format!(
-                "root, but {} is owned by user {user}; if etcd runs as that user, run `{}` \
-                 before starting it",
+                "root, but {} is owned by UID {user}; if etcd runs as that user, run `{}` \
+                 before starting etcd",
                 other.display(),
                 chown(&format!("{user}:{group}"))
             )
         }
         None => format!(
-            "root; if etcd runs as another user, run `{}` before starting it",
+            "root; if etcd runs as another user, run `{}` before starting etcd",
             chown("USER:")
         ),
     })

@@ -173,9 +173,9 @@ pub fn plan(
         && settings.cluster.members().len() > 1
     {
         target.warnings.push(format!(
-            "`auto` may choose a different revision on each node, and members with \
-             different revisions serve inconsistent data. Use it for one member only, and \
-             pass `{}` for all the others",
+            "--bump-revision auto may choose a different revision on each node, which would \
+             make the members serve inconsistent data. Use `auto` for one member only, and \
+             pass `{}` when restoring the others",
             ShellCommand::fragment().option("--bump-to-revision", target.revision)
         ));
     }

@@ -38,14 +38,15 @@ impl FoundPoint {
         let mut rows = vec![["recovery point".into(), moment]];
         if let Some(life) = &self.life {
             let text = format!(
-                "a previous cluster history ({life}); the running cluster has different data"
+                "the history from before etcd was reset or restored ({life}); the running \
+                 cluster has different data"
             );
             rows.push(["belongs to".into(), text]);
         }
         if let Some(other) = &self.other {
             let text = format!(
-                "this revision also exists in a previous cluster history ({other}); to \
-                 select that one, specify a time with --at"
+                "this revision number was also used before etcd was reset or restored \
+                 ({other}). To select that earlier state, specify a time with --at"
             );
             rows.push(["warning".into(), text]);
         }

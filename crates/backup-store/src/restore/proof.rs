@@ -36,11 +36,11 @@ impl Proof {
             Proof::Sha256 => "verified (SHA-256, all pages and all records)",
             // A copy of the database of a running member can have lost keys, and still look intact.
             Proof::Content => {
-                "completeness not verified: its pages and records are intact, but it has no \
-                 SHA-256 trailer, so only use it if it came from a stopped member"
+                "not verified as complete: all pages and records are intact, but the file \
+                 has no SHA-256 trailer. Use it only if it came from a stopped member"
             }
             Proof::NotCompared => {
-                "completeness not verified: its pages and records are intact, but the \
+                "not verified as complete: all pages and records are intact, but the \
                  SHA-256 check was skipped"
             }
         }

@@ -7,10 +7,13 @@ use etcd_file::new_cluster::Facts;
 #[non_exhaustive]
 pub enum Refusal {
     /// The IDs of the members, in hex.
-    #[error("it contains a CORRUPT alarm for member {}, whose data differed from the rest of the \
-     cluster", .0.join(", "))]
+    #[error("the database contains a CORRUPT alarm for member {}, whose data differed from the \
+         rest of the cluster", .0.join(", "))]
     CorruptAlarm(Vec<String>),
-    #[error("its cluster was being downgraded to etcd {0}, and etcd would resume the downgrade")]
+    #[error(
+        "the cluster was being downgraded to etcd {0}, and the downgrade would resume after a \
+         restore"
+    )]
     Downgrade(String),
 }
 
@@ -33,10 +36,10 @@ impl Refusal {
     pub(super) fn advice(&self) -> &'static str {
         match self {
             Refusal::CorruptAlarm(_) => {
-                "use a backup taken before the alarm, or pass --allow-corrupt-alarm to \
-                 restore it anyway"
+                "Use a backup taken before the alarm, or pass --allow-corrupt-alarm to \
+                 restore anyway"
             }
-            Refusal::Downgrade(_) => "use a backup taken before or after the downgrade",
+            Refusal::Downgrade(_) => "Use a backup taken before or after the downgrade",
         }
     }
 }

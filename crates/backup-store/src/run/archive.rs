@@ -53,9 +53,7 @@ pub(crate) fn archive(
                 _ => {}
             }
             Ok(ArchiveFile {
-                lacks: vec![format!(
-                    "all files are missing because the archive could not be written: {error}"
-                )],
+                lacks: vec![format!("no files were archived: {error}")],
                 ..ArchiveFile::default()
             })
         }

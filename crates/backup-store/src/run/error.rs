@@ -30,9 +30,9 @@ pub enum RunError {
     #[error("cannot use database file {db}: {problem}")]
     UnusableFile { db: PathBuf, problem: String },
     #[error(
-        "the snapshot is too slow: received {received_bytes} bytes in {} s, of which {} s \
-         were spent waiting for the backup disk; check the backup disk first, then the \
-         member's disk", .took.as_secs(), .waited_for_disk.as_secs()
+        "the snapshot transfer is too slow: received {received_bytes} bytes in {} s, \
+         including {} s spent waiting for the backup disk. Check the backup disk first, \
+         then the member's disk", .took.as_secs(), .waited_for_disk.as_secs()
     )]
     TooSlow {
         received_bytes: u64,
@@ -48,20 +48,20 @@ pub enum RunError {
     )]
     Trailer { expected: String, found: String },
     #[error(
-        "the member's database is corrupt; replace this member, but keep its older backups. \
-         First error (of {errors}): {first}"
+        "the member's database is corrupt. Replace this member, but keep its older backups. \
+         Error 1 of {errors}: {first}"
     )]
     Damaged { errors: u64, first: String },
     #[error(
-        "the snapshot is incomplete, so backup {name} is retained but does not count as \
-         verified: {missing}. If this happens on every backup, the member's database has \
-         lost data: compare it with the other members and keep the older backups"
+        "backup {name} is incomplete, so it is retained but does not count as verified: \
+         {missing}. If every backup is incomplete, the member's database has lost data. In \
+         that case, keep the older backups and compare this member with the others"
     )]
     Incomplete { name: String, missing: String },
     #[error(
-        "backup {name} is not restorable because {reason}. It is retained, but does not \
-         count as a verified backup or replace one. Run `etcd-lifeboat cluster-restore` on \
-         this node for a diagnosis"
+        "backup {name} is not restorable: {reason}. The backup is retained, but does not \
+         count as verified and will not replace a verified backup. To diagnose the problem, \
+         run `etcd-lifeboat cluster-restore` on this node"
     )]
     NotRestorable { name: String, reason: String },
     #[error(
@@ -71,7 +71,7 @@ pub enum RunError {
     Behind { found: i64, agreed: i64 },
     #[error(
         "not enough space on the backup disk: {} free, but the backup needs {} plus a \
-         reserve of {}; free up space, retain fewer backups, or lower --min-free",
+         reserve of {}. Free up space, retain fewer backups, or lower --min-free",
         mib(*.free_bytes), mib(*.needed_bytes), mib(*.reserve_bytes)
     )]
     InsufficientSpace {
@@ -81,10 +81,10 @@ pub enum RunError {
     },
     #[error(
         "not enough space on the backup disk: {} free, {} needed. Removing {removed} should \
-         have freed {}, but the space is still in use: another process (such as an export \
-         or another backup tool) may have its files open, or other files may have taken the \
-         space. No more backups will be removed during this attempt or within an hour of \
-         that removal", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
+         have freed {}, but that space is still in use. Another process, such as an export \
+         or a backup tool, may have the deleted files open, or other files may have filled \
+         the space. No more backups will be removed during this attempt or for an hour \
+         after that removal", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
     )]
     SpaceAwaited {
         removed: String,
@@ -94,8 +94,8 @@ pub enum RunError {
     },
     #[error(
         "the backup disk returned corrupt data: {path} differs from what was written at \
-         offsets {places}. The member's data is not affected. Check this disk or store \
-         backups on another one"
+         offsets {places}. The member's data is not affected. Check the backup disk, or \
+         store backups on a different disk"
     )]
     DiskCorruption {
         path: PathBuf,
@@ -122,7 +122,7 @@ pub enum RunError {
     /// The run has panicked.
     #[error(
         "the backup failed because of a bug in etcd-lifeboat; see the log for details. \
-         Please report it, and run `etcd-lifeboat verify` on the newest backup"
+         Please report the bug, and run `etcd-lifeboat verify` on the newest backup"
     )]
     Bug,
 }

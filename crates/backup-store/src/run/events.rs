@@ -4,9 +4,9 @@ use backup_plan::retention::Removal;
 use jiff::Timestamp;
 
 /// What becomes of the backups from before etcd began again.
-const OLD_BACKUPS: &str = "The last backup of the previous cluster is retained for up to 13 months, \
- but its older backups will be replaced by new ones. To keep one of them, run \
- `etcd-lifeboat hold` with its name";
+const OLD_BACKUPS: &str = "The last backup from before this change is retained for up to 13 \
+    months, but older backups will be replaced by new ones. To keep an older backup, run \
+    `etcd-lifeboat hold` with its name";
 
 /// An event during a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,12 +108,13 @@ impl std::fmt::Display for RunEvent {
             RunEvent::Swept(name) => write!(f, "removed {name}, left over from an earlier run"),
             RunEvent::SweepFailed { name, problem } => write!(
                 f,
-                "cannot remove {name}, left over from an earlier run: {problem}; remove it \
-                 manually. Backups are not affected"
+                "cannot remove {name}, left over from an earlier run: {problem}. Remove it \
+                 manually; backups are not affected"
             ),
             RunEvent::Defragmentation => write!(
                 f,
-                "etcd is defragmenting its database; the backup will start when it finishes"
+                "etcd is defragmenting its database; the backup will start when \
+                 defragmentation finishes"
             ),
             RunEvent::DamagedBase { name, problem } => write!(
                 f,
@@ -128,23 +129,22 @@ impl std::fmt::Display for RunEvent {
             ),
             RunEvent::UnreadableBase { name, problem } => write!(
                 f,
-                "cannot read backup {name}, so the new backup will not share blocks with \
-                 it: {problem}. Check the disk, and run `etcd-lifeboat verify` on the \
-                 unreadable backup"
+                "cannot read backup {name}: {problem}. The new backup will not share blocks \
+                 with it. Check the disk, and run `etcd-lifeboat verify` on the unreadable \
+                 backup"
             ),
             RunEvent::ManyPieces(name) => write!(
                 f,
-                "the snapshot in backup {name} is too fragmented on disk, so the new backup \
-                 is written in full and shares no blocks with earlier ones"
+                "writing a full backup instead of an incremental one: the snapshot in \
+                 backup {name} is too fragmented on disk"
             ),
             RunEvent::SharesNothing(problem) => write!(
                 f,
-                "the new backup is written in full and shares no blocks with earlier ones: \
-                 {problem}"
+                "writing a full backup instead of an incremental one: {problem}"
             ),
             RunEvent::Incomplete(problem) => write!(f, "retrying the backup: {problem}"),
             RunEvent::GivenUp(Removal { name, reason, .. }) => {
-                write!(f, "removed backup {name} to free space: {reason}")
+                write!(f, "removed backup {name} early: {reason}")
             }
             RunEvent::Removed(Removal { name, reason, .. }) => {
                 write!(f, "removed backup {name}: {reason}")
@@ -154,10 +154,7 @@ impl std::fmt::Display for RunEvent {
                 "backup {name} is now retained as an hourly or daily backup"
             ),
             RunEvent::HistoryRemovedForSpace(Removal { name, reason, .. }) => {
-                write!(
-                    f,
-                    "removed hourly or daily backup {name} to free space: {reason}"
-                )
+                write!(f, "removed hourly or daily backup {name} early: {reason}")
             }
             RunEvent::ChangesRemovedForSpace(since) => write!(
                 f,
@@ -167,8 +164,8 @@ impl std::fmt::Display for RunEvent {
             RunEvent::RemovalFailed(problem) => {
                 write!(
                     f,
-                    "could not remove an old backup or change log segment to free space, \
-                     trying others: {problem}"
+                    "could not remove an old backup or change log segment to free space: \
+                     {problem}; trying the next one"
                 )
             }
             RunEvent::PruneFailed(problem) => write!(
@@ -184,14 +181,14 @@ impl std::fmt::Display for RunEvent {
             RunEvent::RevisionFell { before, now } => write!(
                 f,
                 "this member's revision dropped from {before} to {now}: its data directory \
-                 was wiped or older data was restored. Run `etcd-lifeboat cluster-restore` \
-                 on this node for a diagnosis. {OLD_BACKUPS}"
+                 was wiped or older data was restored. To diagnose the problem, run \
+                 `etcd-lifeboat cluster-restore` on this node. {OLD_BACKUPS}"
             ),
             RunEvent::OtherData { revision } => write!(
                 f,
-                "etcd's history at revision {revision} does not follow from the previous \
-                 backup, although its IDs are unchanged: the cluster was recreated or older \
-                 data was restored. {OLD_BACKUPS}"
+                "the cluster was recreated or older data was restored: the cluster ID is \
+                 unchanged, but etcd's history at revision {revision} is inconsistent with \
+                 the previous backup. {OLD_BACKUPS}"
             ),
         }
     }

@@ -109,7 +109,9 @@ impl SnapshotWriter {
                     });
                 }
                 Ok(None) => {}
-                Err(error) => not_cloned = Some(format!("backup {}: {error}", base.name())),
+                Err(error) => {
+                    not_cloned = Some(format!("cannot reuse backup {}: {error}", base.name()))
+                }
             }
         }
         if cloned.is_none() {

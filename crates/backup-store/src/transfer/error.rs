@@ -29,9 +29,9 @@ pub enum TransferError {
     },
     /// The only verified backups in the repository were made elsewhere.
     #[error(
-        "{root} has no verified backup taken by this node, only imported ones: {imported}; \
-         take a backup first, or restore .repository.json if the directory was moved \
-         without it"
+        "{root} has no verified backup taken by this node, only imported backups: \
+         {imported}. Take a backup first. If the directory was moved without its \
+         .repository.json file, put that file back instead"
     )]
     OnlyImported {
         /// The repository.

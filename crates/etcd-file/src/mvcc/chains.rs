@@ -29,7 +29,8 @@ impl Chains {
         if more > 0 {
             findings.push(
                 Finding::error(format!(
-                    "further records that are inconsistent with the key's previous record: {more}"
+                    "additional records that are inconsistent with their key's previous \
+                     record: {more}"
                 ))
                 .in_bucket(KEY_BUCKET),
             );

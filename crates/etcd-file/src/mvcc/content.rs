@@ -200,8 +200,8 @@ impl<'s> Content<'s> {
         } = observer;
         if leases.missing > 0 {
             let problem = format!(
-                "keys attached to a nonexistent lease will never expire (found {}, for \
-                 example on lease {})",
+                "some keys will never expire because their lease does not exist (count: {}, \
+                 example lease: {})",
                 leases.missing, leases.example
             );
             findings.push(in_bucket(LEASE_BUCKET, problem).as_warning());

@@ -84,8 +84,8 @@ impl Gaps {
         } else {
             "history was never compacted".into()
         };
-        const CAUSE: &str = "the file has lost data or mixes two database states, which can happen if it was \
-         copied from a running member";
+        const CAUSE: &str = "The file has lost data or mixes two database states, which can \
+             happen if it was copied from a running member";
         if let Some(gap) = self
             .last
             .filter(|gap| gap.highest > compact_revision.max(FIRST_REVISION))
@@ -94,7 +94,7 @@ impl Gaps {
                 Some(after) => format!("between revisions {after} and {}", gap.before),
                 None => format!("before revision {}", gap.before),
             };
-            let problem = format!("records are missing {place}, although {compacted}: {CAUSE}");
+            let problem = format!("records are missing {place}, although {compacted}. {CAUSE}");
             findings.push(
                 Finding::error(problem)
                     .on_page(gap.page, gap.offset_bytes)
@@ -107,7 +107,7 @@ impl Gaps {
         {
             let problem = format!(
                 "revision {revision} modifies an existing key whose previous record is \
-                 missing, although {compacted}: {CAUSE}"
+                 missing, although {compacted}. {CAUSE}"
             );
             findings.push(Finding::error(problem).in_bucket(KEY_BUCKET));
         }

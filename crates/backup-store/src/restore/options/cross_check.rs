@@ -48,7 +48,9 @@ impl Reference {
         }
         self.compare((database, revision), wal_dir, monitor)
             .unwrap_or_else(|error| {
-                Verdict::Unverified(format!("it cannot be compared with the backup: {error}"))
+                Verdict::Unverified(format!(
+                    "cannot compare this member's data with the backup: {error}"
+                ))
             })
     }
 
@@ -91,7 +93,7 @@ impl Reference {
                 },
                 _,
             )) => stopped.reason,
-            Ok(_) => "some of them are missing from the WAL".into(),
+            Ok(_) => "some changes are missing from the WAL".into(),
             Err(error) => error.to_string(),
         };
         // A difference proves nothing here, because the change log can omit prefixes.
@@ -108,8 +110,8 @@ impl Reference {
             return Ok(verdict);
         }
         Ok(Verdict::Unverified(format!(
-            "it is consistent with the backup and the change log, but changes after \
-             revision {} cannot be confirmed: {obstacle}",
+            "this member's data is consistent with the backup and the change log, but \
+             changes after revision {} cannot be verified: {obstacle}",
             self.revision
         )))
     }
@@ -169,7 +171,8 @@ impl Reference {
         let (data, backup) = (database.data(), self.source.data());
         let database = Database::open(&data)?;
         if !is_related && has_same_past(&database, &Database::open(&backup)?)? != Some(true) {
-            let reason = "it has no data in common with the backup, so etcd may have been reset";
+            let reason =
+                "this member has no data in common with the backup, so etcd may have been reset";
             return Ok(Some(Verdict::Diverged(reason.into())));
         }
         let (history, _) = self.log.history_of(self.segments.iter());

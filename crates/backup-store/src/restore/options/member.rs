@@ -46,8 +46,11 @@ impl MemberFiles<'_> {
         let rejected =
             |source, reason| RecoveryOption::new(source, None, Verdict::Rejected(reason));
         let missing = match reference {
-            Some(_) => "it was restored, and there is no backup of the restored cluster yet",
-            None => "there is no valid backup to compare it with",
+            Some(_) => {
+                "this member's data comes from an earlier restore, and there is no later backup \
+             to compare it with"
+            }
+            None => "there is no valid backup to compare this member's data with",
         };
         let reference = reference.filter(|reference| !self.was_restored_after(reference));
         let wal_dir = wal_dir_of(self.data_dir, self.wal_dir);

@@ -13,8 +13,8 @@ use super::plan::Accepted;
 use crate::progress::Monitor;
 use backup_plan::restore::options::{RecoveryOption, data_loss};
 
-const BEFORE_RESTORE: &str = "this backup does not belong to the cluster that was last restored on this node, so it may \
- reintroduce changes that the last restore rolled back";
+const BEFORE_RESTORE: &str = "this backup was not taken from the cluster created by this node's \
+    last restore, so it may reintroduce changes that were rolled back by that restore";
 
 /// What a node can restore from.
 #[derive(Debug, Clone)]

@@ -131,8 +131,8 @@ impl FileSource<'_> {
         // A member that has just begun has written none yet.
         if !members.is_empty() && !members.iter().any(|member| member.id == id) {
             return Err(self.unusable(format!(
-                "it belongs to another cluster: it does not list member {id:x}, which \
-                 serves the endpoint; check --data-dir"
+                "the file belongs to another cluster (it does not list member {id:x}, which \
+                 serves the endpoint); check --data-dir"
             )));
         }
         let found = facts.current_revision;
@@ -140,8 +140,8 @@ impl FileSource<'_> {
         let index = facts.consistent_index.unwrap_or_default();
         if found > now.revision || (now.applied_index > 0 && index > now.applied_index) {
             return Err(self.unusable(
-                "it is ahead of the running member, so it is from another data directory or \
-                 predates a restore; check --data-dir"
+                "the file is ahead of the running member, so it comes from another data \
+                 directory or predates a restore; check --data-dir"
                     .into(),
             ));
         }

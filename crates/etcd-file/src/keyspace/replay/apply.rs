@@ -69,15 +69,15 @@ impl<'s, 'f> Applier<'s, 'f> {
             .map_err(|problem| Halt::Stop(format!("unsupported request: {problem}")))?;
         if self.has_auth && request.depends_on_user() {
             return Err(Halt::Stop(
-                "authentication is enabled, and it is unknown whether the user had \
-                 permission for this request"
+                "cannot determine whether the request was authorized, because etcd \
+                 authentication is enabled"
                     .into(),
             ));
         }
         if self.alarms_differ && request.depends_on_user() {
             return Err(Halt::Stop(
-                "an alarm was raised or cleared while another was active, which etcd \
-                 versions handle differently"
+                "an alarm was raised or cleared while another was active, and the outcome \
+                 depends on the etcd version"
                     .into(),
             ));
         }
@@ -171,8 +171,8 @@ impl<'s, 'f> Applier<'s, 'f> {
             }
             if transaction.has_put() {
                 return Err(Halt::Stop(
-                    "nested transaction during a NOSPACE alarm, which etcd versions handle \
-                     differently"
+                    "the outcome of a nested transaction during a NOSPACE alarm depends on \
+                     the etcd version"
                         .into(),
                 ));
             }
