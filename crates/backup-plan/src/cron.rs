@@ -228,8 +228,9 @@ pub fn unexpected(schedule: &str) -> Option<String> {
                 .map(|at| at.to_string())
                 .collect();
             return Some(format!(
-                "{schedule:?} restarts its count every {above}, so it runs at {}; for a \
-                 fixed {step}{unit} interval, use @every {step}{unit}",
+                "{schedule:?} does not run at even intervals, because the step restarts \
+                 every {above} (at {}); for a fixed {step}{unit} interval, use @every \
+                 {step}{unit}",
                 at.join(", ")
             ));
         }

@@ -30,9 +30,9 @@ pub const V2_DATA: &str = "etcd has data in its old API v2. No snapshot contains
 fn not_backed_up_text(stored: &str) -> &str {
     match stored {
         V2_DATA => {
-            "etcd contains legacy v2 API data, which snapshots do not include and which prevents \
-             etcd 3.6 from starting. Migrate it if an application still needs it; otherwise \
-             delete it"
+            "etcd contains legacy v2 API data, which is not included in snapshots and \
+             prevents etcd 3.6 from starting. Migrate the data if an application still \
+             needs it; otherwise delete it"
         }
         other => other,
     }

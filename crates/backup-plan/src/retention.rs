@@ -276,9 +276,9 @@ pub fn removals(
             }
             let kept = counted(kept.len(), "newer backup");
             let reason = match policy {
-                Policy::Number(_) => format!("{kept} retained"),
+                Policy::Number(_) => format!("exceeds the retention count ({kept} retained)"),
                 Policy::SizeBytes(limit) => {
-                    format!("{kept} retained, with a size limit of {limit} bytes")
+                    format!("exceeds the size limit of {limit} bytes ({kept} retained)")
                 }
                 Policy::None => continue,
             };
@@ -317,21 +317,21 @@ pub fn forgotten(candidates: &[Candidate], name: &str) -> Result<Vec<Removal>, N
 /// Why no former cluster is forgotten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotForgotten {
-    #[error("backup not found; `list` shows the latest backup of each previous cluster")]
+    #[error(
+        "backup not found; run `etcd-lifeboat list` to see the backups kept from before etcd \
+         was reset or restored"
+    )]
     Unknown,
     #[error(
-        "this backup belongs to the current cluster, whose backups are removed by the retention \
-     policy"
+        "cannot use --forget on a backup of the current cluster; the retention policy \
+         removes these backups automatically"
     )]
     Running,
-    #[error(
-        "this backup is held; release it first by passing its name to `etcd-lifeboat hold \
-         --release`"
-    )]
+    #[error("this backup is on hold; release it first with `etcd-lifeboat hold --release NAME`")]
     Held,
     #[error(
-        "this backup is unreadable, so its cluster cannot be determined; delete its \
-         directory manually"
+        "cannot determine which cluster this backup belongs to, because it is unreadable; \
+         delete its directory manually"
     )]
     Unreadable,
 }
@@ -439,7 +439,10 @@ fn first_that_free(
         }
         let together_bytes = freed_by(names.get(..number).unwrap_or(&names));
         let reason = match lost.contains(candidate) {
-            true => "not enough free disk space (this was the last backup of a previous cluster)",
+            true => {
+                "not enough free disk space (this was the last backup from before etcd was \
+                 reset or restored)"
+            }
             false => "not enough free disk space",
         };
         removed.push(Removal {

@@ -276,15 +276,15 @@ impl Budget {
                 "`kubectl drain` will wait until the operator that manages the budget \
                  releases the pod",
                 "The operator normally does this automatically. If a drain hangs, consult \
-                 the operator's documentation. Do not change the budget, because it \
-                 protects data. To see which pods it covers:",
+                 the operator's documentation. Do not change the budget, because it guards \
+                 against data loss. To see which pods the budget covers:",
                 describe,
             ),
             (false, true) => (
                 WAITS,
-                "Change the budget to allow one unavailable pod. If there is only one pod, \
-                 evicting it causes downtime, so check with its owner or add a second \
-                 replica first.",
+                "Change the budget to allow one unavailable pod. If the workload has only \
+                 one pod, evicting it causes downtime, so check with the workload's owner \
+                 or add a second replica first.",
                 kubectl("kubectl patch pdb")
                     .flag("--type=merge")
                     .option("-p", r#"{"spec":{"minAvailable":null,"maxUnavailable":1}}"#),

@@ -58,9 +58,10 @@ pub(crate) fn findings(
             end.strftime("%Y-%m-%d"),
         ),
         advice: format!(
-            "Renew the certificates on {node}, then restart its control plane by moving the \
-             files out of /etc/kubernetes/manifests for a minute. A minor version upgrade \
-             before the expiration date also renews them."
+            "Renew the certificates on {node}, then restart the control plane by moving the \
+             manifests out of /etc/kubernetes/manifests and moving them back a minute \
+             later. A minor version upgrade also renews the certificates, provided that \
+             they have not expired yet."
         ),
         commands: vec!["sudo kubeadm certs renew all".into()],
     });

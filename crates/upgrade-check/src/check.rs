@@ -274,8 +274,8 @@ impl Check {
         let mut all = Vec::new();
         if !is_known {
             all.push(format!(
-                "removals in Kubernetes {}: this version of etcd-lifeboat only covers \
-                 releases up to 1.{}; try a newer version",
+                "features removed in Kubernetes {}: this version of etcd-lifeboat only \
+                 covers releases up to 1.{}; try a newer etcd-lifeboat",
                 upgrade.to,
                 releases().newest
             ));

@@ -89,8 +89,8 @@ fn downgrade(version: &str, upgrade: &Upgrade, node: &str) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "A downgrade to etcd {version} is enabled. A newer etcd version will not start \
-             while it is in effect."
+            "A downgrade to etcd {version} is enabled. Newer etcd versions will not start \
+             until the downgrade is canceled."
         ),
         advice: "Cancel the downgrade.".into(),
         commands: vec![etcdctl(upgrade, node).literal("downgrade cancel").into()],
@@ -129,10 +129,10 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
              starting (\"detected disallowed custom content in v2store\"). This data is not \
              included in any backup.{unknown}"
         ),
-        advice: "Identify the application that owns the data: run the command below on a \
-         control-plane node to list the keys (etcd must be running with --enable-v2). \
-         Migrate the data and delete the keys, then restart each member once with \
-         --snapshot-count=1 to purge them. Confirm with `etcdutl check v2store`.".into(),
+        advice: "Find out which application owns the data by listing the keys on a control-plane \
+         node with the command below (etcd must be running with --enable-v2). Migrate the \
+         data and delete the keys. Then restart each member once with --snapshot-count=1 to \
+         purge the deleted keys, and confirm the result with `etcdutl check v2store`.".into(),
         // The image of kubeadm's etcd has nothing that sets a variable.
         commands: match upgrade.distribution {
             Distribution::Kubeadm { has_etcd: true } => vec![
@@ -222,12 +222,12 @@ fn named(name: &str) -> &str {
 fn update(upgrade: &Upgrade, minor: &str, version: &str) -> String {
     let first = match upgrade.distribution {
         Distribution::Kubeadm { has_etcd: true } => {
-            "Run the following on one control-plane node at a time, waiting for etcd to \
-             become healthy after each"
+            "Run the following on one control-plane node at a time, and wait for etcd to \
+             become healthy before moving on to the next node"
         }
         // The last ones with etcd 3.5, by their release notes.
         Distribution::K3s | Distribution::Rke2 if minor == "3.5" => {
-            "To do so, first upgrade all servers to v1.33.9, which includes it"
+            "To do so, first upgrade all servers to v1.33.9, which includes a suitable etcd release"
         }
         _ => "Update one member at a time, waiting for each to become healthy",
     };

@@ -32,12 +32,12 @@ impl Place {
     fn advice(&self) -> String {
         let then = match self.is_file {
             true => {
-                " This check picks up the change after the next backup; run `kubectl \
-                 lifeboat backup` to take one now."
+                " The upgrade check will not see the change until the next backup; run \
+                 `kubectl lifeboat backup` to take one now."
             }
             false => "",
         };
-        format!("Remove them from {}.{then}", self.name)
+        format!("Remove these settings from {}.{then}", self.name)
     }
 }
 
@@ -184,12 +184,14 @@ fn damaged_configuration() -> Finding {
         blocks: true,
         breaks: Breaks::During,
         certainty: Certainty::Certain,
-        problem:
-            "The configuration in the kubeadm-config ConfigMap is missing or is not valid YAML. \
-         kubeadm cannot upgrade without it, and its flags and feature gates could not be \
-         checked."
+        problem: "The configuration in the kubeadm-config ConfigMap is missing or is not valid \
+             YAML. kubeadm cannot upgrade the cluster without it. The control-plane flags \
+             and feature gates could not be checked either."
+            .into(),
+        advice:
+            "Fix the configuration in the ConfigMap. To see its earlier contents, use `kubectl \
+             lifeboat history`."
                 .into(),
-        advice: "Fix the configuration. The second command shows its earlier contents.".into(),
         commands: vec![
             "kubectl -n kube-system edit configmap kubeadm-config".into(),
             "kubectl lifeboat history configmap/kubeadm-config -n kube-system -p".into(),

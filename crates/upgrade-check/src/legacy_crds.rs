@@ -30,11 +30,11 @@ pub(crate) fn finding(crd: &Seen<'_>) -> Option<Finding> {
         certainty: Certainty::Possible,
         problem: format!(
             "etcd-lifeboat created the CRD {name} with version v1alpha1. If the new \
-             OpenShift release ships this CRD without that version, the API server will \
-             reject it and the upgrade will stall."
+             OpenShift release ships this CRD without v1alpha1, the API server will reject \
+             the CRD update and the upgrade will stall."
         ),
-        advice: "Migrate the resources to the lifeboat.etcd.io API group, which also deletes the \
-         CRD. Backups continue during the migration."
+        advice: "Migrate the resources to the lifeboat.etcd.io API group. The migration also \
+         deletes the old CRD and does not interrupt backups."
             .into(),
         commands: vec!["kubectl lifeboat move-resources".into()],
     })

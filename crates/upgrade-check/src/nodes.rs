@@ -188,8 +188,8 @@ impl Nodes {
             breaks: Breaks::During,
             certainty: Certainty::Likely,
             problem: format!(
-                "{} {nodes} {} cgroup v1, on which kubelet 1.{REFUSES_CGROUP_V1} and later \
-                 will not start.",
+                "{} {nodes} {} cgroup v1. Kubelet 1.{REFUSES_CGROUP_V1} and later will not \
+                 start on cgroup v1 nodes.",
                 nodes.of("Node", "Nodes"),
                 nodes.of("uses", "use"),
             ),
@@ -215,8 +215,8 @@ fn not_ready_finding(nodes: &Few) -> Finding {
             nodes.of("Control-plane node", "Control-plane nodes"),
             nodes.of("is", "are"),
         ),
-        advice: "Get the kubelet running again, or remove the node from the cluster. To see why \
-             a node is not ready:"
+        advice: "Get the kubelet running again on each affected node, or remove the node from the \
+         cluster. To see why a node is not ready:"
             .into(),
         commands: vec!["kubectl describe nodes -l node-role.kubernetes.io/control-plane".into()],
     }
@@ -238,7 +238,7 @@ fn refused_by_kubeadm(nodes: &Few) -> Finding {
             nodes.of("uses", "use"),
         ),
         advice: "Reboot the affected nodes with cgroup v2. To stay on cgroup v1 for this upgrade, \
-         add the following flag to every `kubeadm upgrade` command:"
+         skip the SystemVerification check in every `kubeadm upgrade` command, for example:"
             .into(),
         commands: vec![
             "kubeadm upgrade apply VERSION --ignore-preflight-errors=SystemVerification".into(),
@@ -255,17 +255,16 @@ fn forgotten_by_kubeadm(nodes: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Likely,
         problem: format!(
-            "{} {nodes} {} cgroup v1, which appears to be allowed only by the local \
-             /var/lib/kubelet/config.yaml. kubeadm overwrites that file, after which the \
-             kubelet will not start unless KUBELET_EXTRA_ARGS or a patch also allows cgroup \
-             v1.",
+            "{} {nodes} {} cgroup v1, which appears to be allowed only by a local setting \
+             in /var/lib/kubelet/config.yaml. kubeadm overwrites that file during the \
+             upgrade. The kubelet will then fail to start, unless KUBELET_EXTRA_ARGS or a \
+             kubeadm patch also allows cgroup v1.",
             nodes.of("Node", "Nodes"),
             nodes.of("uses", "use"),
         ),
-        advice:
-            "Reboot the affected nodes with cgroup v2. Until then, add `failCgroupV1: false` to \
-         the kubelet configuration in this ConfigMap:"
-                .into(),
+        advice: "Reboot the affected nodes with cgroup v2. As a temporary workaround, add \
+             `failCgroupV1: false` to the kubelet-config ConfigMap:"
+            .into(),
         commands: vec!["kubectl -n kube-system edit configmap kubelet-config".into()],
     }
 }

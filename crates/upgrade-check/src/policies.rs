@@ -57,8 +57,9 @@ impl Policies {
             certainty: Certainty::Possible,
             problem: format!(
                 "ValidatingAdmissionPolicy {name} may reject ClusterRoles or \
-                 ClusterRoleBindings. An upgraded API server updates the built-in ones at \
-                 startup and exits after 30s if it cannot."
+                 ClusterRoleBindings. An upgraded API server updates the built-in RBAC \
+                 roles and bindings at startup, and exits after 30s if the updates are \
+                 rejected."
             ),
             advice: "Test the policy with the dry-run commands below. If both succeed, no action is \
              needed. If either is rejected, exempt the system:masters group from the policy.".into(),

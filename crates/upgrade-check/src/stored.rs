@@ -156,9 +156,9 @@ fn built_in_finding(
     let delete = for_all("kubectl delete", &resource, is_namespaced).flag("--all");
     let (advice, commands) = match is_lost {
         _ if is_now => (
-            "The API server can neither read nor delete these objects. Save them with the \
-             first command and check the resulting file. Then delete their keys with \
-             etcdctl and rerun this check until none remain."
+            "The API server can neither read nor delete these objects. Save them with \
+             `kubectl lifeboat get` and check the resulting file. Then delete their keys \
+             with etcdctl, and repeat the upgrade check until no such objects remain."
                 .into(),
             [
                 vec![save("kubectl lifeboat get").into()],
@@ -244,10 +244,10 @@ impl Crd {
         let all: u64 = self.stored.values().map(|few| few.count).sum();
         let objects = self.stored.get(version).cloned().unwrap_or_default();
         format!(
-            "{} of {all} {} in etcd {} stored as {version}: {objects}",
+            "{} {} {} stored as {version} (out of {all} in total): {objects}",
             objects.count,
             self.name,
-            objects.of("is", "are"),
+            objects.of("object is", "objects are"),
         )
     }
 
@@ -279,16 +279,17 @@ impl Crd {
             .and(patch(vec![removed; versions.len()]));
         let (advice, commands) = match self.has_converter {
             true => (
-                "Save the objects with the command below. Only the conversion webhook \
-                 understands the old version, so install the last release of its operator \
-                 whose CRD still includes that version, then rewrite all objects.",
+                "Save the objects with the command below. Only the conversion webhook can \
+                 convert them from the old version, so reinstall the last operator release \
+                 whose CRD still includes that version. Then rewrite all of the objects.",
                 vec![save.into()],
             ),
             false => (
-                "Save the objects with the first command and compare their fields with the \
-                 CRD schema: the API server drops any field that is not in the schema, \
-                 including renamed fields. The second command adds the missing versions to \
-                 the CRD, rewrites all objects, and then removes those versions again.",
+                "Save the objects with `kubectl lifeboat get` and compare their fields with \
+                 the CRD schema, because the API server drops any field that is not in the \
+                 schema, including renamed fields. Then run the `kubectl patch` sequence, \
+                 which temporarily adds the missing versions to the CRD and rewrites all of \
+                 the objects.",
                 vec![save.into(), mend.into()],
             ),
         };
@@ -343,10 +344,11 @@ impl Crd {
                      that removes it will be rejected."
                 ),
             },
-            advice: "Save the objects with the first command. The second command rewrites them in \
-             the current storage version, dropping any fields that it does not define, and \
-             then records it as the only stored version."
-                .into(),
+            advice:
+                "Save the objects to a file. Then rewrite them in the current storage version, \
+                 and record that version as the only one in `status.storedVersions`. Rewriting \
+                 drops any fields that the storage version does not define."
+                    .into(),
             commands: vec![save.into(), command.into()],
         })
     }
@@ -369,9 +371,8 @@ impl Crd {
             breaks: Breaks::Before,
             certainty: Certainty::Certain,
             problem: format!(
-                "Some {name} are stored in an older version, and their conversion webhook's \
-                 Service {service} {problem}. As a result, the API server cannot list any \
-                 of them."
+                "The API server cannot list {name}: some of these objects are stored in an \
+                 older version, and the conversion webhook's Service {service} {problem}."
             ),
             advice: "Get the conversion webhook running again.".into(),
             commands: vec![

@@ -119,7 +119,8 @@ impl Volumes {
                 certainty: Certainty::Certain,
                 problem: format!(
                     "{} {pods} {} the {volume} volume type. Kubelet 1.{minor} and later \
-                     cannot mount it{without}, so {} will not start on upgraded nodes.",
+                     cannot mount such volumes{without}, so {} will not start on upgraded \
+                     nodes.",
                     pods.of("Pod", "Pods"),
                     pods.of("uses", "use"),
                     pods.of("the pod", "these pods"),

@@ -33,20 +33,20 @@ struct Needed {
     by_kubeadm: bool,
 }
 
-const ROLES: &str = "An upgraded API server updates the built-in RBAC roles at startup and exits after 30s \
-     if it cannot";
+const ROLES: &str = "An upgraded API server will be unable to update the built-in RBAC roles at startup and \
+ will exit after 30s";
 const NODES: &str = "A restarted kubelet will be unable to register its node";
-const PODS: &str = "Control-plane and network pods cannot be created";
+const PODS: &str = "New control-plane and network pods will be rejected";
 const LEASES: &str =
-    "Controllers cannot acquire their leases, and nodes will be marked unreachable";
+    "Controllers will be unable to acquire their leases, and nodes will be marked unreachable";
 
 /// kubernetes/kubernetes: `cmd/kubeadm/app/phases/{upgrade,uploadconfig,kubelet,addons,bootstraptoken}`.
 const KUBEADM: &str = "kubeadm will fail to update its configuration and add-ons, leaving the first node \
  partially upgraded";
 const HEALTH_CHECK: &str =
-    "kubeadm cannot create its health check Job and will refuse to start the upgrade";
+    "kubeadm will be unable to create its health check Job and will refuse to start the upgrade";
 
-const APPLICATIONS: &str = "Pods cannot be created in the namespaces that the webhook selects, so evicted pods will \
+const APPLICATIONS: &str = "New pods will be rejected in the namespaces that the webhook selects, so evicted pods will \
  not be replaced";
 /// Stands for all namespaces of applications.
 const ANY: &str = "";
@@ -234,8 +234,8 @@ impl Webhooks {
             } = hook;
             let but = match has_conditions {
                 true => {
-                    " The webhook has match conditions, which this check does not evaluate, \
-                     so these requests may be exempt."
+                    " The webhook has match conditions, which were not evaluated, so the \
+                     affected requests may be exempt."
                 }
                 false => "",
             };

@@ -97,14 +97,15 @@ impl Writers {
                 certainty: Certainty::Likely,
                 problem: format!(
                     "Client {by} writes {kind} objects using {version}, most recently on \
-                     {}: {}. Kubernetes 1.{ends} no longer serves this API version, so \
-                     these requests will fail.",
+                     {}. Affected objects: {}. Kubernetes 1.{ends} no longer serves this \
+                     API version, so the client's requests will fail.",
                     last.strftime("%Y-%m-%d"),
                     writer.objects,
                 ),
-                advice: "Update the client. Read-only clients cannot be detected from stored \
-                 objects, but this metric includes their requests:"
-                    .into(),
+                advice:
+                    "Update the client. Read-only clients leave no trace in stored objects, so \
+                     also check this metric for requests to deprecated APIs:"
+                        .into(),
                 commands: vec![
                     "kubectl get --raw /metrics | grep ^apiserver_requested_deprecated_apis".into(),
                 ],

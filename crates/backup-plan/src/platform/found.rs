@@ -146,8 +146,9 @@ impl FoundEtcd {
             let ReferredFile { path, flag } = &file;
             let Some(real) = files.real_file(path) else {
                 let problem = format!(
-                    "{path}: referenced by kube-apiserver's --{flag} flag, but does not \
-                     exist, is not a file, or is not visible to this process"
+                    "cannot archive {path} (referenced by kube-apiserver's --{flag} flag): \
+                     it does not exist, is not a regular file, or is not visible to this \
+                     process"
                 );
                 match file.is_of_the_system() {
                     true => self.missing.push(problem),
@@ -188,8 +189,8 @@ pub enum PlatformError {
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },
     #[error(
-        "{path}: {problem}; fix this, or specify the etcd member (--endpoints, --cacert, \
-         --cert, --key) and the files to archive (--config-dir)"
+        "{path}: {problem}. If you cannot fix this, specify the etcd member (--endpoints, \
+         --cacert, --cert, --key) and the files to archive (--config-dir) explicitly"
     )]
     Incomplete { path: String, problem: String },
     #[error("this node has no etcd to back up: {0}")]
@@ -216,8 +217,8 @@ pub(super) fn read(files: &dyn NodeFiles, path: &str) -> Result<Option<String>, 
 pub(super) fn not_visible(what: &str, dir: &str) -> String {
     let flag = ShellCommand::fragment().option("--node-directory=", dir);
     format!(
-        "{what} does not exist or is not visible to this process; to mount it into the pods, \
-     install with {flag}"
+        "{what} does not exist or is not visible to this process; to mount it into the \
+         backup pods, reinstall with {flag}"
     )
 }
 

@@ -47,7 +47,8 @@ pub fn service_that_joins(
     let none = || PlatformError::Incomplete {
         path: format!("{unit}.service"),
         problem: format!(
-            "none of the service's files sets {CLUSTER} in a form that can be edited automatically"
+            "cannot edit the service automatically: none of its files sets {CLUSTER} in a \
+             supported format"
         ),
     };
     let service = Service::of_unit(files, unit)?.ok_or_else(none)?;

@@ -46,15 +46,15 @@ pub(super) fn overrides(value: &str, main: &[String]) -> (Vec<(String, Vec<Strin
                 }
             }
             _ => problems.push(format!(
-                "{part:?} in --etcd-servers-overrides does not match GROUP/RESOURCE#SERVER; \
-                 the etcd cluster it refers to is not backed up"
+                "cannot parse {part:?} in --etcd-servers-overrides (expected \
+                 GROUP/RESOURCE#SERVER), so that etcd cluster is not backed up"
             )),
         }
     }
     if parts.next().is_some() {
         problems.push(format!(
-            "--etcd-servers-overrides has more than {MOST} entries; the remaining ones are \
-             not backed up"
+            "--etcd-servers-overrides has more than {MOST} entries; etcd clusters beyond \
+             that limit are not backed up"
         ));
     }
     (etcds, problems)

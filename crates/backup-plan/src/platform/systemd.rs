@@ -206,8 +206,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     found.metrics_urls = service.settings.metrics_urls();
     if let (false, Some(own)) = (has_ca, &found.cacert) {
         found.missing.push(format!(
-            "no configuration file specifies the CA for etcd's server certificate, so only \
-             the certificate in {own} is trusted"
+            "cannot find the CA for etcd's server certificate in any configuration file, so \
+             only the certificate in {own} is trusted"
         ));
     }
     Ok(Some(found))

@@ -174,8 +174,8 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
         let larger = match larger.name == best.name {
             true => String::new(),
             false => format!(
-                ". {} has more keys ({} compared with {}) but belongs to a previous or \
-                 different cluster",
+                ". {} has more keys ({} versus {}), but is from a different cluster or from \
+                 before etcd was reset or restored",
                 larger.name, larger.keys, best.keys
             ),
         };
@@ -187,17 +187,17 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
     let problem = if !last.verified {
         "is not verified".to_string()
     } else if last.life == best.life && !last.is_empty() {
-        format!("only reaches revision {}", last.revision)
+        format!("contains data only up to revision {}", last.revision)
     } else {
         format!(
-            "is at revision {}, so either etcd was reset or restored, or that backup is \
-             from a different cluster",
+            "is at revision {}, so it was taken from a different cluster or after etcd was \
+             reset or restored",
             last.revision
         )
     };
     format!(
         "the most complete backup of this cluster is {}, at revision {}. {} is more recent \
-         but {problem}; to use it anyway, specify it by name",
+         but {problem}. To use that backup anyway, specify it by name",
         best.name, best.revision, last.name
     )
 }

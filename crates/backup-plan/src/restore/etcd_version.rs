@@ -33,8 +33,8 @@ pub enum VersionProblem {
     )]
     UnknownData { found: String },
     #[error(
-        "the snapshot is from etcd {needed}, and etcd {wanted} cannot start from it; use \
-         etcd {needed} or a snapshot taken with etcd {wanted}"
+        "etcd {wanted} cannot start from a snapshot taken with etcd {needed}; use etcd \
+         {needed}, or a snapshot taken with etcd {wanted}"
     )]
     TooOld {
         wanted: EtcdVersion,

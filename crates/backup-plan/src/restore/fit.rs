@@ -61,10 +61,10 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
         match (of_node, of_backup) {
             (Sign::Is(one), Sign::Is(other)) if one.trim_ascii() != other.trim_ascii() => {
                 misfits.refusals.push(format!(
-                    "this node's {what} CA certificate differs from the one in the backup: \
-                     either the backup is from a different cluster, or this node's \
-                     certificates were regenerated; if they were, extract the original \
-                     certificates from the backup first"
+                    "this node's {what} CA certificate differs from the one in the backup. \
+                     Either the backup is from a different cluster, or this node's \
+                     certificates were regenerated. If they were regenerated, extract the \
+                     original certificates from the backup first"
                 ));
             }
             (Sign::Is(_), Sign::Is(_)) | (Sign::NotUsed, _) => {}
@@ -73,8 +73,8 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
                  extract the backup's control-plane archive first"
             )),
             (Sign::Is(_), _) => misfits.warnings.push(format!(
-                "the backup does not include the {what} CA certificate, so it cannot be \
-                 confirmed to belong to this cluster"
+                "cannot verify that the backup belongs to this cluster: it does not include \
+                 the {what} CA certificate"
             )),
         }
     }
@@ -83,8 +83,9 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
         && one.trim_ascii() != other.trim_ascii()
     {
         misfits.warnings.push(
-            "the service account key (sa.pub) differs from the one in the backup, so \
-             service account tokens issued before the backup are no longer valid"
+            "this node's service account key (sa.pub) differs from the one in the backup, \
+             so service account tokens issued before the backup was taken are no longer \
+             valid"
                 .into(),
         );
     }
@@ -93,20 +94,21 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
             misfits.refusals.push(match node.version_file {
                 Some(file) => format!(
                     "this node's data is from version {one}, but the backup is from version \
-                 {other}; install that version first, and restore {file} from the backup's \
-                 control-plane archive"
+                     {other}. First install the version that matches the backup, and \
+                     restore {file} from the backup's control-plane archive"
                 ),
                 None => format!(
                     "this node's API server is version {one}, but the backup was taken with \
-                 {other}; reinstall that version first (its manifests are in the backup)"
+                     {other}. First reinstall the version that matches the backup (the \
+                     manifests are in its control-plane archive)"
                 ),
             })
         }
         (Some(_), Some(_)) => {}
         _ if !node.has_api_server => {}
         _ => misfits.warnings.push(
-            "cannot determine the API server version of this node or of the backup; make \
-             sure that the minor versions match"
+            "cannot check that this node and the backup have the same API server minor \
+             version; verify this manually"
                 .into(),
         ),
     }
@@ -130,12 +132,13 @@ fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits
     let began_again = node.revision < backup.revision;
     match began_again {
         true => misfits.warnings.push(format!(
-            "{differs}, which indicates that etcd on this node started empty"
+            "{differs}, which indicates that etcd on this node started with an empty database"
         )),
         false => misfits.refusals.push(format!(
-            "{differs}, so the backup is from a different cluster. If, and only if, etcd on \
-             this node started empty or from the wrong backup, fence this node, move the \
-             old member out of the data directory, and retry the restore"
+            "{differs}, so the backup appears to be from a different cluster. Proceed only \
+             if etcd on this node started with an empty database or from the wrong backup. \
+             In that case, fence this node with --stand-down, move its previous data out of \
+             the data directory, and retry the restore"
         )),
     }
 }
@@ -177,7 +180,8 @@ pub fn above_quota(db_bytes: u64, flag: Option<&str>) -> Quota {
     }
     if crate::space::is_nearly_full(db_bytes, quota) {
         Quota::NearlyFull(format!(
-            "{sizes}; increase --quota-backend-bytes, or defragment etcd soon after the restore"
+            "etcd will be close to its quota: {sizes}. Increase --quota-backend-bytes, or \
+             defragment etcd soon after the restore"
         ))
     } else {
         Quota::Fits
@@ -191,14 +195,14 @@ pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
     let reason = if db_bytes >= DEFAULT_QUOTA_BYTES / 10 * 9 {
         "the default quota is 2 GiB".to_string()
     } else if had_no_space {
-        "the previous cluster had reached its quota (NOSPACE alarm)".into()
+        "the source cluster had reached its quota (NOSPACE alarm)".into()
     } else {
         return None;
     };
     Some(format!(
-        "the database size is {db_bytes} bytes and {reason}; etcd rejects all writes once \
-         it exceeds its quota, so start it with a larger one, such as {}, and run `etcdctl \
-         defrag` soon afterward",
+        "the database size is {db_bytes} bytes and {reason}. Because etcd rejects all \
+         writes when it exceeds its quota, start it with a larger quota, such as {}. Run \
+         `etcdctl defrag` soon afterward",
         ShellCommand::fragment().option(
             "--quota-backend-bytes=",
             db_bytes.saturating_mul(2).max(4 * DEFAULT_QUOTA_BYTES)
@@ -238,7 +242,8 @@ fn compare_encryption(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut 
                 match (place, number) {
                     (0, 0) => misfits.refusals.push(format!(
                         "{missing}, so the API server would be unable to read those \
-                         objects; the original file is in the backup"
+                         objects. Restore the original file from the backup's control-plane \
+                         archive"
                     )),
                     _ => misfits.warnings.push(format!(
                         "{missing}, so the API server cannot read any objects encrypted \

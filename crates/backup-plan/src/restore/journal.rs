@@ -62,12 +62,12 @@ impl Step {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Step::Build => "to build and verify the new member",
+            Step::Build => "to build and verify the new data directory",
             Step::Stop => "to stop this node's control plane",
-            Step::MoveAside => "to move the old member aside",
-            Step::Compare => "to compare the old data with the backup",
-            Step::Rebuild => "to build the new member from the old one",
-            Step::Place => "to move the new member into place",
+            Step::MoveAside => "to move the previous data directory aside",
+            Step::Compare => "to compare this node's previous data with the backup",
+            Step::Rebuild => "to build the new data directory from this node's previous data",
+            Step::Place => "to move the new data directory into place",
             Step::AddMember => "to add this member to the cluster",
             Step::StartEtcd => "to start etcd",
             Step::Promote => "to promote this member to a voting member",

@@ -178,7 +178,9 @@ pub fn data_loss(chosen: &RecoveryOption, all: &[RecoveryOption], logged: Option
         text += &format!("; the cluster had reached at least revision {known}");
     }
     if let Some(possible) = possible {
-        text += &format!("; the member's own files suggest changes up to revision {possible}");
+        text += &format!(
+            "; this member's data files suggest that there were changes up to revision {possible}"
+        );
     }
     if known.or(possible).is_none() {
         text += ", if any";

@@ -53,13 +53,13 @@ pub struct Target {
 #[non_exhaustive]
 pub enum RevisionProblem {
     #[error(
-        "revision {from} + {by} exceeds {HIGHEST}, the maximum revision for a restore; use \
-         a smaller bump"
+        "the revision bump is too large: {from} + {by} exceeds the maximum revision for a \
+         restore ({HIGHEST})"
     )]
     Overflow { from: i64, by: i64 },
     #[error(
-        "the cluster would start at revision {target}, but the snapshot is already at \
-         revision {current}; use at least {}",
+        "the revision bump is too small: the cluster would start at revision {target}, but \
+         the snapshot is already at revision {current}; use at least {}",
         ShellCommand::fragment().option("--bump-revision", .current.saturating_sub(*.last_record).saturating_add(1))
     )]
     Falls {

@@ -25,8 +25,8 @@ const ADVICE: [(&str, &str); 19] = [
     ),
     (
         "secrets",
-        "if these are Helm releases, delete all but the latest and the deployed revision, \
-         and set --history-max",
+        "if these are Helm release Secrets, delete all but the latest and the deployed \
+         revision of each release, and set Helm's --history-max",
     ),
     (
         "jobs",
@@ -66,7 +66,7 @@ pub fn advice(resource: &str) -> Option<&'static str> {
 pub(super) fn remedy(resource: &str) -> &'static str {
     let known = advice(resource).filter(|advice| *advice != LATER);
     known.unwrap_or(
-        "run `etcd-lifeboat top` to see which client writes them, then throttle that client or \
-     delete the objects you do not need",
+        "run `etcd-lifeboat top` to see which client writes these objects, then throttle \
+         that client or delete the objects you do not need",
     )
 }

@@ -35,22 +35,22 @@ pub fn caveats(facts: &Facts, steps: &[Step]) -> Vec<String> {
     if !unmonitored.is_empty() {
         caveats.push(format!(
             "Cannot detect snapshots in progress on {}. Make sure that no other backup tool \
-             is running there: defragmentation waits for a snapshot to finish, and the \
-             member is unresponsive in the meantime",
+             is taking one, because a member stays unresponsive while its defragmentation \
+             waits for a snapshot to finish",
             unmonitored.join(", ")
         ));
     }
     if !assumed.is_empty() {
         caveats.push(format!(
-            "Cannot read the quota of {}; assuming that it matches the local member's. If \
-             it differs, pass --quota BYTES",
+            "Cannot read the quota of {}, so the local member's quota is assumed. If the \
+             quotas differ, pass --quota BYTES",
             assumed.join(", ")
         ));
     }
     if !unreachable.is_empty() {
         caveats.push(format!(
-            "This command covers only the local member. Also run it locally for {}, one \
-             node at a time",
+            "Only the local member is covered, because {} cannot be reached from this node. \
+             Run `etcd-lifeboat space --free` on each of the other nodes too, one at a time",
             unreachable.join(", ")
         ));
     }

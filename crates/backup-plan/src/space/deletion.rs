@@ -78,19 +78,15 @@ const GROUPS: [Group; 5] = [
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Stays {
-    #[error(
-        "{0}: cannot be deleted while etcd is full; delete them once etcd accepts writes again"
-    )]
+    #[error("cannot delete {0} while etcd is full; delete them once etcd accepts writes again")]
     Later(String),
-    #[error(
-        "{0}: refusing to delete these, because doing so would destroy the cluster or its data"
-    )]
+    #[error("refusing to delete {0}, because doing so would destroy the cluster or its data")]
     Never(String),
     #[error(
-        "{0}: refusing to delete these in bulk, because they are not known to be safe to \
-         delete. If they are reports, include the API group, as in \
-         policyreports.wgpolicyk8s.io. Otherwise, use kubectl to delete the ones you do not \
-         need; objects without finalizers can be deleted even while etcd is full"
+        "refusing to delete {0} in bulk, because that is not known to be safe. If these \
+         objects are reports, include the API group, as in policyreports.wgpolicyk8s.io. \
+         Otherwise, use kubectl to delete the ones you do not need. Objects without \
+         finalizers can be deleted even while etcd is full"
     )]
     Unknown(String),
 }

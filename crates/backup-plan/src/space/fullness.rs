@@ -48,7 +48,7 @@ fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
         .collect();
     format!(
         "etcd is projected to reach its quota {within} and will then reject all writes. \
-         Main source of growth: {} {}{writer}, +{} per day. {capital}{}",
+         Main source of growth: {} {}{writer}, growing by {} per day. {capital}{}",
         forecast.objects,
         one_line(&forecast.resource),
         size(forecast.bytes_per_day),

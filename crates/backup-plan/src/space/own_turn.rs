@@ -33,25 +33,25 @@ pub enum Obstacle {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(
-        "cannot determine whether a client is streaming a snapshot, which would stall the \
-         member: either its metrics are unavailable, or it runs etcd 3.6.0 to 3.6.5, which \
-         does not count all snapshots. Upgrade etcd, or run `etcd-lifeboat space --free`"
+        "cannot check for snapshots in progress, which would stall the member during \
+         defragmentation. Either the member's metrics are unavailable, or it runs etcd \
+         3.6.0 to 3.6.5, which does not report all snapshots. Upgrade etcd, or defragment \
+         manually with `etcd-lifeboat space --free`"
     )]
     Unmonitored,
     #[error(
-        "the other members accept only local client connections, so their state is unknown. \
-         Run `etcd-lifeboat space --free` on each node, one at a time"
+        "cannot check the health of the other members, because they accept only local \
+         client connections. Run `etcd-lifeboat space --free` on each node, one at a time"
     )]
     LoopbackOnly,
     #[error(
         "the member could be unresponsive for {longest_s} s, but automatic defragmentation \
-         allows at most {MAX_PAUSE_S} s. Defragment it manually during a quiet period: \
-         etcdctl defrag"
+         allows at most {MAX_PAUSE_S} s. Run `etcdctl defrag` manually during a quiet period"
     )]
     TooLong { longest_s: u64 },
     #[error(
-        "the new database file needs {} plus a reserve, and etcd's disk either has too \
-         little free space or is not visible to this process. Free up space on that disk", size(*.needed_bytes)
+        "defragmentation needs {} of disk space plus a reserve, but the etcd data disk is \
+         too full or is not visible to this process. Free up space on that disk", size(*.needed_bytes)
     )]
     LittleRoom { needed_bytes: u64 },
     #[error(

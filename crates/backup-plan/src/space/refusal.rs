@@ -26,14 +26,16 @@ pub enum Refusal {
     )]
     NoQuorum,
     #[error(
-        "member {member} has a CORRUPT alarm: its data differs from the other members' \
-         data. Replace it first by removing it and rejoining it with an empty data directory"
+        "member {member} has a CORRUPT alarm: its data differs from that of the other \
+         members. First remove the member from the cluster, then rejoin it with an empty \
+         data directory"
     )]
     Corrupt { member: String },
     #[error("member {member} is not responding: {problem}. Start it or remove it from the cluster")]
     Away { member: String, problem: String },
     #[error(
-        "member {member} is not running: {problem}. It is probably restarting, so do not remove it. {RKE2_PROBES}"
+        "member {member} is not running: {problem}. The member is probably restarting, so \
+         do not remove it. {RKE2_PROBES}"
     )]
     Restarting { member: String, problem: String },
     #[error(
@@ -41,19 +43,19 @@ pub enum Refusal {
     )]
     Stopped { member: String, problem: String },
     #[error(
-        "member {member} has a NOSPACE alarm and accepts only local client connections. Run \
-         the same command on its node next"
+        "member {member} has a NOSPACE alarm, but accepts only local client connections. To \
+         clear the NOSPACE alarm, run `etcd-lifeboat space --free` on that member's node"
     )]
     AlarmElsewhere { member: String },
     #[error(
-        "member {member} is not responding: {problem}. It may just be busy, so do not \
-         remove it. Check its disk, logs and network"
+        "member {member} is not responding: {problem}. The member may just be busy, so do \
+         not remove it. Check its disk, logs and network"
     )]
     Silent { member: String, problem: String },
     #[error(
-        "member {member} cannot be queried from this machine: {problem}. It may be healthy, \
-         so do not remove it. Restart it with --advertise-client-urls set to an address \
-         that this machine can reach"
+        "member {member} cannot be queried from this machine: {problem}. The member may be \
+         healthy, so do not remove it. Restart it with --advertise-client-urls set to an \
+         address that this machine can reach"
     )]
     Elsewhere { member: String, problem: String },
     #[error(
@@ -72,9 +74,9 @@ pub enum Refusal {
     )]
     OldVersion { member: String, version: String },
     #[error(
-        "OpenShift defragments etcd automatically; check its operator with `oc get \
-         clusteroperator etcd`. This command defragments only if etcd is rejecting writes \
-         or the DefragControllerDisabled condition on etcd/cluster is True"
+        "OpenShift defragments etcd automatically; check the etcd operator with `oc get \
+         clusteroperator etcd`. On OpenShift, etcd-lifeboat defragments only if etcd is \
+         rejecting writes or the DefragControllerDisabled condition on etcd/cluster is True"
     )]
     OpenShift,
     #[error(
@@ -93,10 +95,10 @@ pub enum Refusal {
         needed_bytes: u64,
     },
     #[error(
-        "member {member} runs etcd {version}, which crashes if the disk fills up during \
-         defragmentation, and its free space cannot be checked from here. Use df on that \
-         node to confirm that at least {} is free. If every member has enough space, pass \
-         --disks-have-room", size(*.needed_bytes)
+        "cannot check the free disk space of member {member} from this machine, and etcd \
+         {version} crashes if the disk fills up during defragmentation. Run df on that \
+         member's node to confirm that at least {} is free. If every member has enough \
+         space, pass --disks-have-room", size(*.needed_bytes)
     )]
     UnknownDisk {
         member: String,
@@ -115,7 +117,7 @@ pub enum Refusal {
     #[error(
         "etcd is full of live data: {} would remain after compaction, and the quota of \
          member {member} is {}. Delete objects that you do not need (deletions work even \
-         when etcd is full) and run this command again, or increase the quota on all members", size(*.live_bytes), size(*.quota_bytes)
+         when etcd is full) and try again, or increase the quota on all members", size(*.live_bytes), size(*.quota_bytes)
     )]
     LiveData {
         member: String,
@@ -123,10 +125,9 @@ pub enum Refusal {
         quota_bytes: u64,
     },
     #[error(
-        "member {member} still uses {} of its {} quota after defragmentation, so the \
-         NOSPACE alarm remains active. Delete objects that you do not need (deletions work \
-         even when etcd is full) and run this command again, or increase the quota on all \
-         members", size(*.size_bytes), size(*.quota_bytes)
+        "cannot clear the NOSPACE alarm: member {member} still uses {} of its {} quota \
+         after defragmentation. Delete objects that you do not need (deletions work even \
+         when etcd is full) and try again, or increase the quota on all members", size(*.size_bytes), size(*.quota_bytes)
     )]
     StillFull {
         member: String,

@@ -160,10 +160,13 @@ impl Step {
                 format!("defragment {member}: {who} will be unresponsive for {time}")
             }
             Step::ClearAlarm => {
-                "disarm the NOSPACE alarm if every database is below 90% of its quota".into()
+                "clear the NOSPACE alarm if every member's database is below 90% of its quota"
+                    .into()
             }
             Step::TryWrite => {
-                "test a write, then check a minute later that the alarm has not returned".into()
+                "perform a test write, then check a minute later that the NOSPACE alarm has \
+                 not returned"
+                    .into()
             }
         }
     }

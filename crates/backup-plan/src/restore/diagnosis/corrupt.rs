@@ -23,8 +23,8 @@ pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
     let mut next = Vec::new();
     if !current.is_empty() {
         if current.iter().any(|alarm| alarm.is_only_member) {
-            text += " The only member's data is corrupt, so restore a backup taken before the alarm \
-             was raised.";
+            text += " The corrupt member is the only one in the cluster, so restore a backup taken \
+             before the alarm was raised.";
             return Some(advice(text, restore(&[])));
         }
         if let [other] = facts.peers.as_slice() {
@@ -41,7 +41,8 @@ pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
         ));
         next.push(format!("then, on the same node: {}", ours::join()));
     }
-    text += " etcd never clears the alarm automatically, so disarm it as the last step.";
+    text += " etcd never clears a CORRUPT alarm automatically, so clear it with `etcdctl alarm \
+     disarm` as the last step.";
     next.push(facts.etcdctl.clone().literal("alarm disarm").into());
     Some(advice(text, next))
 }
@@ -60,8 +61,8 @@ fn how_to_replace(facts: &NodeFacts, alarms: &[&CorruptAlarm]) -> String {
              the leader is the corrupt one."
         ),
     };
-    text += " Compare the hashes and replace only a member that is in the minority. The replacement \
-     receives its data from the new leader.";
+    text += " Compare the members' hashes, and replace a member only if its hash differs from the \
+     majority's. The replacement member receives its data from the leader.";
     let working = names(facts, PeerState::Quorum).len() + 1;
     let members = facts.peers.len() + 1;
     if working - 1 <= members / 2 {

@@ -47,10 +47,11 @@ pub fn advise(facts: &NodeFacts) -> Advice {
     if let MemberState::Quorum { learner, revision } = facts.member {
         let mut text = match revision <= EMPTY && facts.backup.is_none() {
             true => {
-                "etcd is responding on this node but is empty. There is no backup on this node \
-             to compare it with, so data loss cannot be ruled out. If etcd previously held \
-             data, prevent all writes to it, copy a backup to this node (for example with \
-             `etcd-lifeboat offsite fetch`), and run this command again."
+                "etcd is responding on this node, but its database is empty. This node has \
+                 no backup to compare against, so data loss cannot be ruled out. If etcd \
+                 previously held data, stop all writes and copy a backup to this node (for \
+                 example with `etcd-lifeboat offsite fetch`). Then run `etcd-lifeboat \
+                 cluster-restore` again."
             }
             false => {
                 "etcd is responding on this node and the cluster has quorum. No restore is needed."
@@ -64,16 +65,17 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             && let Some(backup) = &facts.backup
         {
             text += &format!(
-                " The current data is older than backup {} of the same cluster, so etcd was \
-                 restored to an earlier state.",
+                " The current data is older than backup {} of the same cluster, which means \
+                 that etcd was restored to an earlier state.",
                 backup.name
             );
         }
         text += " If Kubernetes objects were deleted or changed by mistake, restore only those \
          objects rather than the whole cluster: run `kubectl lifeboat restore \
          namespace/NAME` on your workstation to see the plan. Roll back the whole cluster \
-         only if all of its data is bad. To do so, back up the current state, fence every \
-         node (this one last), and then restore an older backup on this node.";
+         only if all of its data is bad. To do so, back up the current state and fence \
+         every node with --stand-down, leaving this node until last. Then restore an older \
+         backup on this node.";
         return Advice {
             situation: Situation::Healthy,
             text,
@@ -97,8 +99,9 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             situation: Situation::MemberLost,
             text: format!(
                 "The cluster has quorum (reported by {}), but the etcd member on this node \
-                 is not working. A restore would create a second cluster. Repair etcd on \
-                 this node, or rejoin the cluster with an empty data directory.",
+                 is not working. Do not restore a backup, because that would create a \
+                 second cluster. Repair etcd on this node, or rejoin the cluster with an \
+                 empty data directory.",
                 with_quorum.join(", ")
             ),
             next: vec![ours::join()],
@@ -107,9 +110,10 @@ pub fn advise(facts: &NodeFacts) -> Advice {
     let Some(best) = best(&facts.options) else {
         return Advice {
             situation: Situation::NothingHere,
-            text: "No reachable member has quorum, and this node has no valid recovery option. \
-             Run this command on the other nodes, or copy a backup to this node. If you \
-             have off-site backups, use the following commands to download and restore one."
+            text: "No reachable member has quorum, and this node has no usable data or backup to \
+             restore from. Run `etcd-lifeboat cluster-restore` without flags on each of the \
+             other nodes, or copy a backup to this node. If you have off-site backups, use \
+             the following commands to download and restore one."
                 .into(),
             next: vec![
                 "etcd-lifeboat offsite fetch s3://BUCKET/PREFIX latest --node NODE \
@@ -135,12 +139,12 @@ fn two_clusters(facts: &NodeFacts) -> Option<Advice> {
     (!others.is_empty()).then(|| Advice {
         situation: Situation::TwoClusters,
         text: format!(
-            "SPLIT BRAIN: two clusters are running, with this node in one and {others} in \
-             the other. Writes to one are not replicated to the other. After a restore, the \
-             restored cluster is the correct one. This node's cluster is at revision \
-             {revision}. Fence the nodes of the wrong cluster immediately, then rejoin them \
-             to the correct one. If those machines were moved to another cluster on \
-             purpose, no action is needed."
+            "SPLIT BRAIN: two separate clusters are running, and writes to one are not \
+             replicated to the other. This node's cluster is at revision {revision}. The \
+             other cluster includes {others}. If you recently restored etcd, the restored \
+             cluster is the correct one. Immediately fence the nodes of the wrong cluster \
+             with --stand-down, then rejoin them to the correct cluster. No action is \
+             needed if the other nodes were moved to a different cluster on purpose."
         ),
         next: vec![
             format!("on each node in the wrong cluster: {}", ours::stand_down()),
@@ -169,9 +173,9 @@ fn began_again(facts: &NodeFacts) -> Option<Advice> {
         text: format!(
             "etcd is responding on this node, but it is at revision {revision}, while the \
              best verified backup is at revision {}. Revisions never decrease in normal \
-             operation, so the data directory was probably wiped and etcd started empty. \
-             Fence this node immediately, because controllers delete resources that they \
-             cannot find in etcd.",
+             operation, so the data directory was probably wiped and etcd started with an \
+             empty database. Fence this node immediately with --stand-down, because \
+             controllers delete resources that they cannot find in etcd.",
             backup.revision
         ),
         next,

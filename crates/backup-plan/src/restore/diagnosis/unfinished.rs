@@ -15,8 +15,9 @@ pub(super) fn go_on(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
     let undo = undo(facts, unfinished);
     let if_restored = match (unfinished.operation, unfinished.way_back) {
         (Operation::Restore | Operation::RestoreFromDisk, WayBack::OldMember) => {
-            " If another node has been restored in the meantime, run `etcd-lifeboat \
-             cluster-restore --stand-down` on this node instead, followed by `--join`."
+            " If another node has been restored in the meantime, do not continue. Instead, \
+             run `etcd-lifeboat cluster-restore --stand-down` on this node, followed by \
+             `etcd-lifeboat cluster-restore --join`."
         }
         _ => "",
     };
@@ -39,10 +40,10 @@ pub(super) fn go_on(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
             match unfinished.way_back {
                 WayBack::Closed => text += " The operation can no longer be rolled back.",
                 WayBack::GiveUp => {
-                    text += " Because etcd has already been started, a rollback will not restart \
-                     the old member. If etcd cannot serve the restored data, roll back to \
-                     abandon the restore. This leaves the node fenced and ready for another \
-                     restore.";
+                    text += " Because etcd has already been started, a rollback will not bring back \
+                     this node's previous data. If etcd cannot serve the restored data, use \
+                     --rollback to abandon the restore. The node will then be fenced and \
+                     ready for another restore.";
                     next.push(undo);
                 }
                 WayBack::Forget | WayBack::OldMember | WayBack::StandDown => next.push(undo),
@@ -78,9 +79,10 @@ pub fn older_than_backup(facts: &NodeFacts) -> Option<String> {
     };
     (*revision < backup.revision).then(|| {
         format!(
-            "The old member is at revision {revision} at most, but backup {} is at revision \
-             {}, so etcd probably started empty. Controllers delete resources that they \
-             cannot find in etcd, so restore the backup instead. ",
+            "This node's previous data is at revision {revision} at most, but backup {} is \
+             at revision {}, so etcd probably started with an empty database. Restore the \
+             backup instead of rolling back, because controllers delete resources that they \
+             cannot find in etcd. ",
             backup.name, backup.revision
         )
     })
@@ -93,14 +95,15 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
         Step::Continue if answers => (
             String::from(
                 "etcd and the API server are running. The controller manager and scheduler \
-                 on this node remain stopped until you have inspected the cluster.",
+                 on this node are still stopped. Inspect the cluster, then start them with \
+                 --continue.",
             ),
             "--continue",
         ),
         Step::Continue => (
             String::from(
-                "The controller manager and scheduler on this node remain stopped until you \
-                 have inspected the cluster.",
+                "The controller manager and scheduler on this node are still stopped so \
+                 that you can inspect the cluster before starting them with --continue.",
             ),
             "--continue",
         ),
@@ -114,11 +117,11 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
         ),
     };
     if !answers {
-        text += " However, etcd was serving requests earlier and is no longer responding. Check \
-             its logs and repair it first.";
+        text += " However, etcd has stopped responding since it was started. Check the etcd logs \
+         and fix the problem first.";
     }
-    text += " If you cannot proceed, or if the data is wrong, fence this node. You can then start \
-     another restore or rejoin the cluster.";
+    text += " If you cannot proceed, or if the data is wrong, fence this node with --stand-down. \
+     You can then start another restore or rejoin the cluster.";
     (
         text,
         vec![
@@ -141,20 +144,20 @@ fn is_stood_down(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
             .to_string();
     let with_quorum = names(facts, PeerState::Quorum);
     if with_quorum.is_empty() {
-        text += " No reachable member has quorum. Restore one node first (this one or another), \
-         then rejoin the others to it.";
+        text += " No reachable member has quorum. Restore etcd on one node first (this one or \
+         another), then rejoin the remaining nodes.";
         if suspects_data(facts) {
-            text += " The cluster had quorum when this node was fenced. If you fenced it because of \
-             bad data, the latest backup and the old member contain that data too, so \
-             choose a backup taken before the problem occurred.";
+            text += " The cluster had quorum when this node was fenced. If you fenced the node \
+             because of bad data, choose a backup taken before the problem occurred: the \
+             latest backup and the previous data directory both contain the bad data.";
             next.push("etcd-lifeboat list".into());
             next.extend(next_without_quorum(facts, "BACKUP-NAME"));
         } else if let Some(best) = best(&facts.options) {
             text += &best_option(facts, best);
             next.extend(next_without_quorum(facts, NEWEST));
         } else {
-            text += " This node has no valid recovery option. To restore on this node, copy a \
-             backup to it first.";
+            text += " This node has no usable data or backup to restore from. To restore on this \
+             node, first copy a backup to it.";
             next.extend(next_without_quorum(facts, "BACKUP-PATH"));
         }
         if unfinished.way_back == WayBack::Closed {

@@ -6,7 +6,7 @@ use crate::restore::options::RecoveryOption;
 
 pub(super) const NEWEST: &str = "--newest";
 const IF_DATA_IS_WRONG: &str = " If the data itself is bad, restore to a point in time before the problem occurred \
- instead; `etcd-lifeboat list` shows the available recovery points.";
+ instead. Run `etcd-lifeboat list` to see the available recovery points.";
 
 pub(super) fn names(facts: &NodeFacts, state: PeerState) -> Vec<String> {
     let peers = facts.peers.iter().filter(|peer| peer.state == state);
@@ -16,7 +16,7 @@ pub(super) fn names(facts: &NodeFacts, state: PeerState) -> Vec<String> {
 pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
     if facts.peers.is_empty() {
         let text = "etcd is not working on this node, which is the cluster's only known member. Try \
-         restarting it first: if it recovers, no restore is needed and no data is lost.";
+         restarting etcd first: if it recovers, no restore is needed and no data is lost.";
         return text.to_string() + &best_option(facts, best);
     }
     let all = facts.peers.len() + 1;
@@ -54,12 +54,12 @@ pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
         best.source
     );
     if !facts.peers.is_empty() {
-        text += " Run this command on the other nodes too, and restore on the node with the highest \
-         revision.";
+        text += " Run `etcd-lifeboat cluster-restore` without flags on each of the other nodes, and \
+         restore on the node that reports the highest revision.";
         if let Some(term) = best.raft_term {
             text += &format!(
-                " If the nodes report different Raft terms, choose the one with the highest \
-                 term, regardless of revision. This node's term is {term}."
+                " If the nodes report different Raft terms, choose the node with the \
+                 highest term, regardless of revision. This node's term is {term}."
             );
         }
     }

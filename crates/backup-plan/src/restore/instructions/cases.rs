@@ -42,8 +42,8 @@ pub fn cases(platform: Platform, kubernetes_minor: u32, nodes: &[Node]) -> Vec<C
         title: "Objects were deleted or changed by mistake (the API server is up)",
         steps: vec![Instruction::new(
             "Restore only the affected objects, not the whole cluster. Run the kubectl \
-             plugin on your workstation. It shows a plan and changes nothing until you add \
-             --yes:",
+             plugin on your workstation. It shows a plan and makes no changes unless you \
+             add --yes:",
             &["kubectl lifeboat restore namespace/NAME"],
         )],
     };
@@ -98,7 +98,7 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
         cases.push(Case {
             title: "etcd has failed on one node (the others are healthy)",
             steps: vec![Instruction {
-                text: format!("On the failed node, for example {lost}:"),
+                text: format!("On the failed node (for example, {lost}), rejoin the cluster:"),
                 commands: vec![ours::join()],
             }],
         });
@@ -107,9 +107,9 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
     if !is_single {
         quorum_lost.push(Instruction {
             text: format!(
-                "Choose the node with the most recent data on disk or in a backup; `{}` \
-                 shows both. The following steps assume {first}. If you choose a different \
-                 node, swap the names.",
+                "Choose the node with the most recent data, whether on disk or in a backup. \
+                 To compare the nodes, run `{}` on each one. The following steps assume \
+                 that you chose {first}; adjust the node names if you did not.",
                 ours::COMMAND
             ),
             commands: Vec::new(),
@@ -139,9 +139,10 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
         steps: vec![
             Instruction {
                 text: format!(
-                    "Provision a machine with the same name, address and software versions as \
-                 {first}, or as another node that you have a backup of. Copy the backup to \
-                 it, or download an off-site backup as described under “Backups”:"
+                    "Provision a machine with the same name, address and software versions \
+                     as {first} (or any other node that you have a backup of). Copy that \
+                     node's backup to the machine, or download an off-site backup as \
+                     described under “Backups”:"
                 ),
                 commands: vec![
                     "mkdir -p -m 700 /var/lib/etcd-auto-backup".into(),
@@ -154,7 +155,7 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
                 &[ours::COMMAND],
             ),
             restore(
-                "Once those files are in place, restore the backup:".into(),
+                "Once the control-plane files are in place, restore the backup:".into(),
                 "latest",
             ),
             Instruction::new(&format!("{go_on}{new_machines}"), &[]),
@@ -166,16 +167,16 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
         steps: vec![
             Instruction {
                 text: format!(
-                    "This rolls back the whole cluster and discards every change made since the \
-                 backup. On {first}, back up the current state, then choose a backup taken \
-                 before the problem occurred:"
+                    "These steps roll back the whole cluster and discard every change made \
+                     since the backup. On {first}, back up the current state, then choose a \
+                     backup taken before the problem occurred:"
                 ),
                 commands: vec!["etcd-lifeboat backup".into(), "etcd-lifeboat list".into()],
             },
             ours::stop(if is_single {
                 format!("Fence {first}:")
             } else {
-                format!("Fence {others}, and then {first}. On each node:")
+                format!("Fence {others} first, and {first} last. Run the following on each node:")
             }),
             restore(format!("Restore on {first}:"), CHOSEN),
             Instruction::new(&go_on, &[]),
@@ -199,7 +200,9 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
         (Some(server), _) => {
             if !names.others.is_empty() {
                 let mut steps = vec![Instruction {
-                    text: format!("On {working} or another healthy server:"),
+                    text: format!(
+                        "On {working} or another healthy server, delete the failed node:"
+                    ),
                     commands: vec![ShellCommand::new("kubectl delete node").arg(lost).into()],
                 }];
                 steps.push(rancher::rejoin(server, lost));
@@ -227,15 +230,15 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
         (None, Platform::Kops) => kops::restore(&[]),
         _ => vec![Instruction::new(
             "Restore etcd with the platform's own tools, as described in its documentation. \
-             To create a snapshot for them, with the revision bumped above all earlier \
-             revisions:",
+             To create a snapshot for those tools, with a revision bump so that clients \
+             refresh their caches:",
             &["etcd-lifeboat restore latest --bump-revision auto --to-snapshot /root"],
         )],
     };
     let mut steps = vec![Instruction::new(
-        "Run this on each surviving control-plane node. It identifies that node's best \
-         backup and prints the steps below with the node's own paths and flags. If the \
-         printed steps differ from these, follow the printed ones:",
+        "Run the following on each surviving control-plane node. It identifies the node's \
+         best backup and prints the remaining steps with that node's paths and flags. If \
+         the printed steps differ from this runbook, follow the printed steps:",
         &[ours::COMMAND],
     )];
     steps.extend(restore);

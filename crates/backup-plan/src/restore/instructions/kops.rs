@@ -44,41 +44,43 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
     };
     vec![
         Instruction {
-            text: "On a machine where you run kops, and with the same credentials, list the \
-             backups and choose one from each list. You can download etcd-manager-ctl from \
-             the releases at github.com/kubernetes-sigs/etcd-manager:"
+            text: "On a machine where you run kops, use your kops credentials to list the \
+             backups, and choose one from each list. You can download etcd-manager-ctl from \
+             the releases page at github.com/kubernetes-sigs/etcd-manager:"
                 .into(),
             commands: commands("list-backups"),
         },
         Instruction {
-            text: "On the same machine, request the restore. This does not start it yet:".into(),
+            text: "On the same machine, queue the restore. It will not start until etcd-manager \
+             is restarted:"
+                .into(),
             commands: commands("restore-backup BACKUP-NAME-FROM-LIST"),
         },
         Instruction::new(
             "On every control-plane node, stop etcd-manager. It restarts automatically and \
-             performs the restore once all instances are back:",
+             performs the restore once it is running on all nodes again:",
             &["crictl stop $(crictl ps -q --name '^etcd-manager$')"],
         ),
         Instruction::new(
-            "Once the API server responds, compare its endpoint addresses with the \
-             addresses of the control-plane nodes:",
+            "Once the API server responds, compare the endpoints of the `kubernetes` \
+             Service with the addresses of the control-plane nodes:",
             &[
                 "kubectl get endpoints kubernetes",
                 "kubectl get nodes -o wide",
             ],
         ),
         Instruction::new(
-            "Only if there are stale addresses, delete the leases from a control-plane \
-             node, using an etcdctl that matches the etcd version. Running API servers \
-             recreate their own leases immediately:",
+            "If the Service lists stale addresses, delete the API server leases; running \
+             API servers recreate theirs immediately. Run the following on a control-plane \
+             node, using an etcdctl that matches the etcd version:",
             &[
                 "etcdctl --endpoints=https://127.0.0.1:4001 --cacert=/srv/kubernetes/kube-apiserver/etcd-ca.crt --cert=/srv/kubernetes/kube-apiserver/etcd-client.crt --key=/srv/kubernetes/kube-apiserver/etcd-client.key del --prefix /registry/masterleases/",
             ],
         ),
         Instruction::new(
             "On the machine where you run kops, start a rolling update. This replaces every \
-             machine and destroys the etcd-lifeboat backups on its disk, so first copy any \
-             that you need:",
+             node and destroys the etcd-lifeboat backups stored on the nodes, so first save \
+             any backups that you need:",
             &["kops rolling-update cluster --force --yes"],
         ),
     ]
@@ -92,7 +94,8 @@ pub fn own_backup(path: &str) -> Instruction {
         .flag("--data-dir /root/etcd-scratch");
     Instruction {
         text: "etcd-manager cannot restore etcd-lifeboat backups. To retrieve individual objects \
-         from one, restore it to a scratch directory and start a standalone etcd from there:"
+         from such a backup, restore it to a scratch directory and start a standalone etcd \
+         on that directory:"
             .into(),
         commands: vec![restore.into()],
     }

@@ -75,8 +75,8 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
         steps.push(stop_others(scripts));
     }
     let why_changed = if scripts.waits_for_ours {
-        " (`sed` removes a container name from the script, which would otherwise also wait \
-         for the etcd-lifeboat backup servers to exit)"
+        ". The `sed` command stops the script from waiting for the etcd-lifeboat backup \
+         servers to exit"
     } else {
         ""
     };
@@ -109,13 +109,14 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
     }
     let kubeconfig = format!("export KUBECONFIG={KUBECONFIG}");
     steps.push(Instruction::new(
-        "On the restored node, retry until the API server responds, which takes a few minutes:",
+        "On the restored node, repeat `oc get nodes` until the API server responds, which \
+         takes a few minutes:",
         &[&kubeconfig, "oc get nodes"],
     ));
     steps.push(Instruction::new(
-        "Only if nodes remain NotReady, run the first command on each of them, then list \
-         and approve the certificate signing requests. Review each request before approving \
-         it:",
+        "If any nodes remain NotReady, move the kubelet certificates aside and restart the \
+         kubelet on each of those nodes. Then list the certificate signing requests, and \
+         review each one before approving it:",
         &[
             "mkdir -p /root/kubelet-pki && mv /var/lib/kubelet/pki/*.pem /root/kubelet-pki/ && systemctl restart kubelet",
             "oc get csr",
@@ -174,8 +175,8 @@ fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
     }
     if scripts.stops_and_keeps {
         steps.push(Instruction::new(
-            "Only if etcd does not recover on every node, force a redeployment from another \
-             session while you wait:",
+            "If etcd does not recover on all nodes while you are waiting, force a \
+             redeployment from another terminal:",
             &[&patch("etcd")],
         ));
         return steps;
@@ -187,7 +188,7 @@ fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
     );
     let others = ["kubeapiserver", "kubecontrollermanager", "kubescheduler"].map(patch);
     steps.push(Instruction {
-        text: "Then force a redeployment of the other control-plane components:".into(),
+        text: "Force a redeployment of the other control-plane components:".into(),
         commands: others.into(),
     });
     steps

@@ -48,7 +48,7 @@ pub fn join_restored() -> [String; 3] {
     [
         format!("{}    # unless already fenced", stand_down()),
         join(),
-        format!("{COMMAND} --continue      # if instructed to"),
+        format!("{COMMAND} --continue      # only if the output tells you to"),
     ]
 }
 
@@ -93,8 +93,9 @@ pub fn stop(text: String) -> Instruction {
 }
 
 /// Two of three old members are a quorum of the old cluster.
-pub const ONE_AT_A_TIME: &str = "Power on the failed machines one at a time and fence each one immediately; otherwise the \
- old members can regain quorum and revive the previous cluster. ";
+pub const ONE_AT_A_TIME: &str = "Power on the failed machines one at a time, and immediately fence each one with \
+ --stand-down. Otherwise, they could regain quorum among themselves and form a second \
+ cluster with the old data. ";
 
 /// Shows the cluster, on a control-plane node. root has no kubeconfig there.
 #[must_use]
@@ -115,8 +116,8 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
     let mut steps = vec![
         Instruction {
             text: format!(
-                "On {first}, inspect the cluster. Power off any node that is running but is \
-                 not listed:"
+                "On {first}, inspect the cluster. Power off any running machine that is \
+                 missing from the node list:"
             ),
             commands: look(platform),
         },
@@ -144,8 +145,8 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
         &["systemctl restart kubelet"],
     ));
     steps.push(Instruction::new(
-        "Restart operators, CSI drivers and autoscalers, because they have cached the state \
-         from before the restore. For each of their namespaces:",
+        "Restart operators, CSI drivers and autoscalers, because their caches predate the \
+         restore. Run the following for each of their namespaces:",
         &["kubectl -n NAMESPACE rollout restart deployment,daemonset"],
     ));
     steps

@@ -27,8 +27,8 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     if let Source::Backup(backup) = source {
         steps.push(Instruction {
             text: format!(
-                "On {first}, create a snapshot with the revision bumped above all earlier \
-             revisions:"
+                "On {first}, create a snapshot with a revision bump, so that clients \
+                 refresh their caches after the restore:"
             ),
             commands: vec![
                 ShellCommand::new("raised=$(etcd-lifeboat restore")
@@ -49,11 +49,11 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     let put_back = if server.joins_by.is_empty() {
         ""
     } else {
-        " (Add `server` back once the other servers have rejoined.)"
+        ". Add the `server` setting back later, once the other servers have rejoined"
     };
     steps.push(Instruction {
         text: format!(
-            "Wait for that command to exit, then start the service on the same server:{put_back}"
+            "Wait for the reset to finish, then start the service on the same server{put_back}:"
         ),
         commands: vec![ShellCommand::new("systemctl start").arg(unit).into()],
     });
@@ -76,8 +76,9 @@ pub fn replace(server: &Server) -> Vec<Instruction> {
     };
     vec![
         Instruction::new(
-            "Check this server's logs and restart it. Continue only if that does not help. \
-             On a healthy server, delete the failed node:",
+            "Check this server's logs and try restarting the service. If that does not fix \
+             the problem, delete the failed node by running the following on a healthy \
+             server:",
             &[&ShellCommand::new(kubectl)
                 .literal("delete node FAILED-NODE-NAME")
                 .to_string()],
@@ -102,8 +103,8 @@ fn stop(server: &Server) -> Instruction {
         .options("RKE2_DATA_DIR=", data_dir)
         .literal("rke2-killall.sh");
     Instruction::new(
-        "On every server, stop the service. etcd keeps running until the second command, \
-         which kills it along with every other pod on the server:",
+        "On every server, stop the service and run rke2-killall.sh. Stopping the service \
+         leaves etcd running; the script kills etcd and every other pod on the server:",
         &[&stop, &kill_all.to_string()],
     )
 }
@@ -113,14 +114,13 @@ fn before_reset(server: &Server) -> String {
     let mut text = match server.joins_by.as_slice() {
         [] => String::new(),
         places => format!(
-            ". First remove `server` from {}, because the command refuses to run while it is set",
+            ". First remove the `server` setting from {}, because the reset fails while it is set",
             places.join(" and ")
         ),
     };
     if server.has_own_variables {
         text += &format!(
-            ". Before running the command, export the variables that Environment= sets in \
-             {}.service",
+            ". Before the reset, export the variables from the Environment= lines in {}.service",
             server.unit
         );
     }
@@ -152,9 +152,9 @@ pub fn rejoin(server: &Server, others: &str) -> Instruction {
         .suffix(".$(date +%s)");
     Instruction {
         text: format!(
-            "On {others}, rejoin the cluster. The configuration file points to a healthy \
-             server; without a `server` setting, which a cluster's first server often \
-             lacks, the node would start an empty cluster of its own:"
+            "On {others}, rejoin the cluster. These commands add a `server` setting that \
+             points to a healthy server. A cluster's first server often lacks this setting, \
+             and without it the node would start a new, empty cluster:"
         ),
         commands: vec![
             ShellCommand::new("mkdir -p").arg(parts).into(),
