@@ -8,7 +8,7 @@ use super::node::Node;
 use super::steps::Work;
 use super::survey::{Survey, survey};
 use super::what_next::{pause_text, text_for_others};
-use crate::error::{Result, bail, failed};
+use crate::error::{Result, bail, problem};
 use backup_plan::platform::control_plane::Component;
 use backup_plan::restore::diagnosis::MemberState;
 use backup_plan::restore::journal::{Journal, Operation, Step};
@@ -27,8 +27,8 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     let survey = survey(&node).await;
     if let MemberState::Quorum { learner: false, .. } = survey.facts.member {
         bail!(
-            "this node's member is healthy and has quorum, so it does not need to rejoin. \
-             Nothing was changed"
+            "this node's etcd member is healthy and has quorum, so it does not need to rejoin; \
+             no changes were made"
         );
     }
     let endpoint = match endpoint {
@@ -42,16 +42,19 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     // Whether it has the form that is changed later, when there is no way back.
     let sample = format!("{}=https://127.0.0.1:2380", node.name());
     node.let_etcd_join(&sample, true)
-        .map_err(failed("nothing was changed"))?;
+        .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
     let removed = match old {
-        true => " Its old member will be removed from the cluster, which cannot be undone.",
+        true => {
+            " The node's existing member will be removed from the cluster; this cannot be \
+             undone."
+        }
         false => "",
     };
     console.confirm(
         node.name(),
         &format!(
-            "This node will join cluster {} at {endpoint} as an empty member and receive \
-             all data from it. Its current etcd data will be moved aside.{removed}",
+            "This node will join cluster {} at {endpoint} as a new member and receive all data \
+             from the leader. The etcd data currently on this node will be moved aside.{removed}",
             journal.cluster_id.as_deref().unwrap_or_default()
         ),
     )?;
@@ -66,16 +69,16 @@ fn only_cluster(survey: &Survey) -> Result<String> {
     let mut endpoints = survey.with_quorum();
     let Some(first) = endpoints.next() else {
         bail!(
-            "cannot reach any other member that has quorum; restore one node first, or \
-             specify a member with --endpoint, such as https://10.0.0.1:2379"
+            "cannot join: no reachable member has quorum. Restore one node first, or specify a \
+             member's client URL with --endpoint, such as https://10.0.0.1:2379"
         );
     };
     match endpoints.find(|other| other.cluster_id != first.cluster_id) {
         None => Ok(first.url.clone()),
         Some(other) => bail!(
-            "nothing was changed: two clusters have quorum, {:x} at {} and {:x} at {}. \
-             Fence the nodes of the cluster you want to discard, or choose one with \
-             --endpoint",
+            "cannot join: found two clusters with quorum, {:x} at {} and {:x} at {}; no changes \
+             were made. Fence the nodes of the unwanted cluster with --stand-down, or choose \
+             the cluster to join with --endpoint",
             first.cluster_id,
             first.url,
             other.cluster_id,
@@ -101,9 +104,9 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     });
     if let Some(peer) = half {
         bail!(
-            "nothing was changed: the cluster has a member {} with peer URL {}, but this \
-             node is {name} with peer URL {}. If that is this node's old member, remove it \
-             with `{}`",
+            "cannot join: existing member {} (peer URL {}) conflicts with this node's member \
+             {name} (peer URL {}); no changes were made. If the existing member used to run on \
+             this node, remove it with `{}`",
             peer.name,
             peer.peer_urls.join(", "),
             own_urls.join(", "),
@@ -116,8 +119,9 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
         .collect();
     if let Some(learner) = others.iter().find(|peer| peer.learner) {
         bail!(
-            "nothing was changed: {} is currently joining the cluster, and only one member \
-             can join at a time. Wait until it has been promoted to a voting member",
+            "cannot join: member {} is still joining the cluster, and only one member can join \
+             at a time; no changes were made. Try again once that member has been promoted to a \
+             voting member",
             learner.name
         );
     }
@@ -132,8 +136,8 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
         && !own_urls.iter().all(|url| is_loopback(&url))
     {
         bail!(
-            "nothing was changed: member {} has peer URL {}, which other members cannot \
-             reach. Set its real address first: {}",
+            "cannot join: member {} has peer URL {}, which other members cannot reach; no \
+             changes were made. Update the peer URL to the member's real address first: {}",
             peer.name,
             peer.peer_urls.join(", "),
             ShellCommand::new("etcdctl member update")
@@ -159,8 +163,8 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     let needed = others.len() / 2 + 1;
     if healthy.len() < needed {
         bail!(
-            "nothing was changed: only {} of {} other members responded, but the cluster needs \
-             {needed} to keep quorum while this member joins",
+            "cannot join: too few of the other members responded ({} of {}; quorum requires \
+             {needed}); no changes were made",
             healthy.len(),
             others.len()
         );
@@ -191,14 +195,14 @@ pub(super) fn begin(node: &Node, operation: Operation) -> Result<Journal> {
 pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Console) -> Result<()> {
     let Some(mut journal) = node.journal.clone() else {
         bail!(
-            "there is nothing to resume on this node; run `etcd-lifeboat cluster-restore` to \
-         see its state"
+            "there is nothing to resume on this node; run `etcd-lifeboat cluster-restore` to see \
+             the node's state"
         );
     };
     if journal.is_undone {
         bail!(
-            "this {} was being rolled back; run `etcd-lifeboat cluster-restore --rollback` \
-             to finish the rollback",
+            "cannot resume: the {} was being rolled back. Run `etcd-lifeboat cluster-restore \
+             --rollback` to finish the rollback",
             journal.operation.name()
         );
     }
@@ -214,7 +218,7 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
         && !error.needs_user()
     {
         bail!(
-            "etcd was serving but is no longer responding: {error}. Check its logs. If it \
+            "cannot resume: etcd has stopped responding: {error}. Check the etcd logs. If etcd \
              cannot be repaired, fence this node: etcd-lifeboat cluster-restore --stand-down"
         );
     }
@@ -223,7 +227,7 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
         journal.endpoint = endpoint;
     }
     console.report(&format!(
-        "resuming the {}; next step: {}",
+        "resuming the {}; the next step is {}",
         journal.operation.name(),
         journal.next.name()
     ));
@@ -253,10 +257,10 @@ pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -
         (Operation::StandDown, _) => {
             log(node, &journal, false, console);
             console.print(
-                "This node is fenced.\nNext: restore one node, either this one or another. \
-                 Run `etcd-lifeboat cluster-restore` to get the command. If you restore \
-                 another node, wait until it is serving, then run on this node: \
-                 etcd-lifeboat cluster-restore --join\n",
+                "This node is fenced.\nNext: restore one node, either this one or another. Run \
+                 `etcd-lifeboat cluster-restore` without flags to get the restore command. If \
+                 you restore another node, wait until etcd on that node is serving, then rejoin \
+                 this node: etcd-lifeboat cluster-restore --join\n",
             );
             Ok(())
         }
@@ -277,8 +281,8 @@ pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
     });
     let Some(journal) = journal else {
         bail!(
-            "nothing on this node is waiting for --continue; run `etcd-lifeboat \
-             cluster-restore` to see its state"
+            "there is nothing to continue on this node; run `etcd-lifeboat cluster-restore` to \
+             see the node's state"
         );
     };
     node.lock()?;
@@ -327,8 +331,8 @@ fn finish(work: &mut Work<'_>) -> Result<()> {
     };
     if aside.has_old() {
         text += &format!(
-            "The old member's data is retained in {}. Delete it once you are sure you no \
-             longer need it.\n",
+            "This node's previous etcd data is retained in {}. Delete it once you are sure you \
+             no longer need it.\n",
             aside.old_data_dir().display()
         );
     }

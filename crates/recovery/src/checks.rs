@@ -4,7 +4,7 @@ use super::node::Node;
 use super::signs;
 use super::survey::Survey;
 use crate::control_plane::processes;
-use crate::error::{Result, bail, failed};
+use crate::error::{RecoveryError, Result, bail, failed};
 use backup_plan::platform::control_plane::{ControlPlane, StartedBy};
 use backup_plan::printable::size;
 use backup_plan::restore::diagnosis::{MemberState, PeerFacts, PeerState};
@@ -26,6 +26,16 @@ const REPLAY_BYTES: u64 = 512 << 20;
 /// A member makes two of them when it starts, and then writes.
 const LOG_BYTES: u64 = 192 << 20;
 
+/// Precedes a list of causes, each of which comes with its own remedy.
+const RESTORE_REFUSED: &str = "cannot restore on this node; no changes were made:\n  - ";
+
+/// The text of a failed check, for a context in which "no changes were made" does not apply.
+pub(crate) fn without_reassurance(error: &RecoveryError) -> String {
+    let text = error.to_string();
+    text.trim_start_matches(RESTORE_REFUSED)
+        .replace("; no changes were made", "")
+}
+
 /// Everything that is the same for each change of a node.
 pub(crate) fn check_node(node: &Node) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
@@ -42,8 +52,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
                 && !dir.is_dir()
             {
                 bail!(
-                    "{} does not exist; create it, owned by the user that {unit}.service \
-                     runs as (User=), for example with `{}`",
+                    "{} does not exist; create it and set its owner to the User= of \
+                     {unit}.service, for example with `{}`",
                     dir.display(),
                     ShellCommand::new("install -d -m 0700 -o etcd -g etcd").arg(dir.display())
                 );
@@ -53,9 +63,9 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     for url in node.peer_urls() {
         if !is_here(&url) && !has_own_member(node) {
             bail!(
-                "{}: member {} has peer URL {url}, but that address does not belong to this \
-                 node, and no member in the data directory uses it. Was the file copied \
-                 from another node?",
+                "{} configures member {} with peer URL {url}, but that address does not belong \
+                 to this node or match the data directory. Was the configuration copied from \
+                 another node?",
                 etcd.started_by.name(),
                 node.name()
             );
@@ -63,8 +73,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     }
     if is_locked(node.data_dir()) && node.etcd_processes()?.is_empty() {
         bail!(
-            "an etcd process is using {}, but it does not match the current {}; find out \
-             what started it and stop it first",
+            "{} is in use by an etcd process that does not match the current {}; find out what \
+             started that process and stop it first",
             node.data_dir().display(),
             etcd.started_by.name()
         );
@@ -116,7 +126,9 @@ pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<Stri
     let has_pods = matches!(node.etcd()?.started_by, StartedBy::Manifest(_));
     match expired_kubelet_certificate(Path::new("/"), seconds).filter(|_| has_pods) {
         Some(problem) if processes::kubelet_runs() => warnings.push(problem),
-        Some(problem) => bail!("nothing was changed: {problem}"),
+        Some(problem) => {
+            bail!("the control plane would fail to start; no changes were made:\n  - {problem}")
+        }
         None => {}
     }
     for (certificate, host) in served {
@@ -130,9 +142,10 @@ pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<Stri
         Ok(warnings)
     } else {
         bail!(
-            "nothing was changed: etcd or the API server would be unreachable afterward: \
-             {}. Renew the certificates first (on kubeadm, run `kubeadm certs renew all`)",
-            refusals.join("\n  and ")
+            "certificate problems would leave etcd or the API server unreachable; no changes \
+             were made:\n  - {}\nRenew the certificates first (on kubeadm, run `kubeadm certs \
+             renew all`)",
+            refusals.join("\n  - ")
         )
     }
 }
@@ -167,19 +180,19 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
 pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
     if let MemberState::Quorum { .. } = survey.facts.member {
         bail!(
-            "nothing was changed: etcd is running on this node and its cluster has quorum. \
-             To roll back its data, take a backup (`etcd-lifeboat backup`), fence the other \
-             nodes and then this one (`etcd-lifeboat cluster-restore --stand-down`), and \
-             retry the restore"
+            "cannot restore: etcd is running on this node and the cluster has quorum; no changes \
+             were made. To roll the cluster back to earlier data, first take a backup with \
+             `etcd-lifeboat backup`. Then run `etcd-lifeboat cluster-restore --stand-down` on \
+             every control-plane node, this one last, and retry the restore"
         );
     }
     if let MemberState::Unknown { problem } = &survey.facts.member {
         bail!(
-            "etcd is running on this node, but its quorum status is unknown: {problem}. \
-             Nothing was changed. If etcd requires authentication, pass --user"
+            "cannot determine whether etcd on this node has quorum: {problem}; no changes were \
+             made. If etcd requires authentication, pass --user"
         );
     }
-    check_others(survey, journal)?;
+    check_others(survey, journal).map_err(failed("cannot restore"))?;
     let peers = &survey.facts.peers;
     let known: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
     if let Some(unknown) = journal
@@ -192,7 +205,7 @@ pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
         } else {
             format!("the other members are {}", known.join(", "))
         };
-        bail!("--without {unknown}: not one of the other members; {known}");
+        bail!("--without {unknown}: not a peer of this node; {known}");
     }
     Ok(())
 }
@@ -216,17 +229,17 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
     let quorum = with(PeerState::Quorum);
     if !quorum.is_empty() {
         bail!(
-            "nothing was changed: a cluster with quorum is running on {}. To join this node \
-             to that cluster, run `etcd-lifeboat cluster-restore --join`",
+            "a cluster with quorum is running on {}; no changes were made. To join this node to \
+             that cluster, run `etcd-lifeboat cluster-restore --join`",
             quorum.join(", ")
         );
     }
     let answers = with(PeerState::Answers);
     if !answers.is_empty() {
         bail!(
-            "nothing was changed: etcd is still running on {}. Run `etcd-lifeboat \
-             cluster-restore --stand-down` there first; otherwise the old and restored \
-             clusters would both be active (split brain)",
+            "etcd is still running on {}; no changes were made. To avoid two active clusters \
+             (split brain), first run `etcd-lifeboat cluster-restore --stand-down` on each node \
+             where etcd is running",
             answers.join(", ")
         );
     }
@@ -240,15 +253,15 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
         let all = peers.len() + 1;
         let quorum = all / 2 + 1;
         let danger = if missing.len() >= quorum {
-            " They are enough to form a quorum, so if this is only a network partition, the \
-             old cluster is still active."
+            " These members can form a quorum on their own, so if this is only a network \
+             partition, the original cluster is still active."
         } else {
             ""
         };
         bail!(
-            "these members of the old cluster are not responding but could come back: \
-             {}.{danger} Make sure that each one is destroyed, or fence it with \
-             `etcd-lifeboat cluster-restore --stand-down`; then list them all with {}",
+            "the following members are not responding but could come back online: {}.{danger} \
+             Make sure that each one is destroyed, or fence it with `etcd-lifeboat \
+             cluster-restore --stand-down`. Then confirm by retrying with {}",
             missing.join(", "),
             ShellCommand::fragment().option("--without", known.join(","))
         );
@@ -279,10 +292,10 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
     }
     if has_begun || is_known {
         bail!(
-            "nothing was changed: this node's member has already been active in cluster \
-             {id} and must not re-enter it with older data. Rejoin it instead with \
-             `etcd-lifeboat cluster-restore --join`. If no other member is healthy, repeat \
-             the restore on all nodes, omitting --restore-id on the first"
+            "cannot restore: this node has already been an active member of cluster {id} and \
+             must not return with older data; no changes were made. Rejoin the node with \
+             `etcd-lifeboat cluster-restore --join` instead. If no other member is healthy, \
+             repeat the restore on all nodes, omitting --restore-id on the first node"
         );
     }
     Ok(())
@@ -321,7 +334,7 @@ fn check_quota(node: &Node, db_bytes: u64) -> Result<Option<String>> {
     match above_quota(db_bytes, quota) {
         Quota::Fits => Ok(None),
         Quota::NearlyFull(text) => Ok(Some(text)),
-        Quota::Above(text) => bail!("nothing was changed: {text}"),
+        Quota::Above(text) => bail!("{RESTORE_REFUSED}{text}"),
     }
 }
 
@@ -351,8 +364,9 @@ fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
     let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
     if needed_bytes > free_bytes {
         bail!(
-            "nothing was changed: {} has {} free, but {} is required for the new member and \
-             its WAL alongside the old member; free up some space",
+            "not enough free space in {}: {} is available, but {} is required to write the new \
+             database and WAL alongside the existing data; no changes were made. Free up space \
+             and try again",
             dir.display(),
             size(free_bytes),
             size(needed_bytes)
@@ -380,7 +394,7 @@ pub(crate) async fn check_backup(
         && record.finished_at > now
     {
         refusals.push(format!(
-            "this node's clock reads {now}, but the backup was completed later, at {}; \
+            "this node's clock ({now}) is earlier than the backup's completion time ({}); \
              correct the clock first, because certificates and leases depend on it",
             record.finished_at
         ));
@@ -396,19 +410,20 @@ pub(crate) async fn check_backup(
     if let Some(old) = &survey.old {
         if let Some(target) = &old.facts.downgrade {
             warnings.push(format!(
-                "the old cluster was being downgraded to etcd {target}"
+                "this node's existing data shows an unfinished downgrade to etcd {target}"
             ));
         }
         if old.facts.has_no_space {
             warnings.push(
-                "the old cluster had a NOSPACE alarm: its database had reached the quota".into(),
+                "this node's existing data has a NOSPACE alarm: the database had reached its quota"
+                    .into(),
             );
         }
     }
     if refusals.is_empty() {
         Ok(warnings)
     } else {
-        bail!("nothing was changed: {}", refusals.join("\n  and "))
+        bail!("{RESTORE_REFUSED}{}", refusals.join("\n  - "))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Collects everything that the advice for a node is based on.
 
-use super::checks::check_disk;
+use super::checks::{check_disk, without_reassurance};
 use super::console::Console;
 use super::etcd_log;
 use super::node::Node;
@@ -34,9 +34,7 @@ pub async fn diagnose(node: &Node, console: &dyn Console) -> NodeFacts {
     if let Some(Err(obstacle)) = own.map(|own| check_disk(node, own)) {
         console.report(&format!(
             "warning: --newest will fail until this is resolved: {}",
-            obstacle
-                .to_string()
-                .trim_start_matches("nothing was changed: ")
+            without_reassurance(&obstacle)
         ));
     }
     facts

@@ -72,7 +72,7 @@ pub enum RecoveryError {
 
 fn lines(refusals: &[Refusal]) -> String {
     let lines: Vec<_> = refusals.iter().map(Refusal::to_string).collect();
-    lines.join("\n  and ")
+    lines.join("\n  also: ")
 }
 
 pub(crate) type Result<T, E = RecoveryError> = std::result::Result<T, E>;

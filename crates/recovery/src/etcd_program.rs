@@ -49,7 +49,8 @@ fn copy_from_image(node: &Node, place: &Path) -> Result<()> {
     // An earlier run may have been killed before it unmounted the image.
     let _ = containerd(&["images", "unmount", "--rm", MOUNT]);
     containerd(&["images", "mount", image, MOUNT]).map_err(failed(format!(
-        "etcd is not running, and containerd cannot mount its image {image}"
+        "cannot extract the etcd binary: etcd is not running, and containerd cannot mount image \
+         {image}"
     )))?;
     let copied = copy(&Path::new(MOUNT).join(IN_IMAGE), place);
     containerd(&["images", "unmount", "--rm", MOUNT])?;
@@ -66,7 +67,8 @@ pub(super) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Cons
         && let Err(error) = copy(&program, &place)
     {
         console.report(&format!(
-            "warning: {error}. The etcd binary is only needed to restore from this node's disk"
+            "warning: cannot save a copy of the etcd binary, which is only needed to restore \
+             from this node's disk: {error}"
         ));
     }
 }
@@ -89,8 +91,8 @@ fn of_service(node: &Node) -> Result<Option<PathBuf>> {
     let program = program.filter(|program| program.is_absolute() && is_elf(program));
     let program = program.ok_or_else(|| {
         problem!(
-            "etcd is not running, and the command line of {unit}.service does not start with \
-         the path to the etcd binary"
+            "cannot locate the etcd binary: etcd is not running, and ExecStart in {unit}.service \
+             is not an absolute path to the binary"
         )
     })?;
     Ok(Some(program))

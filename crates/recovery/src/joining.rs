@@ -43,9 +43,9 @@ impl Work<'_> {
         let cluster_id = format!("{:x}", cluster.status().await?.cluster_id);
         if self.journal.cluster_id.as_ref() != Some(&cluster_id) {
             bail!(
-                "{endpoint} now belongs to cluster {cluster_id} instead of {}, so it was \
-                 restored in the meantime. Run `etcd-lifeboat cluster-restore --rollback`, \
-                 then join again",
+                "cannot continue the join: the cluster at {endpoint} was restored in the \
+                 meantime (its ID is now {cluster_id}, expected {}). Run `etcd-lifeboat \
+                 cluster-restore --rollback`, then retry with --join",
                 self.journal.cluster_id.as_deref().unwrap_or_default()
             );
         }
@@ -92,22 +92,22 @@ impl Work<'_> {
         let id = u64::from_str_radix(id, 16)
             .map_err(|error| problem!("the journal has no valid learner ID: {error}"))?;
         let started = Instant::now();
-        let mut last = String::from("it has not caught up yet");
+        let mut last = String::from("still catching up with the leader");
         loop {
             match self.promoted(&endpoint, id).await {
                 Ok(Some(true)) => break,
                 Ok(Some(false)) => {}
                 Ok(None) => bail!(
-                    "member {id:x} has been removed from the cluster. Run `etcd-lifeboat \
-                     cluster-restore --rollback`, then join again"
+                    "cannot promote learner {id:x}: it has been removed from the cluster. Run \
+                     `etcd-lifeboat cluster-restore --rollback`, then retry with --join"
                 ),
                 Err(error) => last = format!("{error}"),
             }
             if started.elapsed() > CATCHES_UP_WITHIN {
                 bail!(
-                    "learner {id:x} was not promoted within {} s: {last}. Run \
-                     `etcd-lifeboat cluster-restore --resume`; if {endpoint} is gone, add \
-                     --endpoint with the URL of another member",
+                    "learner {id:x} was not promoted within {} s: {last}. To keep waiting, run \
+                     `etcd-lifeboat cluster-restore --resume`. If {endpoint} is no longer \
+                     available, add --endpoint with the URL of another member",
                     CATCHES_UP_WITHIN.as_secs()
                 );
             }

@@ -40,7 +40,7 @@ pub(super) fn show(
     // For a later moment, the whole database would have to be written for it. The plan does that.
     if source.point.is_some() && !is_plan {
         console.print(&since_text(at, written_at(&database), None));
-        console.report("run the same command with --dry-run to see which objects will change");
+        console.report("to see which objects will change, rerun with --dry-run");
         return;
     }
     let changes = compare(&old, wal.as_deref(), source, console);
@@ -100,9 +100,11 @@ fn since_text(
     match changes.map(|changes| changes.revisions) {
         Some(0) => return "\nNone of this node's data will be lost.\n".into(),
         Some(..0) => {
-            return "\nThis node's data is at a lower revision than the data being restored. If it \
-             is simply older, nothing will be lost. If etcd on this node was reset or \
-             restored, everything written since then will be lost.\n".into();
+            return "\nThis node's data is at a lower revision than the data being restored. If \
+                 the node is simply behind, nothing will be lost. If etcd on this node was \
+                 reset or restored earlier, everything written since that reset or restore will \
+                 be lost.\n"
+                .into();
         }
         _ => {}
     }
@@ -115,7 +117,9 @@ fn since_text(
         .map(|(since, until)| until.duration_since(since));
     let time = time.map(|time| SignedDuration::from_secs(time.as_secs()));
     let time = time.filter(SignedDuration::is_positive);
-    let time = time.map_or_else(String::new, |time| format!(" (up to {time:#} of writes)"));
+    let time = time.map_or_else(String::new, |time| {
+        format!(", covering up to {time:#} of writes")
+    });
     let count = match changes.map(|changes| changes.revisions) {
         None => "all changes".into(),
         // After an earlier restore, the revision says nothing about the number.

@@ -107,10 +107,12 @@ impl Node {
     ) -> Result<Self> {
         let found = platform::find(&WithStopped);
         let found = if Path::new(MICROSHIFT).exists() {
-            found.map_err(failed(
-                "if MicroShift's data was lost, first recreate its directory with `install -d \
-             -m 0700 /var/lib/microshift/etcd`",
-            ))
+            found.map_err(|error| {
+                problem!(
+                    "{error}. If MicroShift's data was lost, first recreate the data directory \
+                     with `install -d -m 0700 /var/lib/microshift/etcd`"
+                )
+            })
         } else {
             found.map_err(Into::into)
         };

@@ -89,8 +89,8 @@ fn host(url: &str) -> Option<String> {
 fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
     let names: Vec<_> = others.iter().map(|one| one.name.as_str()).collect();
     let mut lines = vec![format!(
-        "only this node's etcd member is unhealthy; the cluster still has quorum \
-         (responding: {}). Do NOT restore the cluster. Nothing was changed.",
+        "only this node's etcd member is unhealthy; the cluster still has quorum (responding: \
+         {}). No changes were made. Do NOT restore the cluster.",
         names.join(", ")
     )];
     let steps = match server(&HostRoot(Path::new("/")), found.platform)? {
@@ -124,20 +124,19 @@ fn instructions(
     let mut lines = Vec::new();
     if has_quorum {
         lines.push(format!(
-            "etcd is running on this node (platform {name}) and its cluster has quorum. No \
-             restore is needed, and nothing was changed."
+            "etcd is running on this node (platform: {name}) and the cluster has quorum, so no \
+             restore is needed. No changes were made."
         ));
     } else if found.platform == Platform::Plain {
         lines.push(
-            "cannot determine how etcd is started on this node: found no static pod or systemd \
-         unit for it. Nothing was changed."
+            "cannot determine how etcd is started on this node: found no etcd static pod or \
+             systemd unit. No changes were made."
                 .into(),
         );
     } else {
         lines.push(format!(
-            "this node runs {name}, which has its own tools for restoring etcd. Nothing was \
-             changed. If the failed members can be restarted, restart them instead of \
-             restoring."
+            "this node runs {name}, which has its own tools for restoring etcd. No changes were \
+             made. If the failed members can be restarted, restart them instead of restoring."
         ));
     }
     if found.platform == Platform::Plain {
@@ -153,13 +152,14 @@ fn instructions(
         // The newest backup has what is wrong, too.
         lines.push(
             "If objects were deleted or changed by mistake, restore just those objects rather \
-         than the whole cluster. To see how, run the kubectl plugin on your workstation: \
-         kubectl lifeboat restore namespace/NAME"
+             than the whole cluster. To preview the restore, run the kubectl plugin on your \
+             workstation: kubectl lifeboat restore namespace/NAME"
                 .into(),
         );
         lines.push(
-            "If you really need to roll back all data, back up the current state, choose an \
-         older backup, and pass its name to get the restore commands:"
+            "To roll back all data instead, take a backup of the current state and choose an \
+             older backup. Pass that backup's name to cluster-restore to get the restore \
+             commands:"
                 .into(),
         );
         lines.extend([
@@ -209,11 +209,10 @@ fn instructions(
         (Some(server), _) => of_server(&server, &best, keeps_disk),
         (None, Platform::OpenShift) if Path::new(PACEMAKER).exists() => {
             lines.push(
-                "This is a two-node cluster in which Pacemaker manages etcd, and this command \
-             has no procedure for that. Follow the OpenShift documentation for two-node \
-             clusters with fencing for your version. These clusters have their own variant \
-             of /usr/local/bin/cluster-restore.sh, which you can recognize by its use of \
-             pcs."
+                "cluster-restore does not support two-node clusters in which Pacemaker manages \
+                 etcd. Follow the \"two-node with fencing\" documentation for your OpenShift \
+                 version. These clusters have their own variant of \
+                 /usr/local/bin/cluster-restore.sh, which calls pcs."
                     .into(),
             );
             return Ok(lines.join("\n"));
@@ -334,8 +333,8 @@ impl Best {
     fn text(&self, backups: &Path) -> String {
         match self.revision {
             Some(revision) => format!(
-                "The best verified backup on this node is {} (revision {revision}). Check \
-                 the other nodes too, and use the newest backup overall.",
+                "The best verified backup on this node is {} (revision {revision}). Check the \
+                 other nodes too, and use the newest backup you find.",
                 self.path.display()
             ),
             None => format!(
@@ -351,7 +350,7 @@ fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
     let data_dir = found.data_dir.as_deref().map(Path::new)?;
     if is_locked(data_dir) {
         let text = format!(
-            "etcd is using {}, so its data was not compared with the backup.",
+            "The data in {} was not compared with the backup because etcd is using it.",
             data_dir.display()
         );
         return Some((text, false));
@@ -364,7 +363,7 @@ fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
         "not newer than the backup"
     };
     let text = format!(
-        "The member data on this node's disk goes up to revision {}, which is {than}.",
+        "The etcd data on this node's disk is at revision {}, which is {than}.",
         old.revision
     );
     Some((text, is_newer))
@@ -394,7 +393,7 @@ fn token(server: &Server, best: &Best) -> String {
     let token = read_small(Path::new(&file), MAX_TOKEN_BYTES).ok();
     let key = token.map(|token| bootstrap_key(&String::from_utf8_lossy(&token)));
     let from_backup = format!(
-        "Extract the token from the backup: {}",
+        "Extract the original token from the backup: {}",
         ShellCommand::new("tar")
             .option("-xzOf", best.path.display())
             .suffix("/static_kuberesources_*.tar.gz")
@@ -405,15 +404,15 @@ fn token(server: &Server, best: &Best) -> String {
             format!("A server needs the cluster token to restore a backup; see {file}.")
         }
         None => format!(
-            "The cluster token cannot be read from {file}, and no server can start from the \
-             backup without it. {from_backup}"
+            "Cannot read the cluster token from {file}. The backup cannot be restored without \
+             this token. {from_backup}"
         ),
         Some(key) if value_in(&best.path, &key).is_some() => {
             format!("The token in {file} matches the backup.")
         }
         Some(_) => format!(
-            "The token in {file} does not match the backup, so a server that uses it cannot \
-             start from the backup. {from_backup}"
+            "The token in {file} does not match the backup and cannot be used to restore it. \
+             {from_backup}"
         ),
     }
 }

@@ -27,7 +27,9 @@ use jiff::tz::TimeZone;
 use shell_command::ShellCommand;
 use std::path::Path;
 
-const NO_OPTION: &str = "nothing was changed: this node has no valid recovery option. Run `etcd-lifeboat cluster-restore` on the other nodes, or copy a backup to this node";
+const NO_OPTION: &str = "cannot restore: this node has no valid recovery option; no changes were \
+     made. Run `etcd-lifeboat cluster-restore` without flags on each of the other nodes, or \
+     copy a backup to this node";
 
 /// What to restore.
 pub enum RestoreFrom {
@@ -130,8 +132,8 @@ impl Planning<'_> {
         }
         let mut rows = options.rows(chosen);
         if options.all.iter().any(|one| one.source.backup().is_none()) {
-            let text = "changes that exist only on this node's member will not be restored; its \
-                 files are retained";
+            let text = "changes that exist only in this node's data directory will not be \
+                 restored, but the files will be retained";
             rows.push(["note".into(), text.into()]);
         }
         let backup = self.node.backup_path.join(backup);
@@ -142,8 +144,9 @@ impl Planning<'_> {
     async fn this_disk(self) -> Result<()> {
         if !self.node.can_restore_disk() {
             bail!(
-                "nothing was changed: this platform has no etcd binary to replay the WAL \
-                 with. Restore a backup instead"
+                "cannot restore from this node's disk: replaying the WAL requires an etcd \
+                 binary, which this platform does not provide; no changes were made. Restore a \
+                 backup instead"
             );
         }
         let survey = survey(&self.node).await;
@@ -153,7 +156,7 @@ impl Planning<'_> {
         let mut rows = options.rows(chosen);
         if let Some(best) = best(&options.all).filter(|best| best.rank() > chosen.rank()) {
             let (point, source) = (best.recovery_point(), &best.source);
-            let text = format!("--newest would restore {point} instead, from {source}");
+            let text = format!("--newest would restore from {source} instead ({point})");
             rows.push(["warning".into(), text]);
         }
         self.member(&survey, chosen, rows).await
@@ -186,8 +189,8 @@ impl Planning<'_> {
                 .map(|text| ["warning".into(), one_line(text)]),
         );
         self.console.show(Shown::Plan(&rows));
-        let cluster = "with this node as its only member will start from the data on this disk. The old \
-         member's data will be retained.";
+        let cluster = "a new single-member cluster will start from the data on this node's disk. \
+             The previous data directory will be retained.";
         self.confirm(survey, cluster).await
     }
 
@@ -211,8 +214,8 @@ impl Planning<'_> {
         }
         if let Some(refusal) = Refusal::downgrade(&plan.facts) {
             bail!(
-                "nothing was changed: this backup is not restorable because {refusal}. Use \
-                 a backup from before or after the downgrade"
+                "cannot restore this backup: {refusal}; no changes were made. Use a backup taken \
+                 before or after the downgrade"
             );
         }
         check_space_for_member(node, plan.needed_bytes)?;
@@ -239,10 +242,10 @@ impl Planning<'_> {
         let disk = &survey.facts.disk;
         loss::show(node, disk, plan.source(), at, self.is_plan, console);
         let cluster = match journal.together {
-            None => "with this node as its only member will start from the backup.",
+            None => "a new single-member cluster will start from the backup.",
             Some(_) => {
-                "with these members will start from the backup as soon as a majority of \
-                 them have been restored."
+                "a new cluster will start from the backup once a majority of the nodes in \
+                 --members have been restored."
             }
         };
         self.confirm(&survey, cluster).await
@@ -255,7 +258,7 @@ impl Planning<'_> {
         self.console.confirm(
             self.node.name(),
             &format!(
-                "{}This node's control plane will be stopped, and a new cluster {cluster}{}",
+                "{}This node's control plane will be stopped, and {cluster}{}",
                 danger_of(survey),
                 for_other_api_servers(&self.node)
             ),
@@ -280,17 +283,16 @@ fn own_option<'o>(node: &Node, options: &'o RecoveryOptions) -> Result<&'o Recov
         return Ok(chosen);
     }
     let problem = match own().next_back().map(|one| &one.verdict) {
-        None => format!("{} contains no member data", node.old_data().0.display()),
-        Some(Verdict::Rejected(reason)) => {
-            format!("the member on this disk cannot be restored: {reason}")
-        }
-        Some(_) => "a verified backup is newer than the member on this disk".into(),
+        None => format!("{} contains no etcd data", node.old_data().0.display()),
+        Some(Verdict::Rejected(reason)) => reason.to_string(),
+        Some(_) => "a verified backup has newer data".into(),
     };
     match best(&options.all) {
-        Some(_) => {
-            bail!("nothing was changed: {problem}. Use --newest instead of --from-this-disk")
-        }
-        None => bail!("nothing was changed: {problem}"),
+        Some(_) => bail!(
+            "cannot restore from this node's disk: {problem}; no changes were made. Use \
+             --newest instead of --from-this-disk"
+        ),
+        None => bail!("cannot restore from this node's disk: {problem}; no changes were made"),
     }
 }
 
@@ -315,9 +317,9 @@ fn danger_of(survey: &Survey) -> String {
     let all = peers.len() + 1;
     match silent.len() > all / 2 {
         true => format!(
-            "{} are not responding, and together they form a quorum of the old cluster. If \
-             this is only a network partition, two clusters will be active (split brain), \
-             and the data of one of them will be lost. ",
+            "Members {} are not responding, but they can form a quorum on their own. If this is \
+             only a network partition, two clusters will be active (split brain), and one \
+             cluster's data will be lost. ",
             silent.join(", ")
         ),
         false => String::new(),
@@ -329,10 +331,10 @@ fn for_other_api_servers(node: &Node) -> &'static str {
     match node.control_plane.part(Component::KubeApiserver) {
         Some(_) => "",
         None => {
-            " This node does not run an API server. API servers on other machines will \
-             reconnect as soon as etcd is serving, and controllers will act immediately; \
-             stop them first if you want to inspect the data. Restart every API server \
-             afterward."
+            " This node does not run an API server. API servers on other machines will reconnect \
+             as soon as etcd is serving, and controllers will act immediately. To inspect the \
+             data first, stop the API servers and controllers now. Restart every API server \
+             after the restore."
         }
     }
 }
@@ -404,9 +406,9 @@ fn old_member_row(node: &Node, journal: &Journal) -> [String; 2] {
     let aside = node.dirs(&journal.own_dir()).old_data_dir();
     let place = match node.old_data().0.join("member").symlink_metadata() {
         Ok(_) => aside.display().to_string(),
-        Err(_) => "(no member data on this node)".into(),
+        Err(_) => "(no etcd data on this node)".into(),
     };
-    ["old member moves to".into(), place]
+    ["previous data kept in".into(), place]
 }
 
 fn peer_rows(survey: &Survey, journal: &Journal) -> Vec<[String; 2]> {

@@ -22,9 +22,9 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
         console.confirm(
             node.name(),
             &format!(
-                "The unfinished {} on this node will be abandoned, and any control-plane \
-                 components still running here will be stopped. The old member's data will \
-                 remain set aside.",
+                "The unfinished {} will be abandoned, and any control-plane components still \
+                 running on this node will be stopped. This node's previous etcd data will be \
+                 retained.",
                 begun.operation.name()
             ),
         )?;
@@ -44,12 +44,12 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     let works = match (advise(&facts).situation, &facts.member) {
         // The newest backup is from before, so nothing speaks against it later.
         (Situation::DataLost, _) => {
-            "etcd started with an empty database and a backup has the previous data, so \
-             fencing this node is the right step. "
+            "etcd started with an empty database, and a backup contains the lost data, so \
+             fencing this node is the correct next step. "
         }
         (_, MemberState::Quorum { .. }) => {
             journal.had_quorum = true;
-            "This node's member is healthy and its cluster has quorum. "
+            "This node's etcd member is healthy and the cluster has quorum. "
         }
         _ => "",
     };

@@ -1,7 +1,7 @@
 //! Does what the journal says, step by step. Each step can be done again.
 
 use super::changes::Changes;
-use super::checks::check_others;
+use super::checks::{check_others, without_reassurance};
 use super::console::{Console, Shown};
 use super::etcd_log;
 use super::etcd_program;
@@ -80,8 +80,8 @@ impl Work<'_> {
             Step::MoveAside if self.journal.has_abandoned_member => {
                 if let Some(place) = self.dirs().abandon()? {
                     self.console.report(&format!(
-                        "moved the abandoned member's data to {}; delete it once you are \
-                         sure you no longer need it",
+                        "moved the etcd data from the abandoned operation to {}; delete it once \
+                         you are sure you no longer need it",
                         place.display()
                     ));
                 }
@@ -89,7 +89,7 @@ impl Work<'_> {
             }
             Step::MoveAside => {
                 if self.dirs().has_member() {
-                    self.console.report("moving the old member aside");
+                    self.console.report("moving the existing etcd data aside");
                 }
                 Ok(self.dirs().move_aside()?)
             }
@@ -110,12 +110,14 @@ impl Work<'_> {
         match self.journal.operation {
             Operation::Restore | Operation::RestoreFromDisk => {
                 let members = self.members_of_old_cluster();
-                check_others(&survey_with(self.node, &members).await, &self.journal).map_err(
-                    failed(
-                        "cannot continue the restore (to abandon it, run `etcd-lifeboat \
-                     cluster-restore --rollback`)",
-                    ),
-                )
+                let survey = survey_with(self.node, &members).await;
+                check_others(&survey, &self.journal).map_err(|error| {
+                    problem!(
+                        "cannot continue the restore: {}\nTo abandon the restore, run \
+                         `etcd-lifeboat cluster-restore --rollback`",
+                        without_reassurance(&error)
+                    )
+                })
             }
             Operation::StandDown | Operation::Join => Ok(()),
         }
@@ -138,7 +140,7 @@ impl Work<'_> {
             Ok(of_backup) => members.extend(of_backup),
             // The new member was built from it already.
             Err(error) => self.console.report(&format!(
-                "warning: can no longer read the member list from the backup: {error}"
+                "warning: cannot read the member list from the backup: {error}"
             )),
         }
         members
@@ -154,7 +156,7 @@ impl Work<'_> {
             }
             Operation::Join if !self.dirs().has_member() => Ok(()),
             _ => bail!(
-                "not starting etcd: {}/member is not in the state this {} left it in. Run \
+                "refusing to start etcd: {}/member was changed while the {} was in progress. Run \
                  `etcd-lifeboat cluster-restore --rollback`",
                 data_dir.display(),
                 self.journal.operation.name()
@@ -168,7 +170,7 @@ impl Work<'_> {
 
     fn build(&mut self) -> Result<()> {
         self.console
-            .report("building and verifying the new member (nothing has been stopped yet)");
+            .report("building and verifying the new data directory (nothing has been stopped yet)");
         let dirs = self.dirs();
         // What is complete there is of a run that ended before it wrote down what it made.
         dirs.discard_new(false)?;
@@ -193,13 +195,16 @@ impl Work<'_> {
         dirs.discard_new(false)?;
         let earlier = self.journal.from_earlier.as_deref();
         let from = earlier.map_or_else(|| dirs.clone(), |own| self.node.dirs(own));
-        let database = self.collect(&from).map_err(failed(
-            "cannot restore the old member (run `etcd-lifeboat cluster-restore --rollback`, \
-             then `etcd-lifeboat cluster-restore` to see the remaining options)",
-        ))?;
+        let database = self.collect(&from).map_err(|error| {
+            problem!(
+                "cannot restore from this node's previous data: {error}. Run `etcd-lifeboat \
+                 cluster-restore --rollback`, then run `etcd-lifeboat cluster-restore` \
+                 without flags to see the remaining options"
+            )
+        })?;
         self.build_from(&database, true)?;
         self.console.report(&format!(
-            "built and verified the new member; the cluster will start at revision {}",
+            "built and verified the new data directory; the cluster will start at revision {}",
             self.journal.revision.unwrap_or_default()
         ));
         Ok(dirs.discard_replay()?)
@@ -207,7 +212,7 @@ impl Work<'_> {
 
     /// The database with everything of the old member that the plan promised.
     fn collect(&self, from: &MemberDirs) -> Result<PathBuf> {
-        self.console.report("recovering the old member's data");
+        self.console.report("recovering this node's etcd data");
         let (dirs, monitor) = (self.dirs(), self.console.progress());
         let accepted = options::accepted(self.node, Some(&self.journal));
         let (data_dir, wal_dir) = (from.old_data_dir(), from.old_wal_dir());
@@ -231,7 +236,7 @@ impl Work<'_> {
         };
         match promised.filter(|promised| revision < *promised) {
             Some(promised) => {
-                bail!("its data ends at revision {revision}, expected at least {promised}")
+                bail!("the data ends at revision {revision}, expected at least {promised}")
             }
             None => Ok(database),
         }
@@ -250,8 +255,8 @@ impl Work<'_> {
         let has_pods = all.any(|all| matches!(all.started_by, StartedBy::Manifest(_)));
         if has_pods && !has_kubelet {
             self.console.report(
-                "the kubelet is not running on this node; sending SIGTERM to the processes \
-                 directly",
+                "the kubelet is not running on this node; sending SIGTERM directly to the \
+                 control-plane processes",
             );
         }
         for stopped in self.journal.stopped.iter().rev() {
@@ -317,14 +322,13 @@ impl Work<'_> {
             } else if waited >= due {
                 let names: Vec<_> = running.iter().map(|all| all.component.name()).collect();
                 let names = if names.is_empty() {
-                    "a process that has the database open".into()
+                    "the process that has the database open".into()
                 } else {
                     names.join(", ")
                 };
                 bail!(
-                    "still running: {names}. The disk may be hung. Stop the remaining \
-                     processes, then run `etcd-lifeboat cluster-restore --resume` or \
-                     `--rollback`"
+                    "cannot stop {names}; the disk may be hung. Stop the remaining processes \
+                     manually, then run `etcd-lifeboat cluster-restore --resume` or `--rollback`"
                 );
             } else {
                 gone_since = None;
@@ -348,9 +352,10 @@ impl Work<'_> {
                     .is_some_and(|begin| begin <= old.revision) =>
             {
                 bail!(
-                    "the old member may have reached revision {}, but the restored cluster \
-                     would start at revision {}, so clients would miss changes. Run \
-                     `etcd-lifeboat cluster-restore --rollback`, then restore again",
+                    "cannot continue the restore: this node's previous data may have reached \
+                     revision {}, but the restored cluster would start at revision {}, so \
+                     clients would miss changes. Run `etcd-lifeboat cluster-restore \
+                     --rollback`, then restore again",
                     old.revision,
                     self.journal.revision.unwrap_or_default()
                 )
@@ -358,7 +363,7 @@ impl Work<'_> {
             Ok(_) => {}
             Err(error) => {
                 self.console.report(&format!(
-                    "warning: cannot compare the old member with the restored data: {}",
+                    "warning: cannot compare this node's previous data with the restored data: {}",
                     error.cause()
                 ));
                 return Ok(());
@@ -439,17 +444,20 @@ impl Work<'_> {
             if waits_for_others && !is_reported && started.elapsed() > REPORTS_WAITING_AFTER {
                 is_reported = true;
                 self.console.report(
-                    "waiting for a majority of members to be restored; run the command \
-                     shown in the plan on the other nodes",
+                    "waiting for a majority of members to be restored; on each of the other \
+                     nodes, run the command shown in the plan",
                 );
             }
             if started.elapsed() > within {
                 let etcd = self.node.etcd().ok();
                 let or_else = match self.journal.operation {
-                    Operation::Join => "--rollback` to fence this node again",
+                    Operation::Join => {
+                        "To abandon the join and fence this node again, run \
+                         `etcd-lifeboat cluster-restore --rollback`"
+                    }
                     _ => {
-                        "--rollback` if etcd cannot serve this data, so that you can start \
-                     another restore"
+                        "If etcd cannot serve the restored data, run `etcd-lifeboat \
+                         cluster-restore --rollback` and start another restore"
                     }
                 };
                 return Err(not_started(etcd, within, &last, or_else));
@@ -471,7 +479,7 @@ impl Work<'_> {
             return Ok(None);
         }
         let Some(revision) = own.agreed_revision().await? else {
-            return Ok(Some("it does not have quorum yet".into()));
+            return Ok(Some("no quorum yet".into()));
         };
         let members: Vec<_> = own.members().await?.iter().map(|peer| peer.id).collect();
         let removed = own.remove_alarms_of_others(&members).await?;
@@ -510,7 +518,8 @@ impl Work<'_> {
             };
             if started.elapsed() > starts_within() {
                 let server = self.node.control_plane.part(Component::KubeApiserver);
-                let or_else = "--stand-down` if it cannot serve this data";
+                let or_else = "If the API server cannot use this data, fence this node with \
+                     `etcd-lifeboat cluster-restore --stand-down`";
                 return Err(not_started(server, starts_within(), &last, or_else));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -535,8 +544,8 @@ impl Work<'_> {
         // Without systemd, somebody else starts it.
         if self.node.parts.restart_kubelet().is_ok() {
             self.console.report(
-                "restarted the kubelet because it did not react (a kubelet ignores static \
-                 pod changes until it has reached an API server)",
+                "restarted the kubelet because it did not act on the manifest change (the \
+                 kubelet ignores static pod changes until it has reached an API server)",
             );
         }
     }
@@ -573,14 +582,14 @@ fn not_started(
     let name = part.map_or("the component", |part| part.component.name());
     let look = match part.map(|part| &part.started_by) {
         Some(StartedBy::Unit(unit)) => format!(
-            "Check its logs: {}",
+            "Check the logs: {}",
             ShellCommand::new("journalctl").option("-u", unit)
         ),
         _ if processes::kubelet_runs() => {
             let logs = ShellCommand::new("crictl logs $(crictl ps -a")
                 .option("--name", name)
                 .flag("-q | head -1)");
-            format!("Check its logs: {logs}")
+            format!("Check the logs: {logs}")
         }
         _ => "The kubelet is not running on this node; start it with `systemctl start kubelet`"
             .into(),
@@ -588,8 +597,8 @@ fn not_started(
     let cause = part.and_then(etcd_log::failure_of);
     let cause = cause.map_or_else(String::new, |cause| format!(" Last fatal error: {cause}."));
     problem!(
-        "{name} is still not serving after {} s: {problem}.{cause} {look}. Then run \
-         `etcd-lifeboat cluster-restore --resume`, or `{or_else}",
+        "{name} is still not serving after {} s: {problem}.{cause}\n{look}\nAfter fixing the \
+         problem, run `etcd-lifeboat cluster-restore --resume`. {or_else}",
         within.as_secs()
     )
 }

@@ -50,9 +50,9 @@ pub async fn roll_back(
             if journal.operation == Operation::Join && journal.next >= Step::StartEtcd {
                 console.confirm(
                     node.name(),
-                    "This node's new member will be stopped. If it is already a voting \
-                     member and the cluster has only two members, the cluster will lose \
-                     quorum.",
+                    "This node's new etcd member will be stopped. If it has already been \
+                     promoted to a voting member and the cluster has only two members, the \
+                     cluster will lose quorum.",
                 )?;
             }
             stand_down_again(&mut node, &journal, console).await
@@ -69,33 +69,33 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
     let old = old.display();
     match journal.operation {
         Operation::StandDown if !dirs.has_old() => problem!(
-            "nothing was changed: this node has no old member data, and etcd must not start \
-             empty. {}Rejoin the cluster with `etcd-lifeboat cluster-restore --join`, or \
-             restore a backup",
+            "cannot roll back: this node has no previous etcd data, and etcd must not start with \
+             an empty database; no changes were made. {}Rejoin the cluster with `etcd-lifeboat \
+             cluster-restore --join`, or restore a backup",
             finish_first(journal)
         ),
         Operation::StandDown => problem!(
-            "nothing was changed: the old member must not start again, because this node \
-             has started joining another cluster or has run a member of a new one. Rejoin \
-             the cluster with `etcd-lifeboat cluster-restore --join`, restore a backup, or \
-             restore the old member with `--from-this-disk`. Its data is in {old}"
+            "cannot roll back: this node has already started to join or run another cluster, so \
+             etcd must not restart with the previous data; no changes were made. Rejoin the \
+             cluster with `etcd-lifeboat cluster-restore --join`, restore a backup, or restore \
+             the previous data with `--from-this-disk`. The previous data is in {old}"
         ),
         Operation::Join => problem!(
-            "this join can no longer be rolled back: the member is now a voting member, and \
-             the cluster may need it for quorum. Finish the join with `etcd-lifeboat \
-             cluster-restore --continue` or `--resume`. If etcd on this node is unhealthy, \
-             run `etcd-lifeboat cluster-restore --stand-down`, then join again"
+            "this join can no longer be rolled back: this node is now a voting member, and the \
+             cluster may need it for quorum. Finish the join with `etcd-lifeboat \
+             cluster-restore --continue` or `--resume`. If etcd on this node is unhealthy, run \
+             `etcd-lifeboat cluster-restore --stand-down`, then retry with --join"
         ),
         Operation::Restore | Operation::RestoreFromDisk if dirs.has_old() => problem!(
-            "this {begun} can no longer be rolled back: etcd was started, and clients may \
-             have seen its data. To start a new cluster from the old member in {old}, \
-             discarding all changes since the restore, run `etcd-lifeboat cluster-restore \
+            "this {begun} can no longer be rolled back: etcd was started, and clients may have \
+             seen the restored data. To discard all changes since the restore and start a new \
+             cluster from the previous data in {old}, run `etcd-lifeboat cluster-restore \
              --rollback --force`. To use different data, run `etcd-lifeboat cluster-restore \
              --stand-down`, then restore another backup"
         ),
         Operation::Restore | Operation::RestoreFromDisk => problem!(
-            "this {begun} can no longer be rolled back: etcd was started, and clients may \
-             have seen its data. To use different data, run `etcd-lifeboat cluster-restore \
+            "this {begun} can no longer be rolled back: etcd was started, and clients may have \
+             seen the restored data. To use different data, run `etcd-lifeboat cluster-restore \
              --stand-down`, then restore another backup"
         ),
     }
@@ -139,8 +139,8 @@ async fn start_old_member(
             return stand_down_again(&mut node, &journal, console).await;
         }
         bail!(
-            "{other}. Nothing was changed. {}Join this node to that cluster: etcd-lifeboat \
-             cluster-restore --join",
+            "cannot roll back: {other}; no changes were made. {}Join this node to the restored \
+             cluster: etcd-lifeboat cluster-restore --join",
             finish_first(&journal)
         );
     }
@@ -152,9 +152,9 @@ async fn start_old_member(
     // The others of the old cluster could be a quorum with the old member of this node, beside the restored cluster.
     if !unknown.is_empty() {
         bail!(
-            "nothing was changed: cannot query {} to check whether the cluster was restored \
-             there. Make sure that it was not, then list every unresponsive member: {}. If \
-             it was restored there, {}",
+            "cannot roll back: unable to check whether a restore has been run on {}; no changes \
+             were made. If you are sure that no other node has been restored, run `{}`. If \
+             another node has been restored, {}",
             unknown.join(", "),
             ShellCommand::new("etcd-lifeboat cluster-restore --rollback")
                 .option("--without", unknown.join(",")),
@@ -164,14 +164,14 @@ async fn start_old_member(
     console.confirm(
         node.name(),
         &format!(
-            "{}This node's old member will be started again. If any node has been restored \
-             in the meantime, {}.",
+            "{}etcd will be restarted with this node's previous data. If any node has been \
+             restored in the meantime, {}.",
             older_than_backup(&survey.facts).unwrap_or_default(),
             if_restored(&journal)
         ),
     )?;
     node.lock()?;
-    console.report("moving the old member back");
+    console.report("moving the previous etcd data back into place");
     move_back(&node, &journal)?;
     if let Some(own) = &journal.waiting {
         return wait_again(&node, &node.journal_file.kept(own)?, console);
@@ -212,8 +212,8 @@ fn move_back(node: &Node, journal: &Journal) -> Result<()> {
 async fn give_up(mut node: Node, journal: Journal, console: &dyn Console) -> Result<()> {
     check_does_not_serve(&node, &journal, console).await?;
     let mut question = String::from(
-        "This node's new member will be stopped and the node will be fenced. You can then \
-         rejoin it to the cluster or start another restore. ",
+        "The restored etcd member will be stopped, and this node will be fenced. You can then \
+         rejoin the cluster or start another restore. ",
     );
     question += &lost_with(&node, &journal);
     if let Some(earlier) = &journal.from_earlier {
@@ -246,18 +246,17 @@ async fn check_does_not_serve(node: &Node, journal: &Journal, console: &dyn Cons
     };
     match survey.facts.member {
         MemberState::Unknown { problem } => bail!(
-            "etcd is running on this node, but it is unknown whether it is serving the \
-             restored data: {problem}. Nothing was changed. If etcd requires \
-             authentication, finish the restore with: etcd-lifeboat cluster-restore \
-             --resume --user root"
+            "cannot determine whether etcd on this node is serving the restored data: {problem}; \
+             no changes were made. If etcd requires authentication, finish the restore with: \
+             etcd-lifeboat cluster-restore --resume --user root"
         ),
         MemberState::Quorum { .. }
             if cluster_id == journal.cluster_id && work.check_others().await.is_ok() =>
         {
             bail!(
-                "etcd on this node is serving and has quorum, so the restore is almost \
-                 complete. Nothing was changed. To finish it, run: etcd-lifeboat \
-                 cluster-restore --resume"
+                "refusing to roll back: etcd on this node is serving and has quorum, so the \
+                 restore is almost complete; no changes were made. To finish the restore, run: \
+                 etcd-lifeboat cluster-restore --resume"
             )
         }
         _ => Ok(()),
@@ -271,15 +270,15 @@ fn lost_with(node: &Node, journal: &Journal) -> String {
         Ok(placed) => {
             let members = placed.facts.membership.map_or(0, |all| all.members.len());
             format!(
-                "The new member started at revision {began} and has reached at most revision {}; \
-                 its cluster has {}.",
+                "The restored cluster started at revision {began}, has reached at most revision \
+                 {}, and has {}.",
                 placed.revision,
                 counted(members, "member")
             )
         }
         Err(error) => format!(
-            "The new member's data is unreadable, so it is unknown what was written since the \
-             restore: {error}."
+            "Cannot determine what was written since the restore, because the data directory is \
+             unreadable: {error}."
         ),
     }
 }
@@ -297,8 +296,8 @@ fn wait_again(node: &Node, earlier: &Journal, console: &dyn Console) -> Result<(
     }
     node.journal_file.write(earlier)?;
     console.print(
-        "The restored data is back in place, but that restore is still unfinished. Run \
-         `etcd-lifeboat cluster-restore` to see the next step.\n",
+        "The data from the earlier restore is back in place, but that restore is still \
+         unfinished. Run `etcd-lifeboat cluster-restore` to see the next step.\n",
     );
     Ok(())
 }
@@ -310,7 +309,8 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     let earlier = match &node.journal {
         Some(journal) if !matches!(node.way_back(journal), WayBack::GiveUp | WayBack::Closed) => {
             bail!(
-                "nothing was changed: this {} can still be rolled back without --force",
+                "--force is not needed because this {} can still be rolled back normally; no \
+                 changes were made. Retry without --force",
                 journal.operation.name()
             )
         }
@@ -327,7 +327,8 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     let from = node.dirs(&earlier.own_dir());
     if !is_restore || !from.has_old() {
         bail!(
-            "nothing was changed: {} contains no member data from before a restore. {}",
+            "cannot roll back: {} contains no etcd data from before a restore; no changes were \
+             made. {}",
             from.old_data_dir().display(),
             without_force(&node)
         );
@@ -339,7 +340,7 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     console.show(Shown::Options(&options.all));
     let Some(option) = best(&options.all) else {
         bail!(
-            "nothing was changed: the member in {} cannot be restored. {}",
+            "cannot roll back: the previous data in {} is not restorable; no changes were made. {}",
             from.old_data_dir().display(),
             without_force(&node)
         );
@@ -350,10 +351,10 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     console.confirm(
         node.name(),
         &format!(
-            "This node's control plane will be stopped, and a new cluster with this node as \
-             its only member will start from {}, which holds the data from before the \
-             restore at {}. Clients will lose all changes made since then, although that \
-             data will be retained on disk.",
+            "This node's control plane will be stopped, and a new single-member cluster will \
+             start from {}, which holds the data from before the restore at {}. All changes \
+             made since that restore will be missing from the new cluster, but the current data \
+             will be retained on disk.",
             from.old_data_dir().display(),
             earlier.started_at
         ),
@@ -379,7 +380,12 @@ fn last_restore(node: &Node) -> Result<Journal> {
     let served = ended.filter(|journal| !journal.is_undone && journal.revision.is_some());
     served
         .max_by_key(|journal| journal.started_at)
-        .ok_or_else(|| problem!("nothing was changed: this node has never been restored"))
+        .ok_or_else(|| {
+            problem!(
+                "cannot roll back: this node has never been restored; no changes \
+             were made"
+            )
+        })
 }
 
 /// Other members would go on with what was restored.
@@ -393,8 +399,8 @@ async fn check_alone(node: &Node) -> Result<()> {
     let others: Vec<_> = others.map(|peer| peer.name.as_str()).collect();
     if !others.is_empty() {
         bail!(
-            "nothing was changed: {} joined the restored cluster. Fence the other nodes \
-             first, then restore a backup",
+            "cannot roll back: {} already joined the restored cluster; no changes were made. \
+             Fence the other nodes with --stand-down, then restore a backup",
             others.join(", ")
         );
     }
@@ -410,12 +416,13 @@ async fn check_alone(node: &Node) -> Result<()> {
     match members.or(of_disk.map(|all| all.members.len())) {
         Some(1) => Ok(()),
         Some(members) => bail!(
-            "nothing was changed: the restored cluster now has {members} members. Fence the \
-             other nodes first, then restore a backup"
+            "cannot roll back: the restored cluster now has {members} members; no changes were \
+             made. Fence the other nodes with --stand-down, then restore a backup"
         ),
         None => bail!(
-            "nothing was changed: cannot determine how many members the restored cluster \
-             has, because etcd is not responding and its data is unreadable. {}",
+            "cannot roll back: etcd is not responding and its data is unreadable, so it is \
+             unknown whether other members have joined the restored cluster; no changes were \
+             made. {}",
             without_force(node)
         ),
     }
@@ -426,9 +433,8 @@ fn without_force(node: &Node) -> &'static str {
     let begun = node.journal.as_ref();
     match begun.map(|journal| node.way_back(journal)) {
         Some(WayBack::GiveUp) => {
-            "Run `etcd-lifeboat cluster-restore --rollback` to fence this node. Then \
-             restore a backup, or use `--from-this-disk` to restore the old member if there \
-             is one"
+            "Run `etcd-lifeboat cluster-restore --rollback` to fence this node. Then restore a \
+             backup, or use `--from-this-disk` to restore this node's previous data, if any"
         }
         _ => "Run `etcd-lifeboat cluster-restore --stand-down`, then restore a backup",
     }
@@ -471,8 +477,8 @@ fn other_clusters(survey: &Survey) -> (Option<String>, Vec<String>) {
     let other = endpoints.find(|endpoint| Some(endpoint.cluster_id) != own);
     let other = other.map(|endpoint| {
         format!(
-            "the cluster at {} has been restored: its ID {:x} differs from that of this \
-             node's cluster",
+            "the cluster at {} has been restored (its ID, {:x}, differs from this node's cluster \
+             ID)",
             endpoint.url, endpoint.cluster_id
         )
     });

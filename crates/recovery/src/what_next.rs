@@ -13,16 +13,19 @@ pub(super) fn pause_text(node: &Node, journal: &Journal) -> String {
         node.name()
     );
     if journal.operation != Operation::Join {
-        text += "Kubelets and controllers that run as pods resume immediately.\n\nInspect the \
-         cluster now. Nodes that joined after the backup are missing from it, but may still \
-         be running pods with volumes:\n";
+        text += "Kubelets, and any controllers that run as pods, resume work \
+             immediately.\n\nNodes that joined after the backup are missing from the restored \
+             cluster, but may still be running pods with volumes. Inspect the cluster now:\n";
         text += &lines(&ours::look(node.found().platform));
         text += &format!(
             "If the data is wrong, fence this node and restore another backup: {}\n",
             ours::stand_down()
         );
     }
-    text += &format!("Then run on this node:\n{}", lines(&ours::go_on()));
+    text += &format!(
+        "When you are ready to continue, run on this node:\n{}",
+        lines(&ours::go_on())
+    );
     text + &text_for_others(node, journal)
 }
 
@@ -37,25 +40,26 @@ fn lines(commands: &[String]) -> String {
 pub(super) fn text_for_others(node: &Node, journal: &Journal) -> String {
     let mut text = String::new();
     if journal.together.is_some() {
-        text += "On every other node in --members, once its API server responds:\n";
+        text += "On each of the other nodes in --members, run the following once the node's API \
+             server responds:\n";
         text += &lines(&ours::go_on());
     }
     if journal.without.is_empty() {
         return text;
     }
     text += &format!(
-        "{}\nOn {}, one node at a time:\n",
+        "{}\nRun on {}, one node at a time:\n",
         ours::ONE_AT_A_TIME.trim_end(),
         journal.without.join(", ")
     );
     text += &lines(&ours::join_restored());
     if let (Platform::Kubeadm, Some(lost)) = (node.found().platform, journal.without.first()) {
-        text += "If one of them was destroyed and is replaced by a new machine, join it this way \
-         instead:\n";
+        text += "If a node was destroyed and you are replacing it with a new machine, follow \
+             these steps instead:\n";
         for line in numbered(&kubeadm::replace(lost, node.name())) {
             text += &format!("  {line}\n");
         }
-        text += "If one of them is permanently gone: kubectl delete node NAME\n";
+        text += "If a node is permanently gone, delete it: kubectl delete node NAME\n";
     }
     text
 }

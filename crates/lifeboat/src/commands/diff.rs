@@ -37,8 +37,8 @@ Examples:
   etcd-lifeboat diff --output json now.db 2026-11-22_031500
   etcd-lifeboat diff now.db latest --at 2026-11-22T03:15:00Z
 
-With --raw, FROM is a key, and its values are compared between two points in time. The second is set
-with --until or --at-revision and defaults to the newest known state:
+With --raw, FROM is a key, and its values at two points in time are compared. Set the start with
+--since and the end with --until or --at-revision (default: the newest known state):
   diff --raw /gateway/ --prefix --since 1h
 
 Exit codes: 0 success (with or without differences), 1 failure, 2 usage error.")]
@@ -65,7 +65,7 @@ pub(crate) struct Args {
     source: SourceArgs,
     #[command(flatten)]
     raw: RawArgs,
-    /// With --raw: the first point in time, such as 1h (ago) or "2026-12-20 22:00"
+    /// With --raw, the time to compare from, such as 1h (ago) or "2026-12-20 22:00"
     #[arg(
         long,
         value_name = "WHEN",
@@ -74,7 +74,7 @@ pub(crate) struct Args {
         help_heading = "Raw keys"
     )]
     since: Option<String>,
-    /// With --raw: the first point in time, as a revision
+    /// With --raw, the revision to compare from
     #[arg(
         long,
         value_name = "N",
@@ -178,16 +178,18 @@ fn for_people(side: &Side) -> String {
     let Some(log) = &side.log else {
         return text;
     };
-    text += &format!(", including {} from its WAL", entries(log.entries));
+    if log.entries > 0 {
+        text += &format!(", including {} from the WAL", entries(log.entries));
+    }
     if log.maybe_uncommitted_entries > 0 {
         text += &format!(
-            ", of which the last {} may never have been acknowledged to a client",
+            " (the last {} may never have been acknowledged to a client)",
             log.maybe_uncommitted_entries
         );
     }
     if let Some(reason) = &log.left_out_because {
         text += &format!(
-            "; NOT including {} at the end of the WAL: {}",
+            "; SKIPPED {} at the end of the WAL: {}",
             entries(log.left_out_entries),
             output::one_line(reason)
         );

@@ -16,8 +16,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 /// Generate a printable disaster recovery runbook for this cluster
 ///
 /// The runbook lists the cluster's control-plane nodes, the backup locations and the commands for
-/// each failure scenario, with the real names filled in. Generate it while the cluster is healthy,
-/// and again whenever a control-plane node changes; `status` reports when it is out of date.
+/// each failure scenario, with the real names filled in. Generate the runbook while the cluster is
+/// healthy, and again whenever a control-plane node changes. `status` reports when the runbook is
+/// out of date.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -58,7 +59,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         ensure!(
             !facts.nodes.is_empty(),
             "cannot generate a runbook: no node has the control-plane, master or etcd role \
-             label, so etcd runs outside this cluster"
+             label, so etcd appears to run outside this cluster"
         );
         let server = config.cluster_url.to_string();
         let text = markdown(&facts, server.trim_end_matches('/'), now);
@@ -72,8 +73,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .unwrap_or_else(|_| Err("the API server is not responding".into()));
         if let Err(problem) = remembered {
             output::error(&format!(
-                "the runbook was generated, but `status` will not be able to report when it \
-                 is out of date: {problem}"
+                "generated the runbook but cannot record this in the cluster: {problem}; \
+                 `status` will not report when the runbook is out of date"
             ));
         }
         Ok(exit_code::DONE)

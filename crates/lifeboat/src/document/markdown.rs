@@ -15,12 +15,12 @@ const BLANK: &str = "………………………………………………";
 pub(crate) fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> String {
     let mut text = format!(
         "# etcd disaster recovery runbook for {}\n\nGenerated {} UTC by etcd-lifeboat {}. \
-         Regenerate it with `kubectl lifeboat runbook` whenever a control-plane node \
-         changes.\n\nConnect to the control-plane nodes over SSH and work as root. Before \
-         you restore, try to bring the failed machines back up: that is always the best \
-         option. After a restore, start them only when the steps tell you to. First run \
-         this command on each node. It changes nothing, and shows the node's state and the \
-         next command to run:\n\n{}\n",
+         Regenerate this runbook with `kubectl lifeboat runbook` whenever a control-plane node \
+         changes.\n\nConnect to the control-plane nodes over SSH and work as root. Before you \
+         restore, try to bring the failed machines back up: that is always the best option. \
+         After a restore, do not start the failed machines until a step tells you to.\n\nBegin \
+         by running the following command on each node. It makes no changes and shows the \
+         node's state and the next command to run:\n\n{}\n",
         plain(cluster),
         now.strftime("%Y-%m-%d %H:%M"),
         env!("CARGO_PKG_VERSION"),
@@ -31,10 +31,10 @@ pub(crate) fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> S
     match ours::get_program(facts.platform, image) {
         Some(step) => text += &format!("{}\n\n{}\n", step.text, fenced(&step.commands, "")),
         None => {
-            text += "If `etcd-lifeboat` is not installed on the node, copy it there. The kubectl \
-             plugin is the same binary, so you can copy it from any Linux machine with the \
-             same CPU architecture: `scp $(command -v kubectl-lifeboat) \
-             root@NODE:/usr/local/bin/etcd-lifeboat`\n\n"
+            text += "If `etcd-lifeboat` is not installed on the node, copy the kubectl plugin, \
+                 which is the same binary, from any Linux machine with the same CPU \
+                 architecture: `scp $(command -v kubectl-lifeboat) \
+                 root@NODE:/usr/local/bin/etcd-lifeboat`\n\n"
         }
     }
     text += &nodes(&facts.nodes);

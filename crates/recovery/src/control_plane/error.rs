@@ -22,12 +22,12 @@ pub enum NodeError {
     /// Another process worked on the node.
     #[error(
         "another cluster-restore has changed this node in the meantime; run `etcd-lifeboat \
-         cluster-restore` to see its current state"
+         cluster-restore` to see the node's current state"
     )]
     Changed,
     /// Two files where one was expected.
     #[error(
-        "{one} and {other} both exist; compare them and move the one you do not need elsewhere"
+        "{one} and {other} both exist; keep the correct one, and move the other out of the way"
     )]
     Both {
         /// One of them.
@@ -37,7 +37,8 @@ pub enum NodeError {
     },
     /// What should be moved is not there.
     #[error(
-        "{path} does not exist and is not at its destination either; it was deleted in the meantime"
+        "cannot move {path}: not found at either the source or the destination; it may have been \
+         deleted"
     )]
     Gone {
         /// Where it was expected.

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 const OTHER_ENDS_WITHIN: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// What a person can do without a new backup.
-const INSTEAD: &str = "Free up space on that disk, or use another one with --backup-dir DIR";
+const INSTEAD: &str = "Free up space on the backup disk, or use another disk with --backup-dir DIR";
 /// How long a backup of the largest etcd takes to read.
 const READ_WITHIN: Duration = Duration::from_secs(300);
 const LOOKING: &str = "looking for the newest backup";
@@ -150,8 +150,8 @@ pub(super) async fn back_up(
         && !is_of(record, facts)
     {
         bail!(
-            "{} belongs to another cluster. Nothing was changed. Use --backup-dir DIR to \
-             back up this cluster to a different directory",
+            "cannot take a backup: the existing backup {} belongs to another cluster; no changes \
+             were made. Use --backup-dir DIR to back up this cluster to a different directory",
             path.display()
         );
     }
@@ -198,7 +198,7 @@ pub(super) async fn back_up(
         });
     }
     Err(problem!(
-        "cannot take a backup, so nothing was changed in etcd: {error}\n{INSTEAD}"
+        "cannot take a backup: {error}; no changes were made to etcd\n{INSTEAD}"
     ))
 }
 

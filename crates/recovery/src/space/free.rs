@@ -152,8 +152,8 @@ impl Run<'_> {
         let disks = match others.is_empty() {
             true => String::new(),
             false => format!(
-                "\nThe free space on some members' disks cannot be checked from here. Check \
-                 it with df: {}.",
+                "\nFree disk space on some members cannot be checked from this node. Check it \
+                 manually with df: {}.",
                 others.join(", ")
             ),
         };
@@ -162,9 +162,9 @@ impl Run<'_> {
         let is_defragmented = |step: &Step| matches!(step, Step::Defragment { .. });
         let clients = match all.iter().any(is_defragmented) {
             true => {
-                " A member does not respond while it is being defragmented: clients that \
-                 use only that member will block, and will lose any leases shorter than the \
-                 pause."
+                " A member does not respond while it is being defragmented. Clients connected \
+                 only to that member will block, and their leases will expire if the TTL is \
+                 shorter than the pause."
             }
             false => "",
         };
@@ -190,8 +190,8 @@ impl Run<'_> {
                 let made = made.map_err(|error| {
                     problem!(
                         "{error}\nTo continue without a backup, use --without-backup. Current \
-                     objects are not affected, but their previous versions will not be \
-                     backed up"
+                         objects are not affected, but compaction will discard their previous \
+                         versions"
                     )
                 })?;
                 // Since an older one, etcd has taken only deletions, and the backup has what they removed.
@@ -300,8 +300,8 @@ impl Run<'_> {
                 false => "exist only in the backup",
             };
             self.console.report(&format!(
-                "the latest changes have not reached this node's change log yet and \
-                 {place}: {problem}"
+                "the latest changes have not reached this node's change log yet ({problem}); \
+                 they {place}"
             ));
         }
     }
@@ -362,16 +362,16 @@ impl Run<'_> {
             }
             if since.elapsed() >= READ_WITHIN {
                 bail!(
-                    "cannot defragment {name}: a client is still reading a snapshot from \
-                     it. Stop that client (for example `etcdctl snapshot save` or another \
-                     backup tool) and run this command again"
+                    "cannot defragment {name}: a client is still reading a snapshot from this \
+                     member. Stop that client (for example `etcdctl snapshot save` or another \
+                     backup tool) and try again"
                 );
             }
             if !std::mem::replace(&mut has_waited, true) {
                 self.console.report(&format!(
-                    "waiting for a client (such as `etcdctl snapshot save`) to finish \
-                     reading a snapshot from {name}; defragmenting now would leave {name} \
-                     unresponsive until it finishes"
+                    "waiting for a client (such as `etcdctl snapshot save`) to finish reading a \
+                     snapshot from {name}; defragmenting now would block the member until the \
+                     snapshot completes"
                 ));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -418,7 +418,7 @@ impl Run<'_> {
             if told.elapsed() >= TELL_EVERY {
                 told = Instant::now();
                 self.console
-                    .report(&format!("no alarm, {} s left", left.as_secs()));
+                    .report(&format!("no new alarms, {} s remaining", left.as_secs()));
             }
         }
     }
@@ -443,7 +443,7 @@ async fn check_alarms(own: &MemberClient, facts: &Facts) -> Result<()> {
 
 fn is_back() -> RecoveryError {
     problem!(
-        "etcd is full again because a client is writing heavily. Identify it with \
-         `etcd-lifeboat top`, stop it, and run this command again"
+        "etcd is full again because a client is writing heavily. Identify the client with \
+         `etcd-lifeboat top`, stop it, and try again"
     )
 }

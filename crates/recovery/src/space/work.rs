@@ -28,8 +28,8 @@ pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> 
              that disk, restart the member, and try again"
             ),
             false => failed(format!(
-                "defragmentation of {name} did not complete (check its state with `etcd-lifeboat \
-         space`, then try again)"
+                "defragmentation of {name} did not complete (check the member with \
+                 `etcd-lifeboat space`, then try again)"
             ))(error),
         })?;
     let took = since.elapsed();
@@ -44,7 +44,7 @@ pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> 
 /// Makes another member the leader, and waits until one is elected.
 pub(super) async fn move_leader(leader: &MemberClient, from: u64, to: u64) -> Result<()> {
     let moved = leader.move_leader(to).await;
-    moved.map_err(failed("cannot transfer leadership (try again)"))?;
+    moved.map_err(failed("leadership transfer failed (it is safe to retry)"))?;
     let deadline = Instant::now() + ELECTED_WITHIN;
     while Instant::now() < deadline {
         let status = leader.status().await?;

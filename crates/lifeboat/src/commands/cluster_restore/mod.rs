@@ -25,8 +25,8 @@ use terminal::{Terminal, options_table};
 
 /// Restore this node's control plane after a disaster, or rejoin the cluster
 ///
-/// With no arguments, this command changes nothing: it shows the state of this node and the next
-/// command to run. Run it as root on a control-plane node. It needs neither an API server nor
+/// Without arguments, cluster-restore makes no changes and shows the state of this node and the
+/// next command to run. Run it as root on a control-plane node; it does not need an API server or
 /// quorum. On OpenShift, k3s, RKE2 and kOps, it only prints the commands for the platform's own
 /// restore tools.
 ///
@@ -55,13 +55,13 @@ pub(crate) struct Args {
     /// change log
     #[arg(long, group = "action")]
     newest: bool,
-    /// Restore from this node's own database and as much of its WAL as is readable
+    /// Restore from this node's own database, replaying as much of the WAL as can be read
     #[arg(long, group = "action")]
     from_this_disk: bool,
     /// Fence this node: stop its control plane and move its etcd data aside
     #[arg(long, group = "action")]
     stand_down: bool,
-    /// Join this node as an empty member to a cluster that has quorum
+    /// Join this node to a cluster that has quorum, as a new member with no data
     #[arg(long, group = "action")]
     join: bool,
     /// Start the controller manager and scheduler once you have inspected the restored cluster
@@ -70,26 +70,27 @@ pub(crate) struct Args {
     /// Resume an interrupted operation
     #[arg(long, group = "action")]
     resume: bool,
-    /// Roll back an unfinished operation. If etcd was started but is not serving, this node is
-    /// fenced
+    /// Roll back an unfinished operation. If etcd was already started but is not serving, the node
+    /// is left fenced, as with --stand-down
     #[arg(long, group = "action")]
     rollback: bool,
-    /// With --rollback, roll back even if clients have seen the restored data. This starts a new
-    /// cluster from the old member and discards all changes since the restore
+    /// With --rollback, roll back even if clients have seen the restored data. Starts a new cluster
+    /// from this node's pre-restore data and discards all changes made since the restore
     #[arg(long)]
     force: bool,
-    /// Comma-separated names of the old cluster's other members, confirming that each is destroyed
-    /// or fenced. With --rollback: the unresponsive members that you know were not restored
+    /// Confirm that these other etcd members are destroyed or fenced (comma-separated names). With
+    /// --rollback, confirm that these unresponsive members have not been restored
     #[arg(long, value_name = "NAME[,…]", value_delimiter = ',')]
     without: Vec<String>,
-    /// All members of the restored cluster, in the format of etcd's --initial-cluster. Restore each
-    /// on its own node from the same backup. Intended only for databases of many GiB
+    /// Restore several members at once, listed in the format of etcd's --initial-cluster. Run the
+    /// restore on each member's node, using the same backup. Intended only for very large databases
     #[arg(long, value_name = "NAME=URL[,…]")]
     members: Option<String>,
     /// Restore ID printed by the first node; required with --members on all other nodes
     #[arg(long, value_name = "ID", requires = "bump_to_revision")]
     restore_id: Option<String>,
-    /// With --restore-id, the cluster's starting revision as printed by the first node
+    /// Starting revision of the restored cluster, as printed by the first node; requires
+    /// --restore-id
     #[arg(long, value_name = "REVISION", requires = "restore_id", value_parser = clap::value_parser!(i64).range(1..))]
     bump_to_revision: Option<i64>,
     /// Run all checks and show the restore plan without changing anything
@@ -101,9 +102,12 @@ pub(crate) struct Args {
     /// Restore data that has a CORRUPT alarm, and clear the alarm
     #[arg(long)]
     allow_corrupt_alarm: bool,
-    /// Client URL of a member of the cluster to join, such as <https://10.0.0.1:2379> [default: a
-    /// known member that has quorum]
-    #[arg(long, value_name = "URL")]
+    #[arg(
+        long,
+        value_name = "URL",
+        help = "Client URL of a member of the cluster to join, such as https://10.0.0.1:2379 \
+                [default: any known member that has quorum]"
+    )]
     endpoint: Option<String>,
     #[command(flatten)]
     user: UserArgs,
@@ -323,7 +327,7 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
         }
     };
     let disk = match &facts.disk {
-        DiskState::Missing => "no member data".into(),
+        DiskState::Missing => "no etcd data".into(),
         DiskState::InUse => "in use by etcd".into(),
         DiskState::Readable {
             revision,
@@ -335,8 +339,8 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
         } => {
             let learner = if *learner { " (learner)" } else { "" };
             format!(
-                "member data up to revision {revision}{learner}; the WAL ends at term \
-                 {last_term}, index {last_index}; unapplied entries: {unapplied_entries}"
+                "etcd data up to revision {revision}{learner}; the WAL ends at term {last_term}, \
+                 index {last_index}; unapplied entries: {unapplied_entries}"
             )
         }
         DiskState::Damaged { problem } => format!("unreadable: {}", output::one_line(problem)),

@@ -78,10 +78,10 @@ fn attachments(all: &[VolumeAttachment]) -> String {
         more => format!("and {more} more\n"),
     };
     format!(
-        "\nThese volumes are still recorded as attached to lost or fenced \
-         nodes:\n{}{more}If one of these nodes is permanently gone, its volumes cannot be \
-         attached elsewhere until you run `kubectl delete node NODE`. If an attachment \
-         still exists 10 minutes later, run `kubectl delete volumeattachment ATTACHMENT`.\n",
+        "\nThese volumes are still recorded as attached to lost or fenced nodes:\n{}{more}If one \
+         of these nodes is permanently gone, run `kubectl delete node NODE` so that its volumes \
+         can be attached to other nodes. If the attachment still exists 10 minutes later, run \
+         `kubectl delete volumeattachment ATTACHMENT`.\n",
         table(["NODE", "VOLUME", "ATTACHMENT"], rows)
     )
 }
@@ -89,7 +89,10 @@ fn attachments(all: &[VolumeAttachment]) -> String {
 fn concerns(all: &[Concern]) -> String {
     let mut text = String::new();
     for concern in all {
-        text += &format!("\n{} × {}.\n", concern.count, concern.reason);
+        text += &match concern.reason.split_once(". ") {
+            Some((what, why)) => format!("\n{what} ({}). {why}.\n", concern.count),
+            None => format!("\n{} ({}).\n", concern.reason, concern.count),
+        };
         for name in &concern.names {
             text += &format!("  {}\n", one_line(name));
         }

@@ -43,9 +43,9 @@ const DEFAULT_URL: &str = "http://localhost:2380";
 /// SNAPSHOT can be a backup name, `latest`, the path to a backup, a snapshot file from any tool or,
 /// with --skip-hash-check, a stopped member's db file.
 ///
-/// A single member gets a random cluster token so that it cannot connect to members of the old
-/// cluster. To restore several members, run the command on the first node, then on the others with
-/// the flags it prints. All members must be restored from the same snapshot.
+/// A single-member restore uses a random cluster token, so the restored member cannot connect to
+/// the original cluster. To restore several members, run `restore` on one node first; it prints the
+/// flags to use on the other nodes. All members must be restored from the same snapshot.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -65,8 +65,8 @@ pub(crate) struct Args {
     /// Backup name, `latest`, path to a backup, snapshot file or off-site backup URL
     #[arg(required_unless_present = "newest")]
     snapshot: Option<OsString>,
-    /// Restore the newest state that can be recovered from the backups, the change log and the
-    /// database in --replaces
+    /// Restore the newest state that can be recovered from the backups, the change log and the data
+    /// directory given with --replaces
     #[arg(long, conflicts_with_all = ["snapshot", "moment", "to_revision", "restore_id"])]
     newest: bool,
     /// Data directory to create; must be empty or not exist [default: NAME.etcd]
@@ -93,20 +93,20 @@ pub(crate) struct Args {
     skip_hash_check: bool,
     #[command(flatten)]
     bump: BumpArgs,
-    /// This member's old data directory (etcd must be stopped); `--bump-revision auto` also bumps
-    /// past its revision
+    /// Previous data directory of this member (etcd must be stopped); with `--bump-revision auto`,
+    /// the new revision will be higher than this directory's revision
     #[arg(long, value_name = "DIR")]
     replaces: Option<PathBuf>,
-    /// WAL directory of the old member, if it is outside the old data directory
+    /// Previous WAL directory, if it is outside the data directory given with --replaces
     #[arg(long, value_name = "DIR", requires = "replaces")]
     replaced_wal_dir: Option<PathBuf>,
-    /// ID of the multi-member restore that this member is part of, as printed by the first node
+    /// ID of a multi-member restore, as printed by the first node
     #[arg(long, value_name = "ID")]
     restore_id: Option<String>,
     /// etcd version that will run the restored data, such as 3.6 [default: the snapshot's version]
     #[arg(long, value_name = "VERSION")]
     etcd_version: Option<String>,
-    /// Restore data that has a CORRUPT alarm (it was inconsistent with other members)
+    /// Restore data even if it has a CORRUPT alarm, which etcd raises when members are inconsistent
     #[arg(long)]
     allow_corrupt_alarm: bool,
     /// Backup directory
@@ -115,8 +115,9 @@ pub(crate) struct Args {
     /// Show what would be restored without changing anything
     #[arg(long = "dry-run", alias = "plan", conflicts_with = "to_snapshot")]
     plan: bool,
-    /// Write a snapshot file with the revision bump or point in time applied, for another tool such
-    /// as k3s or RKE2 to restore. If this is a directory, the file name includes the revision
+    /// Write a snapshot file instead of a data directory, for restoring with another tool such as
+    /// k3s or RKE2. The revision bump and point in time are applied to the snapshot. If a directory
+    /// is given, the generated file name includes the revision
     #[arg(long, value_name = "FILE|DIR")]
     to_snapshot: Option<PathBuf>,
     /// Output format
@@ -202,8 +203,8 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     }
     if let Identity::Token(_) = settings.identity {
         bar.print(
-            "warning: if members are restored from different snapshots with this token, they \
-         will form one cluster but serve inconsistent data",
+            "warning: restore every member that uses this --initial-cluster-token from the same \
+             snapshot; otherwise the members will form one cluster but serve inconsistent data",
         );
     }
     if let Some(warning) = second_cluster(&args.backup_path, &plan) {
@@ -276,9 +277,9 @@ fn second_cluster(backup_path: &Path, plan: &Plan) -> Option<String> {
     let peers = runtime.block_on(recovery::peers_with_quorum(&node.ok()?, members));
     (!peers.is_empty()).then(|| {
         format!(
-            "warning: the other members of this machine's cluster still have quorum ({}). \
-             Starting etcd from the restored data would create a second cluster. To replace \
-             only this member, run `etcd-lifeboat cluster-restore --join` instead",
+            "warning: the other members of this node's cluster ({}) still have quorum. Starting \
+             etcd from the restored data would create a second cluster. To replace only this \
+             member, run `etcd-lifeboat cluster-restore --join` instead",
             peers.join(", ")
         )
     })
@@ -363,8 +364,11 @@ fn for_people(plan: &Plan, result: &RestoreResult) -> String {
             )
             .options("--at-revision", result.to_revision);
         let same = match &result.url {
-            Some(url) => format!("{} on each of them with your --offsite-key and", quote(url)),
-            None => "the same snapshot on each of them with".into(),
+            Some(url) => format!(
+                "{} on each remaining node, passing your --offsite-key and",
+                quote(url)
+            ),
+            None => "the same snapshot on each remaining node, passing".into(),
         };
         rows.push(["other members".into(), format!("restore {same} {flags}")]);
     }

@@ -11,8 +11,8 @@ use backup_store::restore::{
 use std::path::{Path, PathBuf};
 
 /// `restore` never starts another program.
-const NO_REPLAY: &str =
-    "this requires an etcd binary; use `etcd-lifeboat cluster-restore --newest` to replay it";
+const NO_REPLAY: &str = "`restore` cannot run etcd to replay the WAL; use `etcd-lifeboat \
+     cluster-restore --newest` instead";
 
 pub(super) struct Newest {
     /// A backup directory, or the database of the replaced member.
