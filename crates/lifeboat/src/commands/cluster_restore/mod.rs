@@ -368,7 +368,7 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
         rows.insert(1, ["last fatal error".into(), error.clone()]);
     }
     for peer in &facts.peers {
-        let text = format!("{} ({})", peer.state.text(), peer.urls.join(", "));
+        let text = format!("{}; peer URL {}", peer.state.text(), peer.urls.join(", "));
         rows.push([format!("member {}", peer.name), output::one_line(&text)]);
     }
     let options = Painter::stdout().columns(&options_table(&facts.options), &["STATUS"]);
