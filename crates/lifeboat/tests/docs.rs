@@ -13,17 +13,29 @@ use operated::pages::{Shell, blocks, page};
 use operated::{Operated, bare_cluster, get};
 use std::process::Output;
 
-const PAGES: [&str; 10] = [
-    "install",
-    "old-api-groups",
-    "operator",
-    "volumes",
-    "sidecar",
-    "platforms",
-    "security",
-    "troubleshooting",
-    "backup-server",
-    "plain-etcd",
+const TUTORIAL: &str = "tutorials/kubernetes";
+const INSTALL: &str = "how-to/install";
+const UPGRADE: &str = "how-to/upgrade";
+const UNINSTALL: &str = "how-to/uninstall";
+
+/// The pages in the order in which their commands run.
+const PAGES: [&str; 16] = [
+    TUTORIAL,
+    INSTALL,
+    UPGRADE,
+    "how-to/migrate-api-groups",
+    "reference/support",
+    "how-to/schedule-and-retention",
+    "reference/annotations",
+    "how-to/volumes",
+    "how-to/sidecar",
+    "reference/platforms",
+    "concepts/security",
+    "runbooks/troubleshooting",
+    "concepts/how-it-works",
+    "concepts/retention",
+    "how-to/systemd",
+    UNINSTALL,
 ];
 
 #[test]
@@ -56,42 +68,49 @@ fn each_command_in_the_pages_works_as_it_is_written() {
                 .then_some(())
         });
     };
-    let install = page("install");
-    for block in blocks(&install)
-        .iter()
-        .filter(|block| block.place == "helm")
-    {
-        works(&block.commands, &shell.run(&block.commands));
-        gone(&cluster);
+    let run_all = |name: &str, place: &str| {
+        for block in blocks(&page(name)) {
+            if block.place == place {
+                works(&block.commands, &shell.run(&block.commands));
+            }
+        }
+    };
+    // The release tests run the commands that install the binary and the plugin.
+    let plugin = "ln -s etcd-lifeboat bin/kubectl-lifeboat";
+    works(plugin, &shell.run(plugin));
+    for name in [INSTALL, UPGRADE, UNINSTALL] {
+        run_all(name, "helm");
     }
-    let (install, uninstall) = install.split_once("## Uninstall").unwrap();
-    let first = &blocks(install)[0];
+    gone(&cluster);
+    let first = &blocks(&page(TUTORIAL))[0];
     works(&first.commands, &shell.run(&first.commands));
-    // The claim that a page names is a person's own.
+    // The pages expect the reader to have created this claim.
     cluster.apply("{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: etcd-backups, namespace: etcd-lifeboat}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}");
-    let others: Vec<_> = PAGES[1..].iter().map(|name| page(name)).collect();
-    for text in std::iter::once(install).chain(others.iter().map(String::as_str)) {
-        for block in blocks(text) {
-            // The claim of its volume is never bound here, which is none of the pages' business.
+    for name in PAGES.into_iter().filter(|name| *name != UNINSTALL) {
+        for block in blocks(&page(name)) {
+            let on_a_node = match block.place.as_str() {
+                "" if block.commands == first.commands => continue,
+                "" => false,
+                "on-a-node" => true,
+                // These ran above, or need a release, systemd, kubeadm nodes or volumes: other tests run them.
+                "helm" | "release" | "systemd" | "kubeadm-node" | "kubeadm" | "volume" => continue,
+                // These need OpenShift or third-party tools.
+                "openshift" | "age" | "kyverno" | "untested" => continue,
+                other => panic!("{name}: unknown block tag {other:?}"),
+            };
+            // Its claim is never bound in this cluster, so `status` would report a problem.
             let _ = shell.run("kubectl delete backup nightly");
             calm();
-            let output = match block.place.as_str() {
-                "" if block.commands == first.commands => continue,
-                "" => shell.run(&block.commands),
-                "on-a-node" => shell.run_on(&cluster.nodes()[0].root, &block.commands),
-                // What needs systemd itself, nodes of kubeadm, or volumes: other tests run it.
-                "helm" | "systemd" | "kubeadm-node" | "kubeadm" | "volume" => continue,
-                // The same commands for another namespace, and programs that are not ours.
-                "openshift" | "age" | "kyverno" => continue,
-                other => panic!("nobody knows where {other:?} is"),
+            let output = if on_a_node {
+                shell.run_on(&cluster.nodes()[0].root, &block.commands)
+            } else {
+                shell.run(&block.commands)
             };
             works(&block.commands, &output);
         }
     }
-    for block in blocks(uninstall) {
-        works(&block.commands, &shell.run(&block.commands));
-        gone(&cluster);
-    }
+    run_all(UNINSTALL, "");
+    gone(&cluster);
     let left = shell.run("kubectl get crd -o name");
     assert_eq!(told(&left), "");
     let repository = cluster.nodes()[0].root.join("var/lib/etcd-auto-backup");

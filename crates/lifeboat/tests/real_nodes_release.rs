@@ -19,6 +19,7 @@ use test_support::tools::{HELM, REGISTRY, require_tool};
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+const PAGE: &str = "how-to/air-gapped.md";
 
 /// The commands of a page in blocks of this place, which is behind `sh` on their first line.
 fn commands(page: &str, place: &str) -> String {
@@ -60,7 +61,7 @@ impl<'n> Site<'n> {
         let trust = format!("[host.\"https://{address}\"]\nca = \"{ca}\"\n");
         let hosts = format!("/etc/containerd/certs.d/{address}/hosts.toml");
         node.write(&hosts, trust.as_bytes()).unwrap();
-        let typed = commands("offline.md", "").replace("registry.example/", &format!("{address}/"));
+        let typed = commands(PAGE, "").replace("registry.example/", &format!("{address}/"));
         let mut site = Site {
             nodes,
             registry,
@@ -69,7 +70,8 @@ impl<'n> Site<'n> {
         };
         site.run(&typed);
         // Only what later commands need of it.
-        let exports = typed.lines().filter(|line| line.starts_with("export "));
+        let lines = typed.lines().map(str::trim_start);
+        let exports = lines.filter(|line| line.starts_with("export "));
         site.typed = format!("cd etcd-lifeboat-{VERSION}\n");
         site.typed.extend(exports.map(|line| format!("{line}\n")));
         site
@@ -157,14 +159,14 @@ fn a_release_is_installed_from_the_registry_of_a_site_without_internet() {
     site.run("etcd-lifeboat manifests --image \"$MIRROR/etcd-lifeboat\" | kubectl delete -f -");
     site.is_gone();
 
-    site.run(&commands("offline.md", "manifests"));
+    site.run(&commands(PAGE, "manifests"));
     site.works("installed by the manifests");
     site.run("kubectl delete -f all.yaml");
     site.is_gone();
 
     // A registry that asks for a password.
     let site = Site::new(&nodes, Users::WithPassword, &archive);
-    let install = commands("offline.md", "helm");
+    let install = commands(PAGE, "helm");
     let with_secret = "--set 'imagePullSecrets[0].name=registry' --set registry=";
     site.run(&install.replace("--set registry=", with_secret));
     let (user, password) = test_support::registry::USER;

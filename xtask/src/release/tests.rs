@@ -159,6 +159,19 @@ fn commands(page: &str, places: &[&str]) -> String {
 
 #[test]
 fn the_first_commands_of_the_readme_install_a_release() {
+    installs_a_release(&commands("../README.md", &["release"]));
+}
+
+#[test]
+fn the_installation_guide_installs_a_release() {
+    let guide = "how-to/install.md";
+    let in_cluster = commands(guide, &[""]);
+    let apply = in_cluster.lines().next().unwrap();
+    installs_a_release(&(commands(guide, &["release"]) + apply));
+}
+
+/// Checks that the commands install the binary and the plugin, push the image and apply the manifests.
+fn installs_a_release(commands: &str) {
     if Command::new("skopeo").arg("-v").output().is_err() {
         test_support::requirement::skip("no skopeo: install Debian's skopeo");
         return;
@@ -183,7 +196,7 @@ fn the_first_commands_of_the_readme_install_a_release() {
         &files,
         Users::WithPassword,
     );
-    let commands = commands("../README.md", &["release"])
+    let commands = commands
         .replace("target/release-0.1.0", &release.display().to_string())
         .replace("registry.example", &registry.address)
         .replace("/usr/local/bin", &bin.display().to_string());
@@ -260,8 +273,9 @@ fn a_release_is_verified_and_copied_to_a_registry_as_the_pages_say() {
         Users::WithPassword,
     );
     let own = format!("{}/tools", registry.address);
-    let offline = commands("offline.md", &["", "signed"]).replace("registry.example/tools", &own);
-    let verify = commands("verify-release.md", &["files"]);
+    let offline = commands("how-to/air-gapped.md", &["", "signed"]);
+    let offline = offline.replace("registry.example/tools", &own);
+    let verify = commands("how-to/verify-release.md", &["files"]);
     let verify = format!("cp $KEYS/files.pub etcd-lifeboat.pub\n{verify}");
     let site = |script: &str| {
         let mut bash = bash("site", script);

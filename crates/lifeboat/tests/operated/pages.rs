@@ -24,10 +24,16 @@ pub(crate) fn blocks(text: &str) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
-        let Some(info) = line.strip_prefix("```") else {
+        let Some(info) = line.trim_start().strip_prefix("```") else {
             continue;
         };
-        let body: Vec<_> = lines.by_ref().take_while(|line| *line != "```").collect();
+        // A block in a list item is indented.
+        let indent = &line[..line.len() - line.trim_start().len()];
+        let body: Vec<_> = lines
+            .by_ref()
+            .map(|line| line.strip_prefix(indent).unwrap_or(line))
+            .take_while(|line| *line != "```")
+            .collect();
         if let Some(place) = info.strip_prefix("sh") {
             blocks.push(Block {
                 place: place.trim().into(),
