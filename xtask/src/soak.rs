@@ -335,7 +335,7 @@ fn soak_runs(binaries: &Binaries, lifeboat: &Path, runs: u64) -> Result<()> {
         let (disk_first, disk_last) = quarters(&node.disk_kib);
         println!(
             "node-{number}: {} made, {} failed and told ({:?}), memory at most {memory_first} KiB in the first quarter and {memory_last} KiB in the last, disk {disk_first} KiB and {disk_last} KiB",
-            log.matches("backup made").count(),
+            log.matches("backup completed").count(),
             log.matches("backup failed").count(),
             reasons(&log),
         );
