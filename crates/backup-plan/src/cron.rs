@@ -208,8 +208,8 @@ pub fn unexpected(schedule: &str) -> Option<String> {
     let is_every = |field: &str| matches!(field, "*" | "?" | "*/1");
     if is_every(minute) && !is_every(hour) {
         return Some(format!(
-            "{schedule:?} runs every minute during the matching hours; to run only once in \
-             each of those hours, set the minute field, for example 0 {hour}"
+            "{schedule:?} runs every minute during the specified hours; to run only on the \
+             hour, set the minute field to 0, as in 0 {hour}"
         ));
     }
     if !is_every(day_of_month) && !is_every(day_of_week) {
@@ -228,9 +228,8 @@ pub fn unexpected(schedule: &str) -> Option<String> {
                 .map(|at| at.to_string())
                 .collect();
             return Some(format!(
-                "{schedule:?} does not run at even intervals, because the step restarts \
-                 every {above} (at {}); for a fixed {step}{unit} interval, use @every \
-                 {step}{unit}",
+                "{schedule:?} runs at uneven intervals because the step restarts every \
+                 {above} (it fires at {}); for a fixed interval, use @every {step}{unit}",
                 at.join(", ")
             ));
         }

@@ -168,8 +168,8 @@ pub enum RecordError {
     #[error("the backup metadata is corrupt: expected SHA-256 {expected}, found {found}")]
     Changed { found: String, expected: String },
     #[error(
-        "the backup metadata is invalid: format version {version} requires a SHA-256 checksum, \
-     but it is missing"
+        "the backup metadata is invalid: missing SHA-256 checksum (required by format \
+         version {version})"
     )]
     NoDigest { version: u32 },
 }

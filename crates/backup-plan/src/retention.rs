@@ -318,8 +318,8 @@ pub fn forgotten(candidates: &[Candidate], name: &str) -> Result<Vec<Removal>, N
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotForgotten {
     #[error(
-        "backup not found; run `etcd-lifeboat list` to see the backups kept from before etcd \
-         was reset or restored"
+        "backup not found; run `etcd-lifeboat list` to see which backups predate an etcd \
+         reset or restore"
     )]
     Unknown,
     #[error(
@@ -330,8 +330,8 @@ pub enum NotForgotten {
     #[error("this backup is on hold; release it first with `etcd-lifeboat hold --release NAME`")]
     Held,
     #[error(
-        "cannot determine which cluster this backup belongs to, because it is unreadable; \
-         delete its directory manually"
+        "cannot read this backup to determine which cluster it belongs to; delete its \
+         directory manually"
     )]
     Unreadable,
 }
@@ -440,8 +440,8 @@ fn first_that_free(
         let together_bytes = freed_by(names.get(..number).unwrap_or(&names));
         let reason = match lost.contains(candidate) {
             true => {
-                "not enough free disk space (this was the last backup from before etcd was \
-                 reset or restored)"
+                "not enough free disk space (this was the last backup taken before an etcd \
+                 reset or restore)"
             }
             false => "not enough free disk space",
         };

@@ -165,7 +165,7 @@ impl FoundEtcd {
             }
             if real != plain(path) {
                 let note = format!(
-                    "{path}: resolves through a symlink to {real}, which is archived instead"
+                    "{path}: resolves to {real} through a symlink; archiving the target instead"
                 );
                 self.missing.push(note);
             }
@@ -189,8 +189,8 @@ pub enum PlatformError {
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },
     #[error(
-        "{path}: {problem}. If you cannot fix this, specify the etcd member (--endpoints, \
-         --cacert, --cert, --key) and the files to archive (--config-dir) explicitly"
+        "{path}: {problem}. To bypass auto-detection, specify the etcd member with \
+         --endpoints, --cacert, --cert and --key, and the files to archive with --config-dir"
     )]
     Incomplete { path: String, problem: String },
     #[error("this node has no etcd to back up: {0}")]

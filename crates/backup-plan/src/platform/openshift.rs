@@ -104,8 +104,8 @@ fn endpoint_beside_data(
     let path = format!("{}/config.yaml", data_dir.trim_end_matches('/'));
     let Some(text) = read(files, &path)? else {
         return Err(PlatformError::incomplete(&path)(
-            "the file does not exist, because Pacemaker manages etcd on this node and has \
-             not started etcd yet"
+            "file not found; etcd on this node is managed by Pacemaker, which has not \
+             started it yet"
                 .into(),
         ));
     };

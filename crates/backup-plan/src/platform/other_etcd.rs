@@ -47,7 +47,7 @@ pub(super) fn overrides(value: &str, main: &[String]) -> (Vec<(String, Vec<Strin
             }
             _ => problems.push(format!(
                 "cannot parse {part:?} in --etcd-servers-overrides (expected \
-                 GROUP/RESOURCE#SERVER), so that etcd cluster is not backed up"
+                 GROUP/RESOURCE#SERVER); the etcd cluster it refers to is not backed up"
             )),
         }
     }

@@ -206,8 +206,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     found.metrics_urls = service.settings.metrics_urls();
     if let (false, Some(own)) = (has_ca, &found.cacert) {
         found.missing.push(format!(
-            "cannot find the CA for etcd's server certificate in any configuration file, so \
-             only the certificate in {own} is trusted"
+            "no configuration file specifies a CA for the etcd server certificate; trusting \
+             only the certificate in {own}"
         ));
     }
     Ok(Some(found))

@@ -174,8 +174,8 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
         let larger = match larger.name == best.name {
             true => String::new(),
             false => format!(
-                ". {} has more keys ({} versus {}), but is from a different cluster or from \
-                 before etcd was reset or restored",
+                ". {} has more keys ({} versus {}), but it belongs to a different cluster \
+                 or predates an etcd reset or restore",
                 larger.name, larger.keys, best.keys
             ),
         };
@@ -190,14 +190,13 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
         format!("contains data only up to revision {}", last.revision)
     } else {
         format!(
-            "is at revision {}, so it was taken from a different cluster or after etcd was \
-             reset or restored",
+            "is from a different cluster or was taken after an etcd reset or restore (revision {})",
             last.revision
         )
     };
     format!(
         "the most complete backup of this cluster is {}, at revision {}. {} is more recent \
-         but {problem}. To use that backup anyway, specify it by name",
+         but {problem}. To use the more recent backup anyway, specify it by name",
         best.name, best.revision, last.name
     )
 }

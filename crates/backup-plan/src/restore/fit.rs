@@ -83,9 +83,8 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
         && one.trim_ascii() != other.trim_ascii()
     {
         misfits.warnings.push(
-            "this node's service account key (sa.pub) differs from the one in the backup, \
-             so service account tokens issued before the backup was taken are no longer \
-             valid"
+            "this node's service account key (sa.pub) differs from the one in the backup; \
+             tokens signed with the original key will be rejected"
                 .into(),
         );
     }
@@ -93,22 +92,23 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
         (Some(one), Some(other)) if one != other => {
             misfits.refusals.push(match node.version_file {
                 Some(file) => format!(
-                    "this node's data is from version {one}, but the backup is from version \
-                     {other}. First install the version that matches the backup, and \
-                     restore {file} from the backup's control-plane archive"
+                    "this node's data was written by version {one}, but the backup was \
+                     taken with version {other}. Install the version that matches the \
+                     backup and extract {file} from the backup's control-plane archive, \
+                     then try again"
                 ),
                 None => format!(
                     "this node's API server is version {one}, but the backup was taken with \
-                     {other}. First reinstall the version that matches the backup (the \
-                     manifests are in its control-plane archive)"
+                     version {other}. Reinstall the matching version first; the backup's \
+                     control-plane archive contains the original manifests"
                 ),
             })
         }
         (Some(_), Some(_)) => {}
         _ if !node.has_api_server => {}
         _ => misfits.warnings.push(
-            "cannot check that this node and the backup have the same API server minor \
-             version; verify this manually"
+            "cannot compare this node's API server version with the backup's; check \
+             manually that the minor versions match"
                 .into(),
         ),
     }
@@ -125,20 +125,19 @@ fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits
     if one == other {
         return;
     }
-    let differs = format!(
-        "the kube-system namespace has UID {other} in the backup but {one} in this node's data"
-    );
+    let differs =
+        format!("the kube-system namespace has UID {other} in the backup but {one} on this node");
     // The API server makes a new one when etcd begins again with nothing.
     let began_again = node.revision < backup.revision;
     match began_again {
         true => misfits.warnings.push(format!(
-            "{differs}, which indicates that etcd on this node started with an empty database"
+            "{differs}; etcd on this node probably started with an empty database"
         )),
         false => misfits.refusals.push(format!(
-            "{differs}, so the backup appears to be from a different cluster. Proceed only \
-             if etcd on this node started with an empty database or from the wrong backup. \
-             In that case, fence this node with --stand-down, move its previous data out of \
-             the data directory, and retry the restore"
+            "the backup appears to be from a different cluster: {differs}. If the backup is \
+             correct and this node's etcd was wiped or restored from the wrong backup, \
+             fence the node with --stand-down. Then move the node's previous data out of \
+             the etcd data directory and retry"
         )),
     }
 }
@@ -170,12 +169,11 @@ pub fn above_quota(db_bytes: u64, flag: Option<&str>) -> Quota {
     let Some(quota) = quota_bytes(flag) else {
         return Quota::Fits;
     };
-    let sizes = format!(
-        "the database size is {db_bytes} bytes and the etcd quota on this node is {quota} bytes"
-    );
+    let sizes = format!("the database is {db_bytes} bytes and this node's quota is {quota} bytes");
     if db_bytes >= quota {
         return Quota::Above(format!(
-            "{sizes}, so etcd would reject all writes; increase --quota-backend-bytes first"
+            "etcd would reject all writes after the restore: {sizes}. Increase \
+             --quota-backend-bytes first"
         ));
     }
     if crate::space::is_nearly_full(db_bytes, quota) {
@@ -200,8 +198,8 @@ pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
         return None;
     };
     Some(format!(
-        "the database size is {db_bytes} bytes and {reason}. Because etcd rejects all \
-         writes when it exceeds its quota, start it with a larger quota, such as {}. Run \
+        "the database is {db_bytes} bytes, and {reason}. etcd rejects all writes once it \
+         exceeds its quota, so start it with a larger one (for example, {}) and run \
          `etcdctl defrag` soon afterward",
         ShellCommand::fragment().option(
             "--quota-backend-bytes=",
@@ -241,9 +239,9 @@ fn compare_encryption(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut 
                 // The first one encrypted what was written last.
                 match (place, number) {
                     (0, 0) => misfits.refusals.push(format!(
-                        "{missing}, so the API server would be unable to read those \
-                         objects. Restore the original file from the backup's control-plane \
-                         archive"
+                        "{missing}, so the API server would be unable to decrypt those \
+                         resources. Restore the original EncryptionConfiguration from the \
+                         backup's control-plane archive"
                     )),
                     _ => misfits.warnings.push(format!(
                         "{missing}, so the API server cannot read any objects encrypted \

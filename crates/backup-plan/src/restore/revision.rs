@@ -83,7 +83,7 @@ pub fn target(
         Bump::By(by) => (
             last_record,
             by,
-            format!("{by} above the last stored revision ({last_record})"),
+            format!("last stored revision ({last_record}) plus a bump of {by}"),
             Vec::new(),
         ),
         Bump::To(revision) => (0, revision, "as requested".into(), Vec::new()),
@@ -129,7 +129,7 @@ fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, Strin
     let age_s = newest.map_or(0, |at| now.duration_since(at).as_secs());
     let by = age_s.saturating_mul(PER_SECOND).max(MARGIN);
     let reason = format!(
-        "{by} above the highest known revision ({}, from {})",
+        "highest known revision ({}, from {}) plus a bump of {by}",
         highest.0, highest.1
     );
     (highest.0, by, reason, warnings)

@@ -10,11 +10,13 @@ const ADVICE: [(&str, &str); 19] = [
     ("kyverno.io/clusterbackgroundscanreports", KYVERNO),
     (
         "aquasecurity.github.io/",
-        "delete these Trivy reports (they are regenerated), and disable the ones you do not use",
+        "delete these Trivy reports (they are regenerated) and disable any report types you \
+         do not use",
     ),
     (
         "cert-manager.io/certificaterequests",
-        "delete the completed requests; if two Certificates use the same Secret, delete one of them",
+        "delete completed CertificateRequests; if two Certificates share a Secret, delete \
+         one of the Certificates",
     ),
     ("events", EVENTS),
     ("events.k8s.io/", EVENTS),
@@ -25,8 +27,8 @@ const ADVICE: [(&str, &str); 19] = [
     ),
     (
         "secrets",
-        "if these are Helm release Secrets, delete all but the latest and the deployed \
-         revision of each release, and set Helm's --history-max",
+        "if these are Helm release Secrets, delete old revisions (keep the latest and the \
+         deployed one for each release) and set Helm's --history-max",
     ),
     (
         "jobs",

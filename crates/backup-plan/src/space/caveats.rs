@@ -35,22 +35,22 @@ pub fn caveats(facts: &Facts, steps: &[Step]) -> Vec<String> {
     if !unmonitored.is_empty() {
         caveats.push(format!(
             "Cannot detect snapshots in progress on {}. Make sure that no other backup tool \
-             is taking one, because a member stays unresponsive while its defragmentation \
-             waits for a snapshot to finish",
+             is running: defragmentation would block the member until the snapshot finishes",
             unmonitored.join(", ")
         ));
     }
     if !assumed.is_empty() {
         caveats.push(format!(
-            "Cannot read the quota of {}, so the local member's quota is assumed. If the \
-             quotas differ, pass --quota BYTES",
+            "Cannot read the quota of {}; assuming the same quota as the local member. If \
+             the quotas differ, pass --quota BYTES",
             assumed.join(", ")
         ));
     }
     if !unreachable.is_empty() {
         caveats.push(format!(
-            "Only the local member is covered, because {} cannot be reached from this node. \
-             Run `etcd-lifeboat space --free` on each of the other nodes too, one at a time",
+            "This plan covers only the local member, because {} cannot be reached from this \
+             node. Afterward, run `etcd-lifeboat space --free` on each of the other nodes, \
+             one at a time",
             unreachable.join(", ")
         ));
     }

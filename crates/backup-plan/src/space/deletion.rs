@@ -83,10 +83,10 @@ pub enum Stays {
     #[error("refusing to delete {0}, because doing so would destroy the cluster or its data")]
     Never(String),
     #[error(
-        "refusing to delete {0} in bulk, because that is not known to be safe. If these \
-         objects are reports, include the API group, as in policyreports.wgpolicyk8s.io. \
-         Otherwise, use kubectl to delete the ones you do not need. Objects without \
-         finalizers can be deleted even while etcd is full"
+        "refusing to delete {0} in bulk: this resource type is not known to be safe to \
+         delete. For reports, include the API group (for example, \
+         policyreports.wgpolicyk8s.io). For other resources, delete individual objects with \
+         kubectl; objects without finalizers can be deleted even while etcd is full"
     )]
     Unknown(String),
 }

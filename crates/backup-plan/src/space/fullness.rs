@@ -11,7 +11,10 @@ use jiff::Timestamp;
 pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Option<String> {
     let space = space?;
     if space.full {
-        return Some("etcd is full and is rejecting all writes; run `etcd-lifeboat space`".into());
+        return Some(
+            "etcd is full and is rejecting all writes; run `etcd-lifeboat space` for next steps"
+                .into(),
+        );
     }
     let quota = space.quota_bytes?;
     let nearly_full = is_nearly_full(bytes, quota).then(|| {
@@ -38,7 +41,7 @@ fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
     };
     let writer = forecast.writer.as_ref();
     let writer = writer.map_or_else(String::new, |name| {
-        format!(", written by {}", one_line(name))
+        format!(" written by {}", one_line(name))
     });
     let mut remedy = remedy(&forecast.resource).chars();
     let capital: String = remedy
@@ -48,7 +51,7 @@ fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
         .collect();
     format!(
         "etcd is projected to reach its quota {within} and will then reject all writes. \
-         Main source of growth: {} {}{writer}, growing by {} per day. {capital}{}",
+         Main source of growth: {} {}{writer} (+{} per day). {capital}{}",
         forecast.objects,
         one_line(&forecast.resource),
         size(forecast.bytes_per_day),

@@ -45,13 +45,14 @@ pub enum Obstacle {
     )]
     LoopbackOnly,
     #[error(
-        "the member could be unresponsive for {longest_s} s, but automatic defragmentation \
-         allows at most {MAX_PAUSE_S} s. Run `etcdctl defrag` manually during a quiet period"
+        "the member could be unresponsive for {longest_s}s, which exceeds the \
+         {MAX_PAUSE_S}s limit for automatic defragmentation. Run `etcdctl defrag` manually \
+         during a quiet period"
     )]
     TooLong { longest_s: u64 },
     #[error(
-        "defragmentation needs {} of disk space plus a reserve, but the etcd data disk is \
-         too full or is not visible to this process. Free up space on that disk", size(*.needed_bytes)
+        "defragmentation needs {} of free space plus a safety margin, but the etcd data \
+         disk is too full or cannot be checked. Free up space on that disk", size(*.needed_bytes)
     )]
     LittleRoom { needed_bytes: u64 },
     #[error(

@@ -26,9 +26,8 @@ pub enum Refusal {
     )]
     NoQuorum,
     #[error(
-        "member {member} has a CORRUPT alarm: its data differs from that of the other \
-         members. First remove the member from the cluster, then rejoin it with an empty \
-         data directory"
+        "member {member} has a CORRUPT alarm because its data has diverged from the rest of \
+         the cluster. Remove the member, then rejoin it with an empty data directory"
     )]
     Corrupt { member: String },
     #[error("member {member} is not responding: {problem}. Start it or remove it from the cluster")]
@@ -43,8 +42,8 @@ pub enum Refusal {
     )]
     Stopped { member: String, problem: String },
     #[error(
-        "member {member} has a NOSPACE alarm, but accepts only local client connections. To \
-         clear the NOSPACE alarm, run `etcd-lifeboat space --free` on that member's node"
+        "member {member} has a NOSPACE alarm but accepts only local client connections. To \
+         clear the alarm, run `etcd-lifeboat space --free` on that member's node"
     )]
     AlarmElsewhere { member: String },
     #[error(
@@ -53,7 +52,7 @@ pub enum Refusal {
     )]
     Silent { member: String, problem: String },
     #[error(
-        "member {member} cannot be queried from this machine: {problem}. The member may be \
+        "cannot reach member {member} from this machine: {problem}. The member may be \
          healthy, so do not remove it. Restart it with --advertise-client-urls set to an \
          address that this machine can reach"
     )]
@@ -75,14 +74,13 @@ pub enum Refusal {
     OldVersion { member: String, version: String },
     #[error(
         "OpenShift defragments etcd automatically; check the etcd operator with `oc get \
-         clusteroperator etcd`. On OpenShift, etcd-lifeboat defragments only if etcd is \
-         rejecting writes or the DefragControllerDisabled condition on etcd/cluster is True"
+         clusteroperator etcd`. etcd-lifeboat will defragment only if etcd is rejecting \
+         writes or the DefragControllerDisabled condition on etcd/cluster is True"
     )]
     OpenShift,
     #[error(
-        "cannot determine the quota of member {member}, because its metrics are \
-         unavailable. Pass --quota BYTES with the value of its --quota-backend-bytes flag, \
-         or 2147483648 if that flag is not set"
+        "cannot determine the quota of member {member}: its metrics are unavailable. Pass \
+         --quota BYTES with the member's --quota-backend-bytes value (2147483648 by default)"
     )]
     UnknownQuota { member: String },
     #[error(
@@ -95,10 +93,10 @@ pub enum Refusal {
         needed_bytes: u64,
     },
     #[error(
-        "cannot check the free disk space of member {member} from this machine, and etcd \
-         {version} crashes if the disk fills up during defragmentation. Run df on that \
-         member's node to confirm that at least {} is free. If every member has enough \
-         space, pass --disks-have-room", size(*.needed_bytes)
+        "cannot check free disk space on member {member} from this machine. etcd {version} \
+         crashes if the disk fills up during defragmentation, so run df on that node to \
+         confirm that at least {} is free. If every member has enough space, pass \
+         --disks-have-room", size(*.needed_bytes)
     )]
     UnknownDisk {
         member: String,
@@ -106,8 +104,8 @@ pub enum Refusal {
         needed_bytes: u64,
     },
     #[error(
-        "member {member} could be unresponsive for {longest_s} s, which exceeds the limit \
-         of {allowed_s} s. If your applications can tolerate that pause, pass {}", ShellCommand::fragment().option("--max-pause", .longest_s)
+        "member {member} could be unresponsive for {longest_s}s, which exceeds the \
+         {allowed_s}s limit. If your applications can tolerate that pause, pass {}", ShellCommand::fragment().option("--max-pause", .longest_s)
     )]
     TooLong {
         member: String,
@@ -115,9 +113,9 @@ pub enum Refusal {
         allowed_s: u64,
     },
     #[error(
-        "etcd is full of live data: {} would remain after compaction, and the quota of \
-         member {member} is {}. Delete objects that you do not need (deletions work even \
-         when etcd is full) and try again, or increase the quota on all members", size(*.live_bytes), size(*.quota_bytes)
+        "compaction cannot free enough space: etcd holds {} of live data, and member \
+         {member} has a quota of {}. Delete unneeded objects (deletions work even when etcd \
+         is full) and try again, or increase the quota on all members", size(*.live_bytes), size(*.quota_bytes)
     )]
     LiveData {
         member: String,

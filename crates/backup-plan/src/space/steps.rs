@@ -134,9 +134,7 @@ impl Step {
     pub fn text(&self) -> String {
         match self {
             Step::BackUp => "take a verified backup, unless the latest one is up to date".into(),
-            Step::Compact => {
-                "compact the old revisions, which remain available in the backup".into()
-            }
+            Step::Compact => "compact old revisions (they remain available in the backup)".into(),
             Step::MoveLeader { member, .. } => {
                 format!(
                     "transfer leadership to {member}, so that clients of the other members \
@@ -154,8 +152,8 @@ impl Step {
                     false => "this member",
                 };
                 let time = match usual_s == longest_s {
-                    true => format!("about {usual_s} s"),
-                    false => format!("about {usual_s} s, or {longest_s} s on a busy machine"),
+                    true => format!("about {usual_s}s"),
+                    false => format!("about {usual_s}s (up to {longest_s}s on a busy machine)"),
                 };
                 format!("defragment {member}: {who} will be unresponsive for {time}")
             }

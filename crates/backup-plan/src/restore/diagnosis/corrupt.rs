@@ -28,21 +28,21 @@ pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
             return Some(advice(text, restore(&[])));
         }
         if let [other] = facts.peers.as_slice() {
-            text += " With only two members, there is no majority to determine which one is \
-             correct, so restore a backup taken before the alarm was raised.";
+            text += " With only two members, there is no majority to show which one has the correct \
+             data. Restore a backup taken before the alarm was raised.";
             return Some(advice(text, restore(&[&other.name])));
         }
         text += &how_to_replace(facts, &current);
         let hashes = facts.etcdctl.clone().literal("endpoint hashkv");
         next.push(hashes.flag("--cluster").into());
         next.push(format!(
-            "on each node whose hash differs from the majority's: {}",
+            "on each node whose hash differs from the majority: {}",
             ours::stand_down()
         ));
         next.push(format!("then, on the same node: {}", ours::join()));
     }
-    text += " etcd never clears a CORRUPT alarm automatically, so clear it with `etcdctl alarm \
-     disarm` as the last step.";
+    text += " etcd does not clear CORRUPT alarms automatically, so run `etcdctl alarm disarm` when \
+     you are done.";
     next.push(facts.etcdctl.clone().literal("alarm disarm").into());
     Some(advice(text, next))
 }
@@ -57,12 +57,12 @@ fn how_to_replace(facts: &NodeFacts, alarms: &[&CorruptAlarm]) -> String {
     let mut text = match suspects.join(", ") {
         none if none.is_empty() => " etcd could not determine which member has diverged.".into(),
         suspects => format!(
-            " etcd reports divergence on {suspects}, but it may blame a healthy member if \
-             the leader is the corrupt one."
+            " etcd flagged {suspects} as corrupt, but it can flag a healthy member if the \
+             leader itself is corrupt."
         ),
     };
-    text += " Compare the members' hashes, and replace a member only if its hash differs from the \
-     majority's. The replacement member receives its data from the leader.";
+    text += " Compare the hashes of all members, and replace only those that disagree with the \
+     majority. A replacement member receives its data from the leader.";
     let working = names(facts, PeerState::Quorum).len() + 1;
     let members = facts.peers.len() + 1;
     if working - 1 <= members / 2 {

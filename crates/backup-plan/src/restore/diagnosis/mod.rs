@@ -65,17 +65,16 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             && let Some(backup) = &facts.backup
         {
             text += &format!(
-                " The current data is older than backup {} of the same cluster, which means \
-                 that etcd was restored to an earlier state.",
+                " etcd has been restored to an earlier state: its current data is older \
+                 than this cluster's backup {}.",
                 backup.name
             );
         }
-        text += " If Kubernetes objects were deleted or changed by mistake, restore only those \
-         objects rather than the whole cluster: run `kubectl lifeboat restore \
-         namespace/NAME` on your workstation to see the plan. Roll back the whole cluster \
-         only if all of its data is bad. To do so, back up the current state and fence \
-         every node with --stand-down, leaving this node until last. Then restore an older \
-         backup on this node.";
+        text += " If Kubernetes objects were deleted or changed by mistake, you can restore them \
+         individually; run `kubectl lifeboat restore namespace/NAME` on your workstation \
+         for a preview. Roll back the whole cluster only if the damage is cluster-wide. To \
+         roll back, take a backup of the current state, fence every node with --stand-down \
+         (this node last), and then restore an older backup on this node.";
         return Advice {
             situation: Situation::Healthy,
             text,
@@ -87,8 +86,8 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             situation: Situation::Unknown,
             text: format!(
                 "etcd is responding on this node, but its quorum status cannot be \
-                 determined: {problem}. A restore is not possible on this node until this \
-                 is resolved. If etcd requires authentication, pass --user."
+                 determined: {problem}. Resolve this error before restoring on this node. \
+                 If etcd requires authentication, pass --user."
             ),
             next: Vec::new(),
         };
@@ -99,9 +98,9 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             situation: Situation::MemberLost,
             text: format!(
                 "The cluster has quorum (reported by {}), but the etcd member on this node \
-                 is not working. Do not restore a backup, because that would create a \
-                 second cluster. Repair etcd on this node, or rejoin the cluster with an \
-                 empty data directory.",
+                 is unhealthy. Do not restore a backup: doing so would create a second \
+                 cluster. Repair etcd on this node, or rejoin the cluster with an empty \
+                 data directory.",
                 with_quorum.join(", ")
             ),
             next: vec![ours::join()],
@@ -111,8 +110,8 @@ pub fn advise(facts: &NodeFacts) -> Advice {
         return Advice {
             situation: Situation::NothingHere,
             text: "No reachable member has quorum, and this node has no usable data or backup to \
-             restore from. Run `etcd-lifeboat cluster-restore` without flags on each of the \
-             other nodes, or copy a backup to this node. If you have off-site backups, use \
+             restore from. Check the other nodes by running `etcd-lifeboat cluster-restore` \
+             on each one, or copy a backup to this node. If you have off-site backups, use \
              the following commands to download and restore one."
                 .into(),
             next: vec![
@@ -139,15 +138,18 @@ fn two_clusters(facts: &NodeFacts) -> Option<Advice> {
     (!others.is_empty()).then(|| Advice {
         situation: Situation::TwoClusters,
         text: format!(
-            "SPLIT BRAIN: two separate clusters are running, and writes to one are not \
-             replicated to the other. This node's cluster is at revision {revision}. The \
-             other cluster includes {others}. If you recently restored etcd, the restored \
-             cluster is the correct one. Immediately fence the nodes of the wrong cluster \
-             with --stand-down, then rejoin them to the correct cluster. No action is \
-             needed if the other nodes were moved to a different cluster on purpose."
+            "Split brain detected: two separate etcd clusters are running, and their data \
+             is diverging. This node's cluster is at revision {revision}; the other cluster \
+             includes {others}. Decide which cluster to keep (after a recent restore, keep \
+             the restored one). Immediately fence every node outside that cluster with \
+             --stand-down, then rejoin those nodes. If you moved the other nodes to a \
+             separate cluster on purpose, no action is needed."
         ),
         next: vec![
-            format!("on each node in the wrong cluster: {}", ours::stand_down()),
+            format!(
+                "on each node outside the cluster you are keeping: {}",
+                ours::stand_down()
+            ),
             format!("then, on the same nodes, one at a time: {}", ours::join()),
         ],
     })
@@ -171,11 +173,11 @@ fn began_again(facts: &NodeFacts) -> Option<Advice> {
     Some(Advice {
         situation: Situation::DataLost,
         text: format!(
-            "etcd is responding on this node, but it is at revision {revision}, while the \
-             best verified backup is at revision {}. Revisions never decrease in normal \
-             operation, so the data directory was probably wiped and etcd started with an \
-             empty database. Fence this node immediately with --stand-down, because \
-             controllers delete resources that they cannot find in etcd.",
+            "etcd on this node is at revision {revision}, but a verified backup is at \
+             revision {}. Revisions never decrease, so the data directory was probably \
+             wiped and etcd started with an empty database. Fence this node with \
+             --stand-down immediately; otherwise, controllers may delete resources that are \
+             no longer recorded in etcd.",
             backup.revision
         ),
         next,

@@ -40,10 +40,10 @@ pub(super) fn go_on(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
             match unfinished.way_back {
                 WayBack::Closed => text += " The operation can no longer be rolled back.",
                 WayBack::GiveUp => {
-                    text += " Because etcd has already been started, a rollback will not bring back \
-                     this node's previous data. If etcd cannot serve the restored data, use \
-                     --rollback to abandon the restore. The node will then be fenced and \
-                     ready for another restore.";
+                    text += " etcd has already been started, so this node's previous data can no \
+                     longer be reinstated. If etcd cannot serve the restored data, abandon \
+                     the restore with --rollback. This leaves the node fenced and ready for \
+                     another restore.";
                     next.push(undo);
                 }
                 WayBack::Forget | WayBack::OldMember | WayBack::StandDown => next.push(undo),
@@ -79,10 +79,10 @@ pub fn older_than_backup(facts: &NodeFacts) -> Option<String> {
     };
     (*revision < backup.revision).then(|| {
         format!(
-            "This node's previous data is at revision {revision} at most, but backup {} is \
-             at revision {}, so etcd probably started with an empty database. Restore the \
-             backup instead of rolling back, because controllers delete resources that they \
-             cannot find in etcd. ",
+            "etcd probably started with an empty database: this node's previous data is no \
+             newer than revision {revision}, but backup {} is at revision {}. Restore the \
+             backup instead of rolling back; otherwise, controllers may delete resources \
+             that are no longer recorded in etcd. ",
             backup.name, backup.revision
         )
     })
@@ -117,11 +117,10 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
         ),
     };
     if !answers {
-        text += " However, etcd has stopped responding since it was started. Check the etcd logs \
-         and fix the problem first.";
+        text += " However, etcd is no longer responding. Check the etcd logs and fix the problem first.";
     }
-    text += " If you cannot proceed, or if the data is wrong, fence this node with --stand-down. \
-     You can then start another restore or rejoin the cluster.";
+    text += " If you cannot proceed or the restored data is incorrect, fence this node with \
+     --stand-down. You can then start another restore or rejoin the cluster.";
     (
         text,
         vec![
@@ -147,9 +146,9 @@ fn is_stood_down(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
         text += " No reachable member has quorum. Restore etcd on one node first (this one or \
          another), then rejoin the remaining nodes.";
         if suspects_data(facts) {
-            text += " The cluster had quorum when this node was fenced. If you fenced the node \
-             because of bad data, choose a backup taken before the problem occurred: the \
-             latest backup and the previous data directory both contain the bad data.";
+            text += " The cluster still had quorum when this node was fenced. If you are recovering \
+             from an unwanted change, choose a backup taken before that change, because the \
+             latest backup and the previous data directory both include it.";
             next.push("etcd-lifeboat list".into());
             next.extend(next_without_quorum(facts, "BACKUP-NAME"));
         } else if let Some(best) = best(&facts.options) {

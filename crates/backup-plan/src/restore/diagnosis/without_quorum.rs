@@ -5,8 +5,8 @@ use crate::restore::instructions::ours::{self, GONE_MEMBERS};
 use crate::restore::options::RecoveryOption;
 
 pub(super) const NEWEST: &str = "--newest";
-const IF_DATA_IS_WRONG: &str = " If the data itself is bad, restore to a point in time before the problem occurred \
- instead. Run `etcd-lifeboat list` to see the available recovery points.";
+const IF_DATA_IS_WRONG: &str = " To undo unwanted changes, restore to an earlier point in time instead; `etcd-lifeboat \
+ list` shows the available recovery points.";
 
 pub(super) fn names(facts: &NodeFacts, state: PeerState) -> Vec<String> {
     let peers = facts.peers.iter().filter(|peer| peer.state == state);
@@ -15,7 +15,7 @@ pub(super) fn names(facts: &NodeFacts, state: PeerState) -> Vec<String> {
 
 pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
     if facts.peers.is_empty() {
-        let text = "etcd is not working on this node, which is the cluster's only known member. Try \
+        let text = "etcd is unavailable on this node, which is the cluster's only known member. Try \
          restarting etcd first: if it recovers, no restore is needed and no data is lost.";
         return text.to_string() + &best_option(facts, best);
     }
@@ -24,20 +24,20 @@ pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
     let mut text = match facts.member {
         MemberState::NoQuorum { .. } => {
             format!(
-                "etcd is responding on this node, but the cluster has lost quorum, which \
-             requires {quorum} of {all} members."
+                "etcd is responding on this node, but the cluster has lost quorum ({quorum} \
+                 of {all} members are required)."
             )
         }
         _ => format!(
-            "etcd is not responding on this node, and none of the {all} members is known to \
-             have quorum."
+            "etcd is not responding on this node, and none of the {all} members reports \
+             that the cluster has quorum."
         ),
     };
     let unreachable = names(facts, PeerState::Unreachable);
     if !unreachable.is_empty() {
         text += &format!(
-            " Unreachable: {}. An unreachable member may be down, or it may still be \
-             running behind a network partition.",
+            " Cannot reach {}, which may be down or may still be running behind a network \
+             partition.",
             unreachable.join(", ")
         );
     }
@@ -54,8 +54,8 @@ pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
         best.source
     );
     if !facts.peers.is_empty() {
-        text += " Run `etcd-lifeboat cluster-restore` without flags on each of the other nodes, and \
-         restore on the node that reports the highest revision.";
+        text += " To compare recovery points, run `etcd-lifeboat cluster-restore` on each of the \
+         other nodes, then restore on the node with the highest revision.";
         if let Some(term) = best.raft_term {
             text += &format!(
                 " If the nodes report different Raft terms, choose the node with the \

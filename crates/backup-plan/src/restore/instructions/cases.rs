@@ -107,9 +107,9 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
     if !is_single {
         quorum_lost.push(Instruction {
             text: format!(
-                "Choose the node with the most recent data, whether on disk or in a backup. \
-                 To compare the nodes, run `{}` on each one. The following steps assume \
-                 that you chose {first}; adjust the node names if you did not.",
+                "Run `{}` on each node, and choose the node with the most recent data (on \
+                 disk or in a backup). The following steps assume that you chose {first}; \
+                 adjust the node names as needed.",
                 ours::COMMAND
             ),
             commands: Vec::new(),
@@ -163,7 +163,7 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
     });
     // A restore sets back everything, so what is there now is kept first.
     cases.push(Case {
-        title: "All data is bad and must be rolled back (the API server is up)",
+        title: "The whole cluster must be rolled back to an earlier state (the API server is up)",
         steps: vec![
             Instruction {
                 text: format!(
@@ -176,7 +176,7 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
             ours::stop(if is_single {
                 format!("Fence {first}:")
             } else {
-                format!("Fence {others} first, and {first} last. Run the following on each node:")
+                format!("Fence each node, starting with {others} and finishing with {first}:")
             }),
             restore(format!("Restore on {first}:"), CHOSEN),
             Instruction::new(&go_on, &[]),
@@ -208,8 +208,8 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
                 steps.push(rancher::rejoin(server, lost));
                 let token = format!("{}/server/token", server.data_dir);
                 steps.push(Instruction {
-                    text: "If you are replacing the server with a new machine instead, install it \
-                     like any additional server, using the address and token of a healthy \
+                    text: "To replace the server with a new machine instead, install the machine \
+                     as an additional server, using the address and token of a healthy \
                      server. To print the token:"
                         .into(),
                     commands: vec![ShellCommand::new("cat").arg(token).into()],
@@ -229,16 +229,16 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
         }
         (None, Platform::Kops) => kops::restore(&[]),
         _ => vec![Instruction::new(
-            "Restore etcd with the platform's own tools, as described in its documentation. \
-             To create a snapshot for those tools, with a revision bump so that clients \
-             refresh their caches:",
+            "Create a snapshot with the following command, then restore it with the \
+             platform's own tools, as described in the platform's documentation. The \
+             revision bump makes clients refresh their caches:",
             &["etcd-lifeboat restore latest --bump-revision auto --to-snapshot /root"],
         )],
     };
     let mut steps = vec![Instruction::new(
-        "Run the following on each surviving control-plane node. It identifies the node's \
-         best backup and prints the remaining steps with that node's paths and flags. If \
-         the printed steps differ from this runbook, follow the printed steps:",
+        "Run the following on each surviving control-plane node. The command selects a \
+         backup and prints the remaining steps, tailored to that node. If those steps \
+         differ from this runbook, follow the command's output:",
         &[ours::COMMAND],
     )];
     steps.extend(restore);

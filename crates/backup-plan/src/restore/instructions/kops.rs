@@ -44,9 +44,9 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
     };
     vec![
         Instruction {
-            text: "On a machine where you run kops, use your kops credentials to list the \
-             backups, and choose one from each list. You can download etcd-manager-ctl from \
-             the releases page at github.com/kubernetes-sigs/etcd-manager:"
+            text: "On a machine with your kops credentials, list the backups and choose one for \
+             each etcd cluster. You can download etcd-manager-ctl from the releases page at \
+             github.com/kubernetes-sigs/etcd-manager:"
                 .into(),
             commands: commands("list-backups"),
         },
@@ -57,8 +57,8 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
             commands: commands("restore-backup BACKUP-NAME-FROM-LIST"),
         },
         Instruction::new(
-            "On every control-plane node, stop etcd-manager. It restarts automatically and \
-             performs the restore once it is running on all nodes again:",
+            "On every control-plane node, stop etcd-manager. It restarts automatically, and \
+             the restore begins once it is back up on all nodes:",
             &["crictl stop $(crictl ps -q --name '^etcd-manager$')"],
         ),
         Instruction::new(
@@ -78,9 +78,9 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
             ],
         ),
         Instruction::new(
-            "On the machine where you run kops, start a rolling update. This replaces every \
-             node and destroys the etcd-lifeboat backups stored on the nodes, so first save \
-             any backups that you need:",
+            "On the machine with your kops credentials, start a rolling update. This \
+             replaces every node and deletes the etcd-lifeboat backups stored on them, so \
+             save any that you need first:",
             &["kops rolling-update cluster --force --yes"],
         ),
     ]

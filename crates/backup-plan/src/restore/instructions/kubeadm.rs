@@ -30,8 +30,8 @@ pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
             ],
         },
         Instruction {
-            text: "On the same node, print the join command for the new machine. Its certificate \
-             key is valid for 2 hours:"
+            text: "On the same node, print the join command for the new machine. The certificate \
+             key in the command is valid for 2 hours:"
                 .into(),
             commands: vec![
                 "key=$(kubeadm init phase upload-certs --upload-certs | tail -n 1)".into(),

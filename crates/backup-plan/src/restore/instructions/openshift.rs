@@ -75,14 +75,14 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
         steps.push(stop_others(scripts));
     }
     let why_changed = if scripts.waits_for_ours {
-        ". The `sed` command stops the script from waiting for the etcd-lifeboat backup \
-         servers to exit"
+        ". The `sed` command patches the script so that it does not wait for the \
+         etcd-lifeboat backup servers to exit"
     } else {
         ""
     };
     let (place, command) = match source {
         Source::Backup(directory) => (
-            "As root on the node with the best backup, run the restore script",
+            "As root on the node that has the backup you chose, run the restore script",
             if scripts.stops_and_keeps {
                 ShellCommand::fragment()
             } else {

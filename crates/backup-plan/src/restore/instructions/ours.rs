@@ -116,8 +116,8 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
     let mut steps = vec![
         Instruction {
             text: format!(
-                "On {first}, inspect the cluster. Power off any running machine that is \
-                 missing from the node list:"
+                "On {first}, inspect the cluster. If a running machine does not appear in \
+                 the node list, power it off:"
             ),
             commands: look(platform),
         },

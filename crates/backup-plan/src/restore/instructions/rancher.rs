@@ -49,7 +49,7 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     let put_back = if server.joins_by.is_empty() {
         ""
     } else {
-        ". Add the `server` setting back later, once the other servers have rejoined"
+        " (add the `server` setting back only after the other servers have rejoined)"
     };
     steps.push(Instruction {
         text: format!(
@@ -114,13 +114,13 @@ fn before_reset(server: &Server) -> String {
     let mut text = match server.joins_by.as_slice() {
         [] => String::new(),
         places => format!(
-            ". First remove the `server` setting from {}, because the reset fails while it is set",
+            ". The reset fails if `server` is set, so first remove that setting from {}",
             places.join(" and ")
         ),
     };
     if server.has_own_variables {
         text += &format!(
-            ". Before the reset, export the variables from the Environment= lines in {}.service",
+            ". Before running the command, export the Environment= variables defined in {}.service",
             server.unit
         );
     }
@@ -152,9 +152,9 @@ pub fn rejoin(server: &Server, others: &str) -> Instruction {
         .suffix(".$(date +%s)");
     Instruction {
         text: format!(
-            "On {others}, rejoin the cluster. These commands add a `server` setting that \
-             points to a healthy server. A cluster's first server often lacks this setting, \
-             and without it the node would start a new, empty cluster:"
+            "To rejoin the cluster, run the following on {others}. The commands add a \
+             `server` setting that points to a healthy server. Without this setting, which \
+             is often absent on the first server, the node would start a new, empty cluster:"
         ),
         commands: vec![
             ShellCommand::new("mkdir -p").arg(parts).into(),
