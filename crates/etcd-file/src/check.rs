@@ -105,8 +105,7 @@ fn judge_metas(bolt: &Bolt<'_>, origin: Origin, findings: &mut Findings) {
         let Err(problem) = meta else { continue };
         let offset_bytes = bolt.offset_of(page);
         let finding = Finding::error(format!(
-            "invalid meta page: {problem}; the other meta page (transaction {}) was used \
-             for the check",
+            "invalid meta page: {problem}; falling back to the other meta page (transaction {})",
             bolt.meta.txid
         ))
         .on_page(page, offset_bytes);

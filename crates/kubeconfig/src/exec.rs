@@ -89,7 +89,7 @@ pub(crate) fn run(exec: &Exec, cluster: &Cluster) -> Result<Status, Error> {
         || (!has_certificate && status.token.is_none())
     {
         return Err(failed(
-            "returned neither a token nor a certificate and key".into(),
+            "did not return a token or a certificate/key pair".into(),
         ));
     }
     Ok(status)

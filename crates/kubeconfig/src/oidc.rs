@@ -86,7 +86,7 @@ pub(crate) async fn id_token(
             text = replace_value(&text, key, old, new);
             let saved = stored_provider(&Kubeconfig::from_bytes(path, text.as_bytes())?, user);
             if saved.as_ref().and_then(|saved| saved.get(key)) != Some(new.as_str()) {
-                let problem = format!("cannot find the value of {key}");
+                let problem = format!("failed to update the {key} field");
                 return Err(cannot_save(io::Error::other(problem)));
             }
         }
@@ -128,7 +128,7 @@ async fn refresh(provider: &AuthProvider) -> Result<(String, Option<String>), Er
     let (status, found) = send(provider, discovery, String::new()).await?;
     let endpoint = found.token_endpoint.ok_or_else(|| {
         Error::Oidc(format!(
-            "the discovery document of {issuer} ({status}) has no token_endpoint"
+            "no token_endpoint found in the discovery document for {issuer} (HTTP {status})"
         ))
     })?;
 

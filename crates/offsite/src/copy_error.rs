@@ -23,12 +23,12 @@ pub enum CopyError {
     State { dir: PathBuf, source: io::Error },
     #[error("cannot compress or encrypt the backup: {0}")]
     Seal(io::Error),
-    #[error("cannot upload: this node's clock differs from that of {store} by {} s, so the backup \
-     would expire at the wrong time. Correct the clock", .skew.as_secs().abs())]
+    #[error("cannot upload to {store}: the clock skew between this node and the destination is {}s, \
+     so the backup would expire at the wrong time. Synchronize the node's clock", .skew.as_secs().abs())]
     Clock { store: String, skew: SignedDuration },
     #[error(
-        "cannot upload to {store}: {} is no longer mounted. Mount it again, or, to store \
-         off-site backups on the underlying disk instead, remove {}", .mount.display(), .file.display()
+        "cannot upload to {store}: {} is no longer mounted; remount it. To store off-site \
+         backups on the underlying disk instead, remove {}", .mount.display(), .file.display()
     )]
     NotMounted {
         store: String,

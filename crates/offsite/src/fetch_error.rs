@@ -15,7 +15,7 @@ use std::path::PathBuf;
 pub enum FetchError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("{0}; other objects are readable, so try another backup")]
+    #[error("{0}. The destination itself is reachable; try another backup")]
     Unreadable(StoreError),
     #[error("cannot read {name}: {source}")]
     Open { name: String, source: OpenError },
@@ -25,8 +25,7 @@ pub enum FetchError {
     Record { name: String, source: RecordError },
     #[error(
         "unexpected signer for {name}: expected {expected}, found {found}. The backup was \
-         written by another node or by a third party. Use `--node` to select a specific \
-         node's backups"
+         uploaded by another node or a third party. Use --node to select the correct node"
     )]
     Signer {
         name: String,
@@ -34,8 +33,9 @@ pub enum FetchError {
         expected: String,
     },
     #[error(
-        "{one} and {other} are independent etcd servers with different data. Select one \
-         with --node or in the URL, for example s3://BUCKET/PREFIX#{one}"
+        "found backups of two independent etcd servers with different data: {one} and \
+         {other}. Select one with --node, or append its name to the URL, for example \
+         s3://BUCKET/PREFIX#{one}"
     )]
     Servers { one: String, other: String },
     #[error("{name} is not restorable: {pack} {loss}; use another backup")]
@@ -78,9 +78,9 @@ pub enum FetchError {
 
 fn heals(is_marked: bool) -> &'static str {
     match is_marked {
-        true => "The node will replace the corrupt data during its next upload",
+        true => "The node will repair the data during its next upload",
         false => {
-            "Delete the corrupt object so that the node replaces the data during its next upload"
+            "To have the node repair the data during its next upload, delete the corrupt object"
         }
     }
 }

@@ -75,7 +75,7 @@ impl Health {
             count => format!("{count} off-site backups are"),
         };
         Some(format!(
-            "{count} not restorable: part of {} {}",
+            "{count} not restorable: part of backup {} {}",
             newest.backup, newest.loss
         ))
     }

@@ -33,7 +33,7 @@ pub enum NewestError {
     Repository(#[from] RepositoryError),
     #[error(transparent)]
     Backup(#[from] TransferError),
-    #[error("cannot use this node's signing key for off-site backups: {0}")]
+    #[error("cannot load this node's off-site signing key: {0}")]
     Signer(io::Error),
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -180,7 +180,7 @@ impl NodeCopies<'_> {
         }
         if !store.refuses_to_overwrite() {
             warnings.push(format!(
-                "{} does not support If-None-Match, so it cannot prevent backups from being \
+                "{} does not support conditional writes (If-None-Match), so backups can be \
                  overwritten; use a versioned bucket",
                 store.name()
             ));

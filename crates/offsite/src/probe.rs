@@ -200,7 +200,8 @@ impl Probe<'_> {
                 }
                 let no = format!(
                     "no: anyone with delete permission can delete backups before they \
-                     expire. Object lock requires a new bucket ({error})"
+                     expire. To use object lock, create a new bucket with it enabled \
+                     ({error})"
                 );
                 (Err(no), None)
             }
@@ -225,10 +226,10 @@ impl Probe<'_> {
             Some((theirs, ours)) => {
                 let seconds = theirs.duration_since(ours).as_secs();
                 match seconds.abs() <= 300 {
-                    true => Ok(format!("offset from this machine: {seconds} s")),
+                    true => Ok(format!("offset from this machine: {seconds}s")),
                     false => Err(format!(
-                        "offset from this machine: {seconds} s; uploads are refused if it \
-                         exceeds 300 s"
+                        "offset from this machine: {seconds}s; uploads will fail until the \
+                         offset is within 5 minutes"
                     )),
                 }
             }
@@ -251,8 +252,10 @@ impl Probe<'_> {
             Tried::Possible => {
                 "allowed, but nodes do not need this permission; only `prune` does".into()
             }
-            Tried::Unknown(problem) => format!("unknown: {problem}; {name} was left behind"),
-            Tried::Refused => format!("{REFUSED}; {name} was left behind"),
+            Tried::Unknown(problem) => {
+                format!("unknown: {problem}; test object {name} was left behind")
+            }
+            Tried::Refused => format!("{REFUSED}; test object {name} was left behind"),
         };
         let removes_versions = self.remove_versions();
         let can_clean = removes_versions == Some(Tried::Possible);

@@ -113,8 +113,8 @@ impl Bucket<'_> {
         }
         if theft.ends_locks == Some(Tried::Refused) {
             steps.push(step(
-                "Alternatively, lock the backups with `copy --lock governance`, since these \
-                 credentials cannot bypass a lock",
+                "Alternatively, lock the backups with `copy --lock governance`. These \
+                 credentials cannot bypass the lock",
                 Vec::new(),
             ));
         }
@@ -138,7 +138,7 @@ impl Bucket<'_> {
     /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>
     fn rights(&self, software: Software, locks_days: Option<i64>) -> Instruction {
         let text = match locks_days {
-            None => "Grant the nodes' user only the following permissions".into(),
+            None => "Grant only the following permissions to the user that uploads backups".into(),
             Some(days) => format!(
                 "If you use `copy --lock`, grant the following permissions instead. They \
                  allow objects to be locked for up to {days} days; raise that limit if your \
@@ -208,17 +208,18 @@ impl Bucket<'_> {
                 }
                 let more = match locks_days {
                     None if software == Software::Versity => {
-                        "Replace USER with the nodes' access key. Do not use the bucket \
-                         owner, who always has full access"
+                        "Replace USER with the access key used by the nodes. Do not use the \
+                         bucket owner's account, which always has full access"
                     }
                     None => {
-                        "Replace USER with the nodes' user name. Do not use the bucket \
-                         owner, who always has full access. On Backblaze B2, give the nodes \
-                         an application key without deleteFiles instead"
+                        "Replace USER with the user's name. Do not use the bucket owner's \
+                         account, which always has full access. On Backblaze B2, use an \
+                         application key without the deleteFiles capability instead"
                     }
                     Some(_) => {
-                        "Some providers ignore the lock limit, so an attacker with stolen \
-                         credentials could lock objects indefinitely at your expense"
+                        "Some providers do not enforce the limit on lock duration, so an \
+                         attacker with stolen credentials could lock objects indefinitely \
+                         at your expense"
                     }
                 };
                 step(
@@ -254,9 +255,8 @@ fn azure(container: &str, now: Timestamp) -> Vec<Instruction> {
         .option("--expiry", in_a_year.strftime("%Y-%m-%d"))
         .flag("--https-only --output tsv");
     vec![step(
-        "Generate a SAS token with the following command, and set it as \
-         AZURE_STORAGE_SAS_TOKEN on the nodes in place of the account key. Renew the token \
-         before it expires",
+        "Generate a SAS token and set AZURE_STORAGE_SAS_TOKEN on the nodes instead of using \
+         the account key. Renew the token before it expires",
         vec![command.into()],
     )]
 }

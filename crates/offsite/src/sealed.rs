@@ -27,13 +27,13 @@ pub enum KeyError {
     #[error("no private key found in {path}: expected a line starting with AGE-SECRET-KEY-")]
     NoIdentity { path: PathBuf },
     #[error(
-        "line {line} of {path} is a private key, which must not be stored on a node; \
-         replace it with the public key, which starts with age1"
+        "line {line} of {path} is a private key. Do not store private keys on nodes; use \
+         the public key (age1...) instead"
     )]
     Private { path: PathBuf, line: usize },
     #[error(
-        "line {line} of {path} is a public key, which cannot decrypt; use the file that \
-         contains the private key, which starts with AGE-SECRET-KEY-"
+        "line {line} of {path} is a public key; decryption requires the private key \
+         (AGE-SECRET-KEY-...)"
     )]
     Public { path: PathBuf, line: usize },
     #[error(

@@ -153,7 +153,7 @@ impl<'f> Walk<'_, 'f> {
                     self.visited.insert(own);
                     if list.free.contains(own) {
                         self.findings.push(
-                            Finding::error("page stores the free list but is also listed as free")
+                            Finding::error("free list page is itself listed as free")
                                 .on_page(own, self.bolt.offset_of(own)),
                         );
                     }
@@ -276,7 +276,7 @@ impl<'f> Walk<'_, 'f> {
             self.report.tree_pages += 1;
             if !self.visited.insert(used) {
                 let problem =
-                    format!("page is an overflow page of page {id} but is also used elsewhere");
+                    format!("overflow page belonging to page {id} is also used elsewhere");
                 self.report_error(used, PageError::Damaged(problem))?;
             }
             if self

@@ -28,11 +28,8 @@ impl Chains {
         }
         if more > 0 {
             findings.push(
-                Finding::error(format!(
-                    "additional records that are inconsistent with their key's previous \
-                     record: {more}"
-                ))
-                .in_bucket(KEY_BUCKET),
+                Finding::error(format!("additional inconsistent records not shown: {more}"))
+                    .in_bucket(KEY_BUCKET),
             );
         }
         self.gaps

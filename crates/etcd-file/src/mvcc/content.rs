@@ -176,8 +176,8 @@ impl<'s> Content<'s> {
         let revision = self.last.map_or(0, |last| last.main);
         if finished > scheduled {
             let problem = format!(
-                "the finished compaction (revision {finished}) is ahead of the last \
-                 scheduled compaction (revision {scheduled})"
+                "finished compaction revision {finished} is greater than scheduled \
+                 compaction revision {scheduled}"
             );
             findings.push(in_bucket(META_BUCKET, problem).as_warning());
         }
@@ -375,7 +375,7 @@ impl<'s> Content<'s> {
         let problem = match serde_json::from_slice::<Member>(value) {
             Ok(Member { id }) if format!("{id:x}").as_bytes() == entry.key => return,
             Ok(Member { id }) => format!(
-                "member {}: the entry has a different ID ({id:x})",
+                "member {}: stored ID {id:x} does not match the key",
                 printable(entry.key)
             ),
             Err(error) => format!("member {}: invalid JSON: {error}", printable(entry.key)),

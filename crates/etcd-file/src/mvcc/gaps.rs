@@ -84,8 +84,8 @@ impl Gaps {
         } else {
             "history was never compacted".into()
         };
-        const CAUSE: &str = "The file has lost data or mixes two database states, which can \
-             happen if it was copied from a running member";
+        const CAUSE: &str = "The file is incomplete or inconsistent, which can happen if it was copied from a \
+         running member";
         if let Some(gap) = self
             .last
             .filter(|gap| gap.highest > compact_revision.max(FIRST_REVISION))
@@ -106,8 +106,8 @@ impl Gaps {
             .filter(|revision| *revision > compact_revision)
         {
             let problem = format!(
-                "revision {revision} modifies an existing key whose previous record is \
-                 missing, although {compacted}. {CAUSE}"
+                "revision {revision} updates a key that has no earlier record, although \
+                 {compacted}. {CAUSE}"
             );
             findings.push(Finding::error(problem).in_bucket(KEY_BUCKET));
         }

@@ -59,7 +59,7 @@ pub enum RevisionError {
         found: u8,
     },
     /// The 18th byte is not the tombstone mark.
-    #[error("tombstone marker of a revision is {found:#04x}, expected {TOMBSTONE:#04x}")]
+    #[error("revision tombstone marker is {found:#04x}, expected {TOMBSTONE:#04x}")]
     Mark {
         /// The byte that was found.
         found: u8,

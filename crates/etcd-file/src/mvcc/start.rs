@@ -48,13 +48,13 @@ pub(super) fn lease(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     let [own_id, ttl_s, remaining_s] = numbers.map(u64::cast_signed);
     if own_id != id || id == 0 {
         return error(format!(
-            "lease {id:x}: the entry has an invalid ID ({own_id:x})"
+            "lease {id:x}: stored ID {own_id:x} is zero or does not match the key"
         ));
     }
     if ttl_s > MAX_TTL_S || remaining_s > MAX_TTL_S {
         let longest = ttl_s.max(remaining_s);
         return error(format!(
-            "lease {id:x}: TTL is {longest} s, expected at most {MAX_TTL_S} s; etcd would \
+            "lease {id:x}: TTL is {longest}s, expected at most {MAX_TTL_S}s; etcd would \
              delete the attached keys on startup"
         ));
     }
@@ -126,7 +126,7 @@ fn check_name(key: &[u8], name: &[u8], what: &str) -> Result<(), Problem> {
         crate::finding::printable(name),
     );
     error(format!(
-        "{what} \"{key}\": the entry has a different name (\"{name}\")"
+        "{what} \"{key}\": stored name \"{name}\" does not match the key"
     ))
 }
 

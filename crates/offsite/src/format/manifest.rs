@@ -76,9 +76,7 @@ pub enum ManifestError {
     TooNew(u32),
     #[error("invalid signature: the manifest was modified after the node signed it")]
     Signature,
-    #[error(
-        "the manifest was originally written as {written:?} and has been copied to a different name"
-    )]
+    #[error("the manifest has been renamed or copied; it was originally uploaded as {written:?}")]
     Replayed { written: String },
 }
 

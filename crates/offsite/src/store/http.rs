@@ -278,7 +278,7 @@ fn is_list<B>(request: &http::Request<B>) -> bool {
 }
 
 fn late(within: Duration) -> HttpError {
-    let problem = format!("no response within {} s", within.as_secs());
+    let problem = format!("no response within {}s", within.as_secs());
     HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(problem))
 }
 

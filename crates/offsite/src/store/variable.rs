@@ -113,8 +113,8 @@ pub(super) fn check(protocol: Protocol, name: &str, value: &str) -> Result<(), S
     match form(name) {
         Form::Url => check_url(name, value),
         Form::Word if !value.chars().all(is_in_word) => Err(format!(
-            "{name} is {value:.100?}, but may only contain letters, digits, dots, hyphens \
-             and underscores"
+            "invalid {name} {value:.100?}: only letters, digits, dots, hyphens and \
+             underscores are allowed"
         )),
         Form::Line if !value.chars().all(|char| (' '..='~').contains(&char)) => Err(format!(
             "{name} contains a line break or another invalid character; paste it again as a \

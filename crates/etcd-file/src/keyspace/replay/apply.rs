@@ -76,8 +76,8 @@ impl<'s, 'f> Applier<'s, 'f> {
         }
         if self.alarms_differ && request.depends_on_user() {
             return Err(Halt::Stop(
-                "an alarm was raised or cleared while another was active, and the outcome \
-                 depends on the etcd version"
+                "cannot determine the request's outcome, because etcd versions handle \
+                 multiple active alarms differently"
                     .into(),
             ));
         }
@@ -112,7 +112,9 @@ impl<'s, 'f> Applier<'s, 'f> {
                 self.alarms_differ = !self.alarms.is_empty();
             }
             Request::EnableAuth => {
-                return Err(Halt::Stop("the request enables authentication".into()));
+                return Err(Halt::Stop(
+                    "cannot replay a request that enables authentication".into(),
+                ));
             }
         }
         self.store.end_transaction();
@@ -171,8 +173,8 @@ impl<'s, 'f> Applier<'s, 'f> {
             }
             if transaction.has_put() {
                 return Err(Halt::Stop(
-                    "the outcome of a nested transaction during a NOSPACE alarm depends on \
-                     the etcd version"
+                    "cannot determine the request's outcome, because etcd versions handle \
+                     nested transactions differently during a NOSPACE alarm"
                         .into(),
                 ));
             }
@@ -191,7 +193,8 @@ impl<'s, 'f> Applier<'s, 'f> {
                     let keeps = put.keeps_value || put.keeps_lease;
                     if keeps && deleted.iter().any(|range| range.contains(put.key)) {
                         return Err(Halt::Stop(
-                            "the transaction deletes a key and then reuses its value or lease"
+                            "cannot replay a transaction that deletes a key and then reuses \
+                             its value or lease"
                                 .into(),
                         ));
                     }

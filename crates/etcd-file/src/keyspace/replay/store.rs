@@ -372,5 +372,5 @@ fn needed_bytes(key: &[u8]) -> usize {
 }
 
 fn too_many() -> Halt {
-    Halt::Stop("the replay changes more keys than fit in memory".into())
+    Halt::Stop("too many changed keys to fit in memory".into())
 }

@@ -23,9 +23,8 @@ const OLD: SignedDuration = SignedDuration::from_hours(48);
 ///
 /// Backups that were downloaded, exported or copied into the backup directory are skipped.
 ///
-/// Uploads are incremental: only pages that have changed since the last upload are sent. Each
-/// off-site backup's expiry time is part of its object name, and `prune` deletes it after that
-/// time.
+/// Uploads are incremental: only pages that have changed since the last upload are sent. Object
+/// names include an expiration time, which `prune` uses to delete expired backups.
 ///
 /// Credentials and settings are read from the standard environment variables. For S3, set
 /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, plus AWS_ENDPOINT_URL for S3-compatible
@@ -39,7 +38,7 @@ Examples:
 pub(super) struct Args {
     #[command(flatten)]
     place: PlaceArgs,
-    /// File of public keys to encrypt the backup with, one per line; generate one with `keygen`
+    /// File containing the public keys to encrypt the backup with, one per line (see `keygen`)
     #[arg(long, value_name = "FILE")]
     recipients: Option<PathBuf>,
     /// Disable encryption (file:// only). Anyone who can read the directory can then gain
@@ -179,7 +178,7 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
     bar.finish();
     let warn = |problem: String| {
         output::note(&format!(
-            "warning: cannot upload the last backup from before etcd was reset or restored: \
+            "warning: cannot upload the last backup taken before the etcd reset or restore: \
              {problem}. The next `offsite copy` will retry"
         ));
     };
@@ -189,15 +188,15 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
             for (name, copied) in former {
                 match copied {
                     Ok(copied) if copied.copy.backup != name => output::note(&format!(
-                        "warning: {name}, the last backup from before etcd was reset or \
-                         restored, is corrupt on disk; uploaded {} instead (kept until {} \
-                         UTC)",
+                        "warning: the last backup taken before the etcd reset or restore \
+                         ({name}) is corrupt; uploaded {} instead, kept until {} UTC. Check \
+                         the backup disk",
                         copied.copy.backup,
                         shown(copied.expires)
                     )),
                     Ok(copied) => output::note(&format!(
-                        "also uploaded {name}, the last backup from before etcd was reset \
-                         or restored ({}, kept until {} UTC)",
+                        "also uploaded {name} (the last backup taken before the etcd reset \
+                         or restore): {}, kept until {} UTC",
                         output::bytes(copied.sent_bytes),
                         shown(copied.expires)
                     )),

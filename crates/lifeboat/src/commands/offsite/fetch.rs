@@ -39,8 +39,8 @@ pub(super) struct Args {
     /// Private key file for decrypting the backup
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Require the backup to be signed with this key. Each node's signing key is printed by `copy
-    /// --output json`
+    /// Require the backup to be signed with this key. To find a node's key, run `offsite copy
+    /// --output json` on that node
     #[arg(long, value_name = "KEY")]
     signer: Option<String>,
     /// Directory to download into, created if needed. The backup is saved in its own subdirectory
@@ -57,7 +57,7 @@ fn hold(to: &Path, place: &Path) {
     });
     if let Some(name) = held {
         output::note(&format!(
-            "the downloaded backup is held so that the retention policy does not remove it. \
+            "placed a hold on the downloaded backup to exempt it from the retention policy. \
              To release the hold, run: {}",
             ShellCommand::new("etcd-lifeboat hold --release")
                 .arg(name)

@@ -8,17 +8,17 @@ use std::path::PathBuf;
 
 /// Generate a key pair for encrypting off-site backups
 ///
-/// Writes the private key to FILE and prints the public key, which you install on the nodes. The
-/// backups cannot be decrypted without the private key, so store it outside the cluster. As a
-/// safeguard, generate a second key pair and store it in a different location. The keys are
-/// compatible with `age-keygen`.
+/// Writes the private key to FILE and prints the public key, which you install on the nodes.
+/// Backups cannot be decrypted without the private key, so store it outside the cluster. To guard
+/// against losing it, generate a second key pair, install both public keys, and store the private
+/// keys in separate locations. The keys are compatible with `age-keygen`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   etcd-lifeboat offsite keygen backup.key > backup.pub")]
 pub(super) struct Args {
-    /// File to write the private key to. If it already exists, it is left unchanged and its public
-    /// key is printed
+    /// Path for the private key. If the file already exists, print its public key instead of
+    /// generating a new one
     file: PathBuf,
 }
 

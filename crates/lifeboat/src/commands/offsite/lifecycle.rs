@@ -32,11 +32,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     };
     output::print(&format!("{:#}\n", lifecycle.rules));
     output::note(&format!(
-        "If you recently shortened --keep, do not apply these rules yet, because they would \
-         delete objects that existing backups still need. Wait for the number of days in \
-         the longest rule first.\nTo apply the rules, save them as lifecycle.json and run \
-         the following command. The command replaces all of the bucket's lifecycle rules, \
-         so copy any that you want to keep into the file first:\n  {}",
+        "If you recently reduced --keep, applying these rules now would delete objects that \
+         existing backups still need. Wait until the longest expiration period in these \
+         rules has passed.\nApplying these rules replaces the bucket's existing lifecycle \
+         rules. Save the output as lifecycle.json, add any existing rules that you want to \
+         keep, and then run:\n  {}",
         lifecycle.command
     ));
     Ok(exit_code::DONE)

@@ -19,12 +19,13 @@ use std::path::PathBuf;
 
 /// List off-site backups and the nodes that uploaded them, newest first
 ///
-/// LAST READ shows when the node last confirmed that the destination still has the backup's data.
-/// Each node reads back part of its uploaded data every day if its credentials allow it.
+/// LAST READ shows when the node last confirmed that the backup's data is intact at the
+/// destination. Each node checks a portion of its uploaded data daily, provided that it has read
+/// access.
 ///
-/// Each node uploads its own backup; use `fetch NAME --node NODE` to download the one from a
-/// specific node. If the cluster was rebuilt, backups from before the rebuild are marked "previous
-/// cluster". With --offsite-key, the list also shows when the previous cluster was created.
+/// Each node uploads its own backups. To download a backup from a specific node, use `fetch NAME
+/// --node NODE`. Backups taken before a cluster was rebuilt are marked "previous cluster". With
+/// --offsite-key, the list also shows when the previous cluster was created.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -230,8 +231,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     } else if found.contains(&Condition::Unknown) {
         output::note(
             "cannot determine whether backups with `-` in the LAST READ column are \
-             restorable. Either your credentials lack read access, or an older version \
-             uploaded the backups. Run `etcd-lifeboat offsite verify` to check them",
+             restorable. Either your credentials lack read access, or the backups were \
+             uploaded by an older version of etcd-lifeboat. Run `etcd-lifeboat offsite \
+             verify` to check them",
         );
     }
     let keys = copies.iter().map(|copy| copy.key.clone());

@@ -12,8 +12,8 @@ pub(super) struct PlaceArgs {
     /// file:///DIRECTORY
     #[arg(value_name = "URL")]
     pub(super) place: StoreUrl,
-    /// Directory of credentials and settings, such as a mounted Secret. Each file is named after an
-    /// environment variable and overrides that variable
+    /// Directory containing credentials and settings, such as a mounted Secret. Each file overrides
+    /// the environment variable of the same name
     #[arg(long, value_name = "DIR")]
     credentials: Option<PathBuf>,
 }

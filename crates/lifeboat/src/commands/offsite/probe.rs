@@ -13,8 +13,8 @@ use offsite::theft::Harm;
 /// Test a destination and check whether stolen credentials can destroy backups
 ///
 /// Writes small test objects, reads them back, and tries to overwrite and delete them. Run this
-/// command with a node's credentials. If the backups are at risk, the output includes the commands
-/// to run to protect them.
+/// command with a node's credentials. If the backups are at risk, it prints instructions for
+/// protecting them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -55,7 +55,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             lines.push(
                 "The probe does not test whether these credentials can change the bucket's \
                  versioning, lifecycle rules or policy. Anyone who can change those \
-                 settings can destroy all backups, so denying deletes is not enough. Grant \
+                 settings can destroy all backups, even without delete permission. Grant \
                  the nodes only write and list permissions."
                     .into(),
             );

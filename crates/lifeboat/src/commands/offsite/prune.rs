@@ -25,7 +25,7 @@ pub(super) struct Args {
     place: PlaceArgs,
     #[command(flatten)]
     which: Which,
-    /// Delete all expired backups, including a node's last remaining ones
+    /// Delete all expired backups, even if they are the node's most recent
     #[arg(long)]
     forget: bool,
     /// Show what would be deleted without deleting anything
@@ -53,8 +53,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         let clusters = clusters_of(&copies(&*store, &args.which.whose())?);
         if clusters.len() > 1 {
             output::error(&format!(
-                "several clusters at this destination have a node with this name: {}. \
-                 Select one with --cluster to avoid deleting backups of the others",
+                "the node name matches more than one cluster at this destination: {}. \
+                 Select one with --cluster to avoid deleting another cluster's backups",
                 clusters.join(", ")
             ));
             return Ok(exit_code::USAGE);
@@ -74,9 +74,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     ));
     if pruned.keeps_versions {
         output::note(
-            "the bucket is versioned, so space is not freed until a \
-             NoncurrentVersionExpiration rule removes the deleted objects' versions (see \
-             `etcd-lifeboat offsite lifecycle`)",
+            "the bucket is versioned, so deleted objects continue to use space until a \
+             NoncurrentVersionExpiration rule removes them (see `etcd-lifeboat offsite \
+             lifecycle`)",
         );
     }
     if pruned.removed + pruned.kept + pruned.refused == 0 {

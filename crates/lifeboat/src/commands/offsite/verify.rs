@@ -16,9 +16,9 @@ use std::path::PathBuf;
 
 /// Verify that off-site backups are intact and can be decrypted
 ///
-/// Reads each node's newest off-site backup without writing anything to disk, then writes a marker
-/// to the destination to record that the private key was verified. `kubectl lifeboat status`
-/// reminds you if the key has not been verified for 180 days.
+/// Reads each node's newest off-site backup without writing anything to disk, and records at the
+/// destination that the private key has been verified. `kubectl lifeboat status` shows a reminder
+/// if the key has not been verified in the last 180 days.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -32,8 +32,8 @@ pub(super) struct Args {
     /// Private key file for decrypting the backups
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Require the backups to be signed with this key. Each node's signing key is printed by `copy
-    /// --output json`
+    /// Require the backups to be signed with this key. To find a node's key, run `offsite copy
+    /// --output json` on that node
     #[arg(long, value_name = "KEY")]
     signer: Option<String>,
     /// Verify all unexpired backups, not just each node's newest
@@ -95,7 +95,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     bar.finish();
     if expired > 0 {
         output::note(&format!(
-            "skipped {} whose data may already be partly deleted",
+            "skipped {}; expired data may already have been deleted",
             counted(expired, "expired backup")
         ));
     }
@@ -103,14 +103,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     for cluster in decrypted {
         if let Some(newest) = proven_key::not_opened(&*store, cluster, identities.as_ref()) {
             output::note(&format!(
-                "the key was not recorded as verified because it cannot decrypt the \
-                 cluster's newest off-site backup ({} from {})",
+                "the private key was not marked as verified because it cannot decrypt the \
+                 cluster's newest off-site backup ({} from node {})",
                 newest.backup, newest.key.holder.node
             ));
         } else if let Err(error) = proven_key::note(&*store, cluster, Timestamp::now()) {
             output::note(&format!(
-                "the key works, but the result could not be recorded for `kubectl lifeboat \
-                 status`: {error}"
+                "the private key is valid, but the result could not be saved for `kubectl \
+                 lifeboat status`: {error}"
             ));
         }
     }
