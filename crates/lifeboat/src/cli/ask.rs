@@ -26,8 +26,8 @@ impl Consent {
         }
         if !std::io::stdin().is_terminal() {
             bail!(
-                "confirmation is required; run the command in a terminal, or pass --yes to \
-             confirm the following:\n{what}"
+                "confirmation required; run this command in a terminal or pass --yes to \
+                 proceed:\n{what}"
             );
         }
         eprint!("\n{what}\nType {called} ({word}) to continue: ");
@@ -39,7 +39,7 @@ impl Consent {
             .read_line(&mut line)
             .context("cannot read the response")?;
         if line.trim() != word {
-            bail!("aborted: the response did not match {word}; no changes were made");
+            bail!("aborted: input did not match {word}; no changes were made");
         }
         Ok(())
     }
@@ -52,14 +52,14 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
         let others: Vec<_> = others.iter().map(text).collect();
         let other = if others.len() > 1 {
-            "a different one"
+            "a different backup"
         } else {
-            "the other one"
+            "the other backup"
         };
         output::note(&format!(
-            "{question} Defaulting to {}. To use {other}, specify it by name: {}",
+            "{question}\nDefaulting to {}.\nTo use {other}, specify it by name:\n  {}",
             text(first),
-            others.join("; ")
+            others.join("\n  ")
         ));
         return Ok(first.0);
     }
@@ -75,7 +75,7 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
         let mut line = String::new();
         let bytes = std::io::stdin().read_line(&mut line);
         if bytes.context("cannot read the response")? == 0 {
-            bail!("aborted: no response was given; no changes were made");
+            bail!("aborted: nothing was selected; no changes were made");
         }
         let number = line.trim().parse::<usize>().ok();
         if let Some((name, _)) = number.and_then(|number| options.get(number.checked_sub(1)?)) {

@@ -200,8 +200,9 @@ impl WantedCopy<'_> {
         }
         if clusters.len() > 1 {
             output::note(&format!(
-                "{store} contains backups from before and after a restore or rebuild, under \
-                 different cluster IDs: {}. To select one, use `offsite fetch --cluster ID`",
+                "{store} contains backups with different cluster IDs because the cluster \
+                 was restored or rebuilt: {}. To select a cluster, use `offsite fetch \
+                 --cluster ID`",
                 described(&clusters)
             ));
         }
@@ -298,9 +299,9 @@ impl WantedCopy<'_> {
             .filter(|copy| copy.key.holder == newest.key.holder && copy.made <= newest.made);
         earlier.find(|copy| copy.revision <= most).ok_or_else(|| {
             anyhow::anyhow!(
-                "cannot use {}: this off-site backup and those leading up to it were all \
-                 taken after revision {most}. Choose another backup from `{}` and pass it \
-                 as URL#NAME",
+                "cannot use {}: this backup and all earlier ones from the same member are \
+                 newer than revision {most}. Run `{}` to find another backup, and specify \
+                 it as URL#NAME",
                 newest.backup,
                 ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
             )
@@ -332,7 +333,7 @@ impl WantedCopy<'_> {
         let copy = self.before_revision(&all, meant.as_ref().unwrap_or(copy), store)?;
         if !self.has_name(copy) {
             output::note(&format!(
-                "using the backup that {} took at about the same time: {} (revision {})",
+                "using the corresponding backup from node {}: {} (revision {})",
                 copy.key.holder.node, copy.backup, copy.revision
             ));
         }
@@ -364,8 +365,9 @@ impl WantedCopy<'_> {
             if let (Some(seen), Err(FetchError::Brought { place })) = (seen, &fetched) {
                 output::note(&format!(
                     "warning: other off-site backups show that the cluster reached revision \
-                     {seen}. If the restore plan would start etcd at a lower revision, move \
-                     {} out of the way and download the backup again",
+                     {seen}. Check that the restore plan does not start etcd at a lower \
+                     revision. If it does, move {} out of the way and download the backup \
+                     again",
                     place.display()
                 ));
             }

@@ -58,10 +58,10 @@ pub(crate) fn related(
     }
     if let Some(error) = failure.or(clusters.err()) {
         output::note(&format!(
-            "warning: cannot list the other off-site backups: {error}. If the cluster has \
-             already been restored since this backup was taken, the revision bump may be \
-             too small. Either move the downloaded directory out of the way and download \
-             the backup again, or set the revision with `restore --bump-to-revision`"
+            "warning: cannot list the other off-site backups: {error}\nIf the cluster was \
+             restored after this backup was taken, the revision bump may be too small.\nTo \
+             retry, move the downloaded backup out of the way and download it again. \
+             Alternatively, set the revision manually with `restore --bump-to-revision`."
         ));
     }
     all
@@ -137,8 +137,8 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
     let life = brought.record.life.as_ref();
     let advice = match life.and_then(|since| with_more(copy, &all, since)) {
         Some(more) => format!(
-            "Backup {} from {} has more recent data (revision {}); to use that backup, \
-             specify its name and do not select a node",
+            "Backup {} from {} has more recent data (revision {}). To use it, specify only \
+             the backup name, without a node",
             more.backup, more.key.holder.node, more.revision
         ),
         None => format!(
@@ -147,8 +147,8 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
         ),
     };
     Some(format!(
-        "warning: {} had no quorum when it took {}, so changes after revision {} may be \
-         missing. {advice}",
+        "warning: {} had no quorum when backup {} was taken, so changes after revision {} \
+         may be missing. {advice}",
         copy.key.holder.node, copy.backup, copy.revision
     ))
 }

@@ -24,8 +24,8 @@ use {
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Off-site backups")]
 pub(crate) struct SourceArgs {
-    /// Private key file for decrypting an off-site backup. Specify the backup as s3://BUCKET/PREFIX
-    /// for the newest one, or append #NAME to select a backup or node by name
+    /// Private key file for decrypting off-site backups. To use the newest off-site backup, pass a
+    /// URL such as s3://BUCKET/PREFIX; append #NAME to select a specific backup or node
     #[cfg(feature = "offsite")]
     #[arg(long, value_name = "FILE")]
     offsite_key: Option<PathBuf>,
@@ -81,10 +81,10 @@ impl SourceArgs {
                 let path = copy.bring(self.offsite_key.as_deref(), &fetched.0.path);
                 let path = path.map_err(|error| match error.downcast_ref() {
                     Some(FetchError::Write { .. }) => anyhow::anyhow!(
-                        "{error}. Off-site backups are temporarily stored in {}. To use \
-                         another disk, download the backup with `etcd-lifeboat offsite \
-                         fetch --to DIR` and pass the downloaded directory instead of the \
-                         URL",
+                        "{error}\nOff-site backups are downloaded to a temporary directory \
+                         under {}. To use another disk, run `etcd-lifeboat offsite fetch \
+                         --to DIR`, then pass the downloaded backup's path instead of the \
+                         URL.",
                         dir.display()
                     ),
                     _ => error,
@@ -154,8 +154,8 @@ impl SourceArgs {
                 // Another node can have backed up in the same second.
                 FetchError::Transfer(TransferError::There { place }) => anyhow::bail!(
                     "cannot download the backup: {} already contains a different backup. \
-                     Download to another directory with `etcd-lifeboat offsite fetch --to \
-                     DIR` and pass the downloaded directory instead of the URL",
+                     Run `etcd-lifeboat offsite fetch --to DIR` to download it to another \
+                     directory, then pass its path instead of the URL",
                     place.display()
                 ),
                 other => return Err(other.into()),
@@ -292,7 +292,7 @@ impl<'n> NamedCopy<'n> {
         let (path, report) = wanted.bring(&*store, &how)?;
         anyhow::ensure!(
             report.ok,
-            "the off-site backup is corrupt; choose another one from `{}`",
+            "the off-site backup is corrupt; run `{}` to find another one",
             shell_command::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.place)
         );
         Ok(path)

@@ -52,8 +52,8 @@ const LISTEN: &str = "127.0.0.1:29379";
 
 /// Take verified backups of this node's etcd on a schedule
 ///
-/// The server discovers etcd from the node's configuration files. If a backup fails, the server
-/// logs the reason and retries. The server runs until it receives a termination signal.
+/// The server discovers etcd from the node's configuration files and runs until it is terminated.
+/// Failed backups are logged and retried.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -86,13 +86,13 @@ pub(crate) struct Args {
     kind: Type,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Also keep the first backup of each of the last N hours; 0 disables hourly retention
+    /// Also keep one backup per hour (the first) for the last N hours; 0 disables hourly retention
     /// [default: 24 with --type RetentionNumber on btrfs or XFS with reflinks, otherwise 0]
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_hourly: Option<u64>,
-    /// Also keep the first backup of each of the last N days; 0 disables daily retention. On
-    /// filesystems without reflinks, the default is limited to as many backups as fit in 10% of the
-    /// disk, and is 0 if --keep-hourly is set [default: 7 with --type RetentionNumber]
+    /// Also keep one backup per day (the first) for the last N days; 0 disables daily retention. On
+    /// filesystems without reflinks, the default keeps only as many as fit in 10% of the disk, or
+    /// none if --keep-hourly is set [default: 7 with --type RetentionNumber]
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_daily: Option<u64>,
     /// Maintenance window for automatic defragmentation of the local member, such as 02:00-05:00
@@ -121,8 +121,7 @@ pub(crate) struct Args {
     #[cfg(feature = "kubernetes")]
     #[command(flatten)]
     secure_metrics: SecureMetricsArgs,
-    /// Print the discovered configuration and the files it came from, then exit without taking a
-    /// backup
+    /// Print the discovered configuration and its source files, then exit without taking a backup
     #[arg(long, help_heading = None)]
     dry_run: bool,
     /// Output format for --dry-run
@@ -197,8 +196,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                     }
                     None => tracing::error!(
                         "cannot serve metrics over TLS: --secure-listen-address requires a \
-                         pod service account to authorize requests with the API server; \
-                         continuing without the TLS endpoint"
+                         Kubernetes service account to authorize requests; continuing \
+                         without the TLS endpoint"
                     ),
                 }
             }

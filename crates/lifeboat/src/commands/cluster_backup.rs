@@ -40,11 +40,11 @@ pub(crate) struct Args {
     /// Directory in which to create the backup
     #[arg(long, alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_dir: PathBuf,
-    /// Name that identifies what requested the backup, such as the name of a Backup resource.
-    /// Retention is applied separately to each origin
+    /// Name used to group backups for retention, such as the name of a Backup resource. Retention
+    /// is applied separately to each origin
     #[arg(long, value_name = "NAME", default_value = ON_DEMAND)]
     origin: String,
-    /// Retention policy to apply to backups with the same --origin once the backup is complete
+    /// Retention policy to apply after the backup; affects only backups with the same --origin
     #[arg(
         long = "type",
         value_enum,

@@ -37,8 +37,8 @@ Examples:
   etcd-lifeboat diff --output json now.db 2026-11-22_031500
   etcd-lifeboat diff now.db latest --at 2026-11-22T03:15:00Z
 
-With --raw, FROM is a key, and its values at two points in time are compared. Set the start with
---since and the end with --until or --at-revision (default: the newest known state):
+With --raw, FROM is a key to compare between two points in time. Set the start with --since and
+the end with --until or --at-revision (default: the latest state available):
   diff --raw /gateway/ --prefix --since 1h
 
 Exit codes: 0 success (with or without differences), 1 failure, 2 usage error.")]
@@ -65,7 +65,7 @@ pub(crate) struct Args {
     source: SourceArgs,
     #[command(flatten)]
     raw: RawArgs,
-    /// With --raw, the time to compare from, such as 1h (ago) or "2026-12-20 22:00"
+    /// Start time for a --raw comparison, such as 1h (ago) or "2026-12-20 22:00"
     #[arg(
         long,
         value_name = "WHEN",
@@ -74,7 +74,7 @@ pub(crate) struct Args {
         help_heading = "Raw keys"
     )]
     since: Option<String>,
-    /// With --raw, the revision to compare from
+    /// Start revision for a --raw comparison
     #[arg(
         long,
         value_name = "N",
@@ -165,8 +165,8 @@ pub(crate) fn tables(summary: &Summary) -> String {
     }
     if summary.not_shown > 0 {
         text += &format!(
-            "\n{} not shown; use --output json to list them all. Events and leases are \
-             counted but not listed above.\n",
+            "\n{} not shown; use --output json to list all changes. Events and leases are \
+             included in the totals but not listed individually.\n",
             counted(summary.not_shown, "more change")
         );
     }
@@ -189,7 +189,7 @@ fn for_people(side: &Side) -> String {
     }
     if let Some(reason) = &log.left_out_because {
         text += &format!(
-            "; SKIPPED {} at the end of the WAL: {}",
+            "; skipped {} at the end of the WAL: {}",
             entries(log.left_out_entries),
             output::one_line(reason)
         );

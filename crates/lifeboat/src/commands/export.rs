@@ -51,15 +51,16 @@ Examples:
 
 Exit codes: 0 downloaded and verified, 1 failure or corrupt backup, 2 usage error.")]
 pub(crate) struct Args {
-    /// Node and backup name, as shown by `list`; NODE/etcd-NAME selects the newest backup of an
-    /// additional etcd on that node [default: the node's newest verified backup]
+    /// Node and backup name, as shown by `list`. Use NODE/etcd-NAME for the newest backup of an
+    /// additional etcd instance [default: the node's newest verified backup]
     #[arg(value_name = "NODE[/NAME]")]
     what: String,
     /// Directory to download the backup into
     #[arg(long, value_name = "DIR", default_value = ".")]
     to: PathBuf,
-    /// Export a backup that is not among the 20 newest listed in the node's NodeBackup. The
-    /// download is not checked against the NodeBackup, so its origin cannot be confirmed
+    /// Allow exporting a backup that is not listed in the node's NodeBackup, which shows only the
+    /// newest 20. This skips checking the download against the NodeBackup, so its origin is not
+    /// verified
     #[arg(long)]
     unlisted: bool,
     /// Read the backup from the node's volume instead of its disk. If the node is lost, a pod on
@@ -82,8 +83,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     if args.from_volume && backup.etcd.is_some() {
         output::error(
-            "--from-volume cannot be used with an additional etcd, because only backups of \
-             the main etcd are copied to the volume",
+            "--from-volume can only be used with the main etcd instance; backups of \
+             additional etcd instances are not copied to the volume",
         );
         return Ok(exit_code::USAGE);
     }
@@ -128,7 +129,7 @@ async fn export(args: &Args, backup: &BackupOnNode, bar: &Bar) -> anyhow::Result
     }
     output::print(&for_people(&name, &report));
     output::error(
-        "the backup is corrupt on the node itself, not as a result of the transfer. The \
+        "the backup stored on the node is corrupt (this is not a transfer error). The \
          download was removed; try another backup",
     );
     Ok(exit_code::FAILED)
@@ -227,10 +228,9 @@ impl Expected {
         ] {
             ensure!(
                 expected == found,
-                "the downloaded backup does not match the entry in NodeBackup/{node}: \
+                "the downloaded backup does not match its entry in NodeBackup/{node}: \
                  expected {what} {expected:?}, found {found:?}. The download was removed. \
-                 Inspect the node and its backup server pod to find out where this data \
-                 came from"
+                 Check the node and its backup server pod for the cause of the mismatch"
             );
         }
         Ok(())
@@ -395,7 +395,7 @@ async fn forward_chunks(
         let mut chunk = vec![0; CHUNK_BYTES];
         let count = tokio::select! {
             count = tokio::time::timeout(STALLED_AFTER, stream.read(&mut chunk)) => count
-                .with_context(|| format!("no data received for {} s: try again, or copy the backup directly from \
+                .with_context(|| format!("no data received for {}s; try again, or copy the backup directly from \
                  {REPOSITORY} on the node", STALLED_AFTER.as_secs()))?
                 .map_err(ConnectionLost)?,
             ended = ending.clone(), if status.is_none() => match ended {

@@ -20,8 +20,8 @@ Examples:
   kubectl lifeboat hold node-1/2026-11-22_031500
   kubectl lifeboat hold --release node-1/2026-11-22_031500")]
 pub(crate) struct Args {
-    /// Node and backup name, as shown by `list`. For an additional etcd, include its directory, as
-    /// in node-1/etcd-events/NAME
+    /// Node and backup name, as shown by `list`. For an additional etcd instance, include its
+    /// directory, as in node-1/etcd-events/NAME
     #[arg(value_name = "NODE/NAME")]
     what: String,
     /// Release the hold, so that retention applies to the backup again

@@ -78,7 +78,7 @@ impl Listed {
             Kind::Partial => ("partial", None),
         };
         let what = match &entry.kind {
-            Kind::Backup(backup) if backup.record.damage.is_some() => "disk corruption in backup",
+            Kind::Backup(backup) if backup.record.damage.is_some() => "disk corruption detected in backup",
             Kind::Backup(backup) if backup.record.incomplete.is_some() => {
                 "records are missing from backup"
             }

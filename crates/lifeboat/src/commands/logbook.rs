@@ -17,10 +17,10 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Show a daily summary of this node's backups and etcd for the last 13 months
+/// Show a daily summary of backup and etcd activity on this node
 ///
-/// The summary covers backups, failures, off-site uploads, database size, restores and version
-/// changes. Days are in UTC and listed newest first.
+/// The summary includes backups, failures, off-site uploads, database size, restores and version
+/// changes for the last 13 months. Days are in UTC and listed newest first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -50,7 +50,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     output::print(&match args.output {
         Format::Json => lines(&text, since),
         Format::Table if days.is_empty() => {
-            "The logbook is empty. Recording starts with the next backup.\n".into()
+            "The logbook is empty. The first entry will be written after the next backup.\n".into()
         }
         Format::Table => table(&days, date_of(since)),
     });

@@ -28,15 +28,15 @@ pub(crate) struct Args {
     /// Generate manifests for MicroShift, including SecurityContextConstraints
     #[arg(long, conflicts_with = "openshift")]
     microshift: bool,
-    /// Let Prometheus scrape the operator and all backup servers over TLS, and include alerts and a
-    /// Grafana dashboard; requires the Prometheus Operator CRDs
+    /// Enable Prometheus scraping of the operator and backup servers over TLS, and include alerts
+    /// and a Grafana dashboard; requires the Prometheus Operator CRDs
     #[arg(long)]
     monitoring: bool,
     /// Base URL of the manual, used in each alert's runbook_url annotation [default: docs]
     #[arg(long, value_name = "URL", requires = "monitoring", value_parser = parse_docs_url)]
     docs_url: Option<String>,
-    /// Additional host directory to mount, for API server files outside the default mounts (can be
-    /// repeated)
+    /// Additional host directory to mount, if the API server uses files outside the default mounts
+    /// (can be repeated)
     #[arg(long, value_name = "DIR", value_parser = node_directory)]
     node_directory: Vec<String>,
     /// Image pull Secret in the operator's namespace (can be repeated)
@@ -53,7 +53,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     };
     if !args.crds {
         // A YAML comment, so that the output stays valid where both streams are captured together.
-        output::note(&format!("# warning: {}", legacy_warning(target)));
+        output::note(&format!(
+            "# warning: {}\n# {UNINSTALL_NOTE}",
+            legacy_warning(target)
+        ));
     }
     let install = InstallOptions {
         image: args.image,
@@ -72,16 +75,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     Ok(exit_code::DONE)
 }
 
+/// The manifests are also piped to `kubectl delete`, where `--crds` would be destructive.
+const UNINSTALL_NOTE: &str = "If you are uninstalling, do not add --crds: that would delete the \
+     CRDs and all custom resources.";
+
 fn legacy_warning(target: Target) -> &'static str {
     if target == Target::OpenShiftEtcd {
-        "without --crds, the operator runs in OpenShift's openshift-etcd namespace, and an \
-         existing installation keeps CRDs that can block an OpenShift upgrade. For a new \
-         installation, add --crds. To migrate an existing one, run `kubectl lifeboat \
-         move-resources`"
+        "if this is a new installation, add --crds. Without it, the operator runs in the \
+         openshift-etcd namespace.\n\
+         # Existing installations keep legacy CRDs that can block an OpenShift upgrade. To \
+         migrate, run `kubectl lifeboat move-resources`."
     } else {
-        "without --crds, a new installation uses the deprecated API groups \
-         config.openshift.io and operator.openshift.io. Add --crds to use lifeboat.etcd.io \
-         instead. To migrate an existing installation, also run `kubectl lifeboat \
-         move-resources`"
+        "if this is a new installation, add --crds to use the lifeboat.etcd.io API group \
+         instead of the deprecated config.openshift.io and operator.openshift.io groups.\n\
+         # To migrate an existing installation, apply the manifests with --crds, then run \
+         `kubectl lifeboat move-resources`."
     }
 }

@@ -10,8 +10,8 @@ use operator::install::move_resources::Move;
 
 /// Move all Backups and EtcdBackups to or from the lifeboat.etcd.io API group
 ///
-/// Earlier versions of the operator created both kinds in OpenShift's API groups. The old CRDs can
-/// block an OpenShift upgrade, and can mislead other software into assuming that it runs on
+/// Earlier versions of the operator created these resources in OpenShift's API groups. The old CRDs
+/// can block an OpenShift upgrade, and can cause other software to misidentify the cluster as
 /// OpenShift. An old CRD is deleted only if etcd-lifeboat created it, no other field manager owns
 /// its spec, and all its objects have been copied.
 ///

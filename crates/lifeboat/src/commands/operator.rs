@@ -19,10 +19,10 @@ use std::sync::Arc;
 
 /// Back up etcd on every control-plane node of a Kubernetes cluster
 ///
-/// On first start, the operator creates Backup/default and a DaemonSet of backup servers for it. It
-/// creates a CronJob for every other Backup, and one or more Jobs for each EtcdBackup. It connects
-/// to the cluster using its pod's service account or KUBECONFIG. You can run several replicas: one
-/// is active and the others are on standby.
+/// On first start, the operator creates Backup/default and a DaemonSet of backup servers for it.
+/// Each additional Backup gets a CronJob, and each EtcdBackup gets one or more Jobs. The operator
+/// connects to the cluster using its pod's service account or KUBECONFIG. You can run several
+/// replicas: one is active and the others are on standby.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -53,8 +53,8 @@ pub(crate) struct Args {
     /// archive. The installed manifests must allow this directory
     #[arg(long, value_name = "DIR", value_parser = node_directory)]
     node_directory: Vec<String>,
-    /// Storage for the backups of Backup/default, in addition to the nodes' disks: auto, auto-pvc,
-    /// hostPath or pvc. The lifeboat.etcd.io/storage annotation on Backup/default overrides this
+    /// Where Backup/default stores backups in addition to the local disks: auto, auto-pvc, hostPath
+    /// or pvc. The lifeboat.etcd.io/storage annotation on Backup/default takes precedence
     #[arg(long, value_name = "STORAGE", default_value = "auto")]
     storage: String,
     /// Listen address for /metrics, /healthz and /readyz; port 0 selects a free port

@@ -15,12 +15,12 @@ use std::path::PathBuf;
 
 /// Remove backups according to a retention policy
 ///
-/// The policy is applied to each origin separately. The newest verified backup, held backups and
-/// files that etcd-lifeboat did not create are never removed.
+/// The policy is applied separately to each backup origin (see `backup --origin`). The newest
+/// verified backup, held backups and files that etcd-lifeboat did not create are never removed.
 ///
-/// When etcd is reset or restored, the last two backups of the previous cluster history are
-/// retained for 13 months, or until you remove them with --forget. Up to three previous histories
-/// are retained: the two most recent, and the one with the most keys.
+/// The last two backups taken before an etcd reset or restore are retained for 13 months, or until
+/// you remove them with --forget. At most three such pairs are kept: the two most recent, and the
+/// one with the most keys.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -42,8 +42,9 @@ pub(crate) struct Args {
     kind: Option<Type>,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Instead of applying a policy, remove all backups of a previous cluster history (from before
-    /// etcd was reset or restored). BACKUP is any backup from that history, as shown by `list`
+    /// Remove the backups retained from before an etcd reset or restore, instead of applying a
+    /// policy. Specify any one of them, as shown by `list`; all backups from the same cluster
+    /// history are removed
     #[arg(long, value_name = "BACKUP", conflicts_with = "kind", help_heading = None)]
     forget: Option<String>,
     /// Show what would be removed and why, without removing anything

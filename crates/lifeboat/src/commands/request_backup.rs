@@ -35,7 +35,7 @@ pub(crate) struct Args {
     /// Name of the Backup resource that this backup belongs to
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
-    /// How long to wait for the result, including any time the EtcdBackup spends pending
+    /// How long to wait for the backup to finish, including time spent pending
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = crate::cli::duration::parse)]
     timeout: Duration,
     #[command(flatten)]
@@ -97,9 +97,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             output::print(&format!("{name}: {}\n", output::one_line(&message)));
             if let Some(url) = copies {
                 output::note(&format!(
-                    "this backup is stored on the nodes only. Uploads to {url} run on a \
-                     separate schedule; run `kubectl lifeboat status` to see the latest \
-                     upload"
+                    "this backup is currently stored only on the nodes. Uploads to {url} \
+                     run on a separate schedule; run `kubectl lifeboat status` to see the \
+                     latest upload"
                 ));
             }
             Ok(exit_code::DONE)

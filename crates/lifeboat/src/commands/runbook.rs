@@ -73,8 +73,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .unwrap_or_else(|_| Err("the API server is not responding".into()));
         if let Err(problem) = remembered {
             output::error(&format!(
-                "generated the runbook but cannot record this in the cluster: {problem}; \
-                 `status` will not report when the runbook is out of date"
+                "the runbook was generated, but its metadata could not be saved in the \
+                 cluster: {problem}. `status` will not be able to detect when the runbook \
+                 is out of date"
             ));
         }
         Ok(exit_code::DONE)

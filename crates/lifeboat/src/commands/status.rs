@@ -20,8 +20,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
 /// Show the backup status of every node and report any problems
 ///
-/// Exits with 1 if a node's newest verified backup is stale, a Backup reports a problem, or etcd
-/// does not accept writes.
+/// Exits with status 1 if a node's newest verified backup is stale, a Backup reports a problem, or
+/// etcd is rejecting writes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -185,7 +185,7 @@ fn former(overview: &Overview) -> String {
         let former = node.former_clusters.iter();
         former.map(|former| {
             format!(
-                "{} retains {}, the last backup taken before etcd was reset or restored ({})",
+                "{}: {} is the last backup taken before etcd was reset or restored ({})",
                 node.node, former.newest_backup, former.description
             )
         })

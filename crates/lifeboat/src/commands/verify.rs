@@ -43,8 +43,8 @@ pub(crate) struct Args {
     /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// Verification level. A file without a SHA-256 trailer is accepted only if you explicitly
-    /// specify structure, content or member [default: content, or member with --against]
+    /// Verification level. To verify a file that has no SHA-256 trailer, explicitly set this to
+    /// structure, content or member [default: content, or member with --against]
     #[arg(long, value_enum)]
     level: Option<LevelArg>,
     /// Endpoint of a running member to compare the snapshot against

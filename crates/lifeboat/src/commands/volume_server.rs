@@ -51,8 +51,8 @@ impl Monitor for Progress {
 
 /// Copy each of this node's verified backups to a volume
 ///
-/// Each backup is verified again on the volume, and one backup is scrubbed (reread and checked)
-/// every day. The command never contacts etcd. It runs until it is stopped by a signal.
+/// Each backup is verified again on the volume, and one backup per day is reread to detect
+/// corruption. The command does not connect to etcd, and runs until it is terminated.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -261,8 +261,8 @@ fn volume_status(volume: &Path) -> VolumeStatus {
         let damage = entry.record()?.damage.as_ref()?;
         let name = &entry.name;
         Some(format!(
-            "backup {name} is corrupt on the volume and no longer counts as verified: \
-             {damage}; check the volume's disk"
+            "backup {name} on the volume is corrupt and has been marked unverified: \
+             {damage}; check the underlying disk"
         ))
     });
     let (backups, kept) = newest_entries(&entries);

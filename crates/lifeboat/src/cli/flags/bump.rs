@@ -4,8 +4,8 @@ use backup_plan::restore::revision::Bump;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BumpArgs {
-    /// Bump the revision by N so that watch clients resync. `auto` picks a revision safely above
-    /// that of the snapshot and of every verified backup
+    /// Bump the revision by N to force watch clients to resync. `auto` picks a revision safely
+    /// above the highest one in the snapshot or any verified backup
     #[arg(long, value_name = "N|auto", conflicts_with = "bump_to_revision")]
     bump_revision: Option<String>,
     /// Bump the revision to exactly this value

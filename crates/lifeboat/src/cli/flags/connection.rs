@@ -74,7 +74,7 @@ impl UserArgs {
                 std::env::var("ETCDCTL_PASSWORD").map_err(|_| {
                     let flag =
                         ShellCommand::fragment().option("--user", format!("{user}:PASSWORD"));
-                    format!("--user {user} has no password: use {flag} or set ETCDCTL_PASSWORD")
+                    format!("--user {user} requires a password: use {flag} or set ETCDCTL_PASSWORD")
                 })?,
             ),
         };

@@ -40,15 +40,14 @@ pub(crate) struct NodeArgs {
     /// Node name to record in each backup's metadata [default: the hostname]
     #[arg(long, value_name = "NAME", env = "NODE_NAME")]
     node_name: Option<String>,
-    /// How to take the snapshot; `file` uses less CPU but triggers the
-    /// etcdHighNumberOfFailedGRPCRequests alert
+    /// Snapshot method; `file` uses less CPU but triggers the etcdHighNumberOfFailedGRPCRequests
+    /// alert
     #[arg(long, value_enum, default_value = "auto")]
     source: Source,
     /// Data directory of this node's etcd member [default: discovered from the node's files]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Bandwidth limit for reading back and comparing the snapshot, in MiB/s; taking the snapshot
-    /// is not throttled
+    /// Read rate limit for verifying the snapshot, in MiB/s; does not apply to taking the snapshot
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
     max_bandwidth: Option<u64>,
     /// Minimum free space to leave on the disk, in MiB [default: 15% of the disk, up to 10 GiB]
@@ -66,7 +65,7 @@ enum Source {
     Auto,
     /// Stream the snapshot from the member.
     Stream,
-    /// Read the database file directly; the backup fails if the file cannot be used.
+    /// Read the database file directly; fail if this is not possible.
     File,
 }
 
@@ -199,8 +198,8 @@ impl NodeArgs {
             // One that is elsewhere is backed up where its members are.
             let Some(endpoint) = etcd.endpoints.iter().find(|endpoint| is_here(endpoint)) else {
                 not_backed_up.push(format!(
-                    "etcd {} is not backed up from this node because it has no local \
-                     member; according to {}, its endpoints are {}",
+                    "etcd instance {} is not backed up because none of its members runs on \
+                     this node (endpoints in {}: {})",
                     etcd.name,
                     etcd.found_in,
                     etcd.endpoints.join(", ")

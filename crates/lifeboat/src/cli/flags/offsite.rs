@@ -15,8 +15,8 @@ pub(crate) struct OffsiteArgs {
     /// gs://BUCKET/PREFIX or file:///DIRECTORY
     #[arg(long, value_name = "URL")]
     offsite: Option<StoreUrl>,
-    /// File of public keys to encrypt off-site backups with, one per line; generate one with
-    /// `offsite keygen`
+    /// File containing the public keys used to encrypt off-site backups, one per line; generate a
+    /// key pair with `offsite keygen`
     #[arg(long, value_name = "FILE", requires = "offsite")]
     offsite_recipients: Option<PathBuf>,
     /// Schedule for uploading the newest backup, in the same time zone as the backup schedule
@@ -37,8 +37,8 @@ pub(crate) struct OffsiteArgs {
     /// Upload bandwidth limit, in MiB per second
     #[arg(long, value_name = "MIB", requires = "offsite", value_parser = clap::value_parser!(u64).range(1..))]
     offsite_max_bandwidth: Option<u64>,
-    /// Directory of off-site credentials and settings, such as a mounted Secret. Each file is named
-    /// after an environment variable and overrides that variable
+    /// Directory containing off-site credentials and settings, such as a mounted Secret. Each file
+    /// overrides the environment variable of the same name
     #[arg(long, value_name = "DIR")]
     pub(crate) offsite_credentials: Option<PathBuf>,
     /// Upload backups as configured by the cluster's OffsiteTarget

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 #[command(next_help_heading = "Metrics over TLS")]
 pub(crate) struct SecureMetricsArgs {
     /// Also serve /metrics over TLS on this address (port 0 selects a free port). Clients must
-    /// present a bearer token that the API server authorizes
+    /// present a bearer token, which is checked against the API server
     #[arg(
         long,
         value_name = "ADDRESS",

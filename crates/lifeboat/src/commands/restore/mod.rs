@@ -69,10 +69,10 @@ pub(crate) struct Args {
     /// directory given with --replaces
     #[arg(long, conflicts_with_all = ["snapshot", "moment", "to_revision", "restore_id"])]
     newest: bool,
-    /// Data directory to create; must be empty or not exist [default: NAME.etcd]
+    /// Path to the new data directory, which must be empty if it exists [default: NAME.etcd]
     #[arg(long, value_name = "DIR", conflicts_with = "to_snapshot")]
     data_dir: Option<PathBuf>,
-    /// WAL directory to create, if outside the data directory; must not exist
+    /// Path to the new WAL directory, if separate from the data directory; must not already exist
     #[arg(long, value_name = "DIR", conflicts_with = "to_snapshot")]
     wal_dir: Option<PathBuf>,
     /// Member name
@@ -81,8 +81,8 @@ pub(crate) struct Args {
     /// All members of the new cluster, as comma-separated NAME=URL pairs
     #[arg(long, value_name = "MEMBERS", default_value_t = format!("{DEFAULT_NAME}={DEFAULT_URL}"))]
     initial_cluster: String,
-    /// Token for the new cluster; members restored from different snapshots with the same token
-    /// will serve inconsistent data
+    /// Initial cluster token for the new cluster. Members that share a token must be restored from
+    /// the same snapshot, or they will serve inconsistent data
     #[arg(long, value_name = "TOKEN", conflicts_with = "restore_id")]
     initial_cluster_token: Option<String>,
     /// Comma-separated peer URLs that this member advertises to the rest of the cluster
@@ -93,8 +93,8 @@ pub(crate) struct Args {
     skip_hash_check: bool,
     #[command(flatten)]
     bump: BumpArgs,
-    /// Previous data directory of this member (etcd must be stopped); with `--bump-revision auto`,
-    /// the new revision will be higher than this directory's revision
+    /// This member's previous data directory (etcd must be stopped). `--bump-revision auto` picks a
+    /// revision higher than any in this directory
     #[arg(long, value_name = "DIR")]
     replaces: Option<PathBuf>,
     /// Previous WAL directory, if it is outside the data directory given with --replaces
@@ -115,9 +115,9 @@ pub(crate) struct Args {
     /// Show what would be restored without changing anything
     #[arg(long = "dry-run", alias = "plan", conflicts_with = "to_snapshot")]
     plan: bool,
-    /// Write a snapshot file instead of a data directory, for restoring with another tool such as
-    /// k3s or RKE2. The revision bump and point in time are applied to the snapshot. If a directory
-    /// is given, the generated file name includes the revision
+    /// Write a snapshot file instead of a data directory, for use with another tool such as k3s or
+    /// RKE2. Any revision bump or point-in-time recovery is applied to the snapshot. If the path is
+    /// a directory, a file name that includes the revision is generated
     #[arg(long, value_name = "FILE|DIR")]
     to_snapshot: Option<PathBuf>,
     /// Output format
@@ -203,8 +203,8 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
     }
     if let Identity::Token(_) = settings.identity {
         bar.print(
-            "warning: restore every member that uses this --initial-cluster-token from the same \
-             snapshot; otherwise the members will form one cluster but serve inconsistent data",
+            "warning: all members that share this --initial-cluster-token must be restored \
+             from the same snapshot, or the cluster will serve inconsistent data",
         );
     }
     if let Some(warning) = second_cluster(&args.backup_path, &plan) {
@@ -292,7 +292,7 @@ fn name_one_before(error: RestoreError, root: &Path, backup: &Path) -> anyhow::E
         RestoreError::Damaged { .. } | RestoreError::DamagedBackup { .. }
     );
     match one_before(root, backup).filter(|_| is_damage) {
-        Some(before) => anyhow::anyhow!("{error}. The previous backup is {before}"),
+        Some(before) => anyhow::anyhow!("{error}. Try the previous backup, {before}"),
         None => error.into(),
     }
 }
@@ -314,7 +314,8 @@ fn log(backup_path: &Path, plan: &Plan) {
 fn for_people(plan: &Plan, result: &RestoreResult) -> String {
     let revision = match &plan.target {
         None => format!(
-            "{} (no revision bump): clients with watches may miss changes; use --bump-revision auto",
+            "{} (no revision bump; watch clients may miss changes unless you use \
+             --bump-revision auto)",
             result.revision
         ),
         Some(Target { reason, .. }) => format!("{}: {reason}", result.revision),
@@ -365,10 +366,10 @@ fn for_people(plan: &Plan, result: &RestoreResult) -> String {
             .options("--at-revision", result.to_revision);
         let same = match &result.url {
             Some(url) => format!(
-                "{} on each remaining node, passing your --offsite-key and",
+                "{} on each remaining node with your --offsite-key and these flags:",
                 quote(url)
             ),
-            None => "the same snapshot on each remaining node, passing".into(),
+            None => "the same snapshot on each remaining node with these flags:".into(),
         };
         rows.push(["other members".into(), format!("restore {same} {flags}")]);
     }

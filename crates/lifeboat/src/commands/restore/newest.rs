@@ -50,8 +50,9 @@ pub(super) fn find(
     let chosen = chosen.with_context(|| {
         let root = root.display();
         format!(
-            "no valid recovery option found in {root}; specify another backup directory with \
-         --backup-dir, or a stopped member's data directory with --replaces"
+            "no usable backup or member data found in {root}; use --backup-dir to search \
+             another directory, or --replaces to recover from a stopped member's data \
+             directory"
         )
     })?;
     let path = match (chosen.source.backup(), replaced) {

@@ -208,7 +208,7 @@ impl Flood {
             // What holds for each of hundreds holds for all.
             if !page.is_empty() && outcome.deleted == before && passes == 1 {
                 bail!(
-                    "cannot delete any more {kind} ({} deleted so far): {}",
+                    "cannot delete {kind} ({} deleted so far): {}",
                     outcome.deleted,
                     outcome.reasons()
                 );
@@ -306,8 +306,7 @@ pub(super) async fn delete(
         ),
     )?;
     back_up.await.context(
-        "cannot take the verified backup that is required before deleting objects; no \
-         changes were made",
+        "cannot take a backup before deleting objects; no changes were made",
     )?;
     let mut problems = Vec::new();
     for flood in &floods {
@@ -337,8 +336,8 @@ pub(super) async fn delete(
     }
     for (who, command) in writers(&floods) {
         output::note(&format!(
-            "If {who} is creating these objects, stop it as soon as etcd accepts writes, \
-             for example by running this in another terminal:\n  {command}"
+            "If {who} is creating these objects, stop it as soon as etcd accepts writes \
+             again. For example, run this in another terminal:\n  {command}"
         ));
     }
     Ok(floods)

@@ -10,8 +10,8 @@ pub(super) struct HowArgs {
     #[arg(long)]
     pub(super) free: bool,
     /// Also delete all objects of this kind, such as policyreports.wgpolicyk8s.io, through the API
-    /// server. Only reports and events can be deleted, because they are purely historical records.
-    /// Objects with finalizers are skipped. This flag also works when etcd is not yet full
+    /// server. Only reports and events are allowed, since they are just historical records. Objects
+    /// with finalizers are skipped. Can be used before etcd is full
     #[cfg(feature = "kubernetes")]
     #[arg(
         long,
@@ -30,11 +30,11 @@ pub(super) struct HowArgs {
     /// older etcd versions; the command tells you how much space is required
     #[arg(long)]
     pub(super) disks_have_room: bool,
-    /// Continue without taking a new backup, for example if the backup disk is full. Current
-    /// objects are unaffected, but their old versions are lost
+    /// Skip the backup, for example if the backup disk is full. Current objects are unaffected, but
+    /// their previous revisions are lost
     #[arg(long, requires = "free")]
     pub(super) without_backup: bool,
-    /// How long to watch for the alarm to return after space has been freed
+    /// How long to check that the NOSPACE alarm does not recur after freeing space
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::cli::duration::parse, requires = "free")]
     pub(super) watch_for: Duration,
     /// Quota to assume for members that do not report one, in bytes [default: the local member's

@@ -166,7 +166,7 @@ impl Report {
         if !self.objects.is_empty() {
             text += &format!("\n{}", objects_table(&self.objects));
             if let Some(at) = self.objects_at {
-                text += &format!("This table shows the objects as of {}.\n", local(at));
+                text += &format!("Object statistics are as of {}.\n", local(at));
             }
         }
         if !self.steps.is_empty() {
@@ -178,8 +178,8 @@ impl Report {
         text += &self.caveats_text();
         if !self.delete_first.is_empty() {
             text += "\nThe database is full of live objects, so compaction alone will not free \
-             enough space. To also delete reports and events (you will be asked to \
-             confirm), run:\n";
+             enough space. To delete reports and events as well, run the following command \
+             (it asks for confirmation):\n";
             let command = ShellCommand::new(free).options("--delete", &self.delete_first);
             text += &format!("  {command}\n");
             return text;
@@ -199,7 +199,7 @@ impl Report {
             if cfg!(feature = "kubernetes") && !kinds.is_empty() {
                 let command = ShellCommand::new(free).options("--delete", kinds);
                 text += &format!(
-                    "To delete reports and events, which are only historical records, \
+                    "Reports and events are only historical records. To delete them, \
                      run:\n  {command}\n"
                 );
             }
@@ -241,11 +241,11 @@ fn state(facts: &Facts) -> String {
     let mut serving = facts.serving();
     let is_any_unknown = facts.serving().count() < facts.members.len();
     if facts.is_nearly_full() {
-        "etcd accepts writes, but is nearly full and may soon start rejecting them.".into()
+        "etcd is nearly full and may soon start rejecting writes.".into()
     } else if is_any_unknown || serving.any(|(_, serving)| serving.quota_bytes.is_none()) {
-        "etcd accepts writes, but its remaining space could not be determined.".into()
+        "etcd is accepting writes, but its free space could not be determined.".into()
     } else {
-        "etcd accepts writes and has enough free space.".into()
+        "etcd is accepting writes and has enough free space.".into()
     }
 }
 
