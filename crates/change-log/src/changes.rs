@@ -31,13 +31,13 @@ pub enum ChangesError {
     Segment(#[from] InSegment),
     #[error(transparent)]
     Database(#[from] EdgeError),
-    #[error("cannot use a temporary file: {0}")]
+    #[error("cannot read or write a temporary file: {0}")]
     Scratch(#[from] io::Error),
     #[error("changes after revision {after} are missing from the change log")]
     Missing { after: i64 },
     #[error(
         "the change log does not match this backup: they come from different clusters, or \
-         one of them predates a restore of etcd"
+         etcd was restored in between"
     )]
     OtherLife,
     #[error(

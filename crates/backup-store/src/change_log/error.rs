@@ -29,17 +29,17 @@ pub enum ChangeLogError {
     NeedsSnapshot,
     #[error("the watch has fallen behind etcd")]
     FellBehind,
-    #[error("this process was paused")]
+    #[error("the watch was interrupted because this process was paused")]
     Paused,
     #[error(transparent)]
     Discontinuity(#[from] Discontinuity),
     #[error("the member has not caught up with the change log yet")]
     MemberBehind,
-    #[error("the member cannot reach a quorum, so the cluster may have newer changes")]
+    #[error("the member cannot reach a quorum and may be missing recent changes")]
     NoQuorum,
     #[error(
         "not enough disk space to record new changes: only {} is available for the change \
-         log; free up space on the backup disk",
+         log. Free up space on the backup disk",
         mib(*.max_bytes)
     )]
     NoRoom { max_bytes: u64 },
@@ -51,7 +51,7 @@ pub enum ChangeLogError {
     Learner(u64),
     #[error(transparent)]
     Watch(#[from] WatchError),
-    #[error("cannot take the snapshot needed to bring the change log up to date: {0}")]
+    #[error("cannot take a snapshot to bring the change log up to date: {0}")]
     Snapshot(RunError),
 }
 

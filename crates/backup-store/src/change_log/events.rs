@@ -30,8 +30,8 @@ impl fmt::Display for ChangeLogEvent {
         match self {
             ChangeLogEvent::SetAside { segment, problem } => write!(
                 f,
-                "skipping change log segment {segment}: {problem}. The backup server will \
-                 try to read the segment again in an hour. Check the backup disk"
+                "skipping change log segment {segment}: {problem}. Will retry in 1h; check \
+                 the backup disk"
             ),
             ChangeLogEvent::Readable { segment } => write!(
                 f,
@@ -44,17 +44,17 @@ impl fmt::Display for ChangeLogEvent {
             ),
             ChangeLogEvent::Shortened { since, max_bytes } => write!(
                 f,
-                "the change log now starts at {since}: older changes were removed because \
-                 the change log is limited to {} on this disk. To retain seven days of \
-                 changes, free up space or use a larger disk",
+                "removed change log entries older than {since}: the change log is limited \
+                 to {} on this disk. To retain seven days of changes, free up space or use \
+                 a larger disk",
                 mib(*max_bytes)
             ),
             ChangeLogEvent::LeasesUnknown { count, problem } => write!(
                 f,
-                "could not record the TTL of {} in the change log: {problem}. After a \
-                 point-in-time restore, the attached keys will expire in one minute unless \
-                 a backup contains their lease. If this happens again, check the health of \
-                 the etcd leader",
+                "cannot record the TTL of {} in the change log: {problem}. After a \
+                 point-in-time restore, the affected keys will expire in one minute unless \
+                 their lease is in a backup. If this persists, check the health of the etcd \
+                 leader",
                 counted(count, "new lease")
             ),
         }

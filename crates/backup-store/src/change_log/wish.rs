@@ -92,7 +92,7 @@ impl ChangeLog {
                 Ok(problem) if !problem.is_empty() => break problem,
                 Ok(_) if asked.elapsed() >= within => {
                     break format!(
-                        "the backup server did not respond within {} s",
+                        "the backup server did not respond within {}s",
                         within.as_secs()
                     );
                 }

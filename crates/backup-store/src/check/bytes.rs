@@ -49,8 +49,8 @@ pub(super) fn check_trailer(
     let data_bytes = match trailer {
         Trailer::Present { data_bytes } => data_bytes,
         Trailer::Absent if is_optional => {
-            let detail = "cannot verify that the file is complete because it has no SHA-256 \
-                 trailer; use it only if it came from a stopped member";
+            let detail = "cannot verify that the file is complete: no SHA-256 trailer. Use \
+                          this file only if it was copied from a stopped member";
             return Check::new(TRAILER, None, detail, start);
         }
         Trailer::Absent => {
@@ -60,8 +60,8 @@ pub(super) fn check_trailer(
         }
         Trailer::Misplaced { odd_bytes } => {
             let detail = format!(
-                "expected a 32-byte SHA-256 trailer after the last full sector, found a \
-                 {odd_bytes}-byte remainder: the file was truncated or appended to"
+                "invalid SHA-256 trailer: expected 32 bytes, found {odd_bytes}; the file is \
+                 truncated or has extra data at the end"
             );
             return Check::new(TRAILER, Some(false), detail, start);
         }

@@ -36,8 +36,7 @@ pub(crate) async fn ask(member: &MemberClient, summary: &Summary) -> Result<Hash
     };
     if theirs.compact_revision < summary.compact_revision {
         return Err(format!(
-            "the member's hash is for compact revision {}, but the snapshot is compacted to \
-             revision {}; use a newer snapshot",
+            "compact revision mismatch: {} on the member, {} in the snapshot; use a newer snapshot",
             theirs.compact_revision, summary.compact_revision
         ));
     }

@@ -38,8 +38,8 @@ enum Format {
     Unknown,
 }
 
-const AS_TEXT: &str = "was corrupted by a text conversion, for example by `kubectl exec -t` or PowerShell \
- redirection; copy it again in binary mode";
+const AS_TEXT: &str = "was corrupted by a text-mode transfer, such as `kubectl exec -t` or \
+    PowerShell redirection; copy it again in binary mode";
 const TEXT: &str = "is a text file, not a snapshot: it may be a server error message, a Git LFS pointer, or \
  base64-encoded data";
 
@@ -178,7 +178,7 @@ fn unpack(mut packed: LocalFile) -> io::Result<LocalFile> {
     search.read(&mut packed, MAX_LAYERS)?;
     match search.found {
         Some(file) => LocalFile::of(file),
-        None => Err(io::Error::other("it does not contain an etcd snapshot")),
+        None => Err(io::Error::other("no etcd snapshot found")),
     }
 }
 

@@ -17,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The disk does not respond.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
-    "the backup disk is not responding: no progress for {} s while {what}; check the disk \
+    "the backup disk is not responding: no progress for {}s while {what}; check the disk \
      and the kernel log (dmesg)", .for_at_least.as_secs()
 )]
 pub struct DiskHangs {

@@ -112,7 +112,7 @@ fn hint(url: &str, error: &(dyn std::error::Error + 'static)) -> &'static str {
     } else if url.starts_with("https://")
         && (is_other || is_io(error, &[UnexpectedEof, ConnectionReset, BrokenPipe]))
     {
-        "; if the member does not use TLS, use http://"
+        "; if the member does not use TLS, specify an http:// endpoint"
     } else {
         ""
     }
@@ -139,7 +139,7 @@ fn url_of(connection: &Connection) -> Result<String, MemberError> {
     }
     if given.contains(',') {
         return Err(wrong(
-            "expected a single endpoint, found several; all requests must go to the same member",
+            "only one endpoint is allowed, because all requests must go to the same member",
         ));
     }
     match given.split_once("://") {

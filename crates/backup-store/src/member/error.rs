@@ -22,7 +22,7 @@ pub enum MemberError {
         refused: bool,
     },
     #[error(
-        "{endpoint} did not respond to {what} within {} s; the member or its disk may be hung", .within.as_secs()
+        "{endpoint} did not respond to {what} within {}s; the member or its disk may be hung", .within.as_secs()
     )]
     NoAnswer {
         endpoint: String,
@@ -37,7 +37,7 @@ pub enum MemberError {
         /// What may be the cause, after a semicolon, or nothing.
         hint: &'static str,
     },
-    #[error("no data received from {endpoint} for {} s; the member or its disk may be hung", STALL_TIMEOUT.as_secs())]
+    #[error("no data received from {endpoint} for {}s; the member or its disk may be hung", STALL_TIMEOUT.as_secs())]
     Stalled { endpoint: String },
     /// A server whose disk fails in the middle of a snapshot sends empty pieces forever.
     #[error(
@@ -120,7 +120,7 @@ impl MemberError {
 /// a broken connection.
 pub(crate) fn hint(endpoint: &str, had_certificate: bool) -> &'static str {
     match (endpoint.starts_with("https://"), had_certificate) {
-        (false, _) => "; if the member uses TLS, use https:// and --cacert",
+        (false, _) => "; if the member uses TLS, specify an https:// endpoint and --cacert",
         (true, false) => "; if the member requires a client certificate, use --cert and --key",
         (true, true) => {
             "; the member may have rejected the client certificate. Check the certificate's \
@@ -138,9 +138,9 @@ fn hint_to_user(message: &str) -> &'static str {
         "user not found",
     ];
     if UNKNOWN.iter().any(|text| message.contains(text)) {
-        "; etcd has authentication enabled, so specify --user"
+        ". Authentication is enabled in etcd; specify a user with --user"
     } else if message.contains("permission denied") {
-        "; backups require an etcd user with the root role, so specify one with --user"
+        ". Backups require an etcd user with the root role; specify one with --user"
     } else {
         ""
     }

@@ -27,7 +27,7 @@ pub enum PastError {
         path: PathBuf,
         source: KeyspaceError,
     },
-    #[error("cannot use a temporary file: {0}")]
+    #[error("cannot read or write a temporary file: {0}")]
     Scratch(#[from] std::io::Error),
     #[error(transparent)]
     Timeline(#[from] TimelineError),

@@ -119,8 +119,9 @@ impl Repository {
         let mode = std::fs::metadata(&self.root).ok()?.permissions().mode() & 0o777;
         (mode & 0o077 != 0).then(|| {
             format!(
-                "{} has mode {mode:04o}, so other users can read the backups, which contain \
-                 the cluster's private keys. Run `chmod 0700` on the directory",
+                "permissions {mode:04o} on {} are too open: other users can read the \
+                 backups, which contain the cluster's private keys. Run `chmod 0700` on the \
+                 directory",
                 self.root.display()
             )
         })

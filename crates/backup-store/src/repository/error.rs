@@ -16,8 +16,8 @@ pub enum RepositoryError {
     #[error("{root} is not a directory: either the path is wrong or no backup has been taken yet")]
     NotADirectory { root: PathBuf },
     #[error(
-        "{path} is in use by another process; only one operation can use a backup directory \
-         at a time, so try again later"
+        "{path} is in use by another process; try again later. Only one operation can use a \
+         backup directory at a time"
     )]
     Locked { path: PathBuf },
     #[error(

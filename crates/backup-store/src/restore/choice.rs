@@ -45,7 +45,8 @@ impl Latest {
 }
 
 /// Which data people are asked for.
-pub const QUESTION: &str = "etcd was reset or restored. Which cluster history do you want to use?";
+pub const QUESTION: &str =
+    "etcd was reset or restored between these backups. Which one do you want to use?";
 
 /// A backup as people tell it from those of another life of the cluster.
 #[must_use]
@@ -120,8 +121,8 @@ fn of_foreign(foreign: Option<&Candidate>, best: &Candidate) -> String {
     let foreign = foreign.filter(|foreign| foreign.keys > best.keys);
     foreign.map_or_else(String::new, |foreign| {
         format!(
-            ". {} has more keys ({} versus {}), but belongs to a different cluster or to an \
-             earlier installation with different certificates. To restore that backup \
+            ". Backup {} has more keys ({} versus {}), but belongs to a different cluster \
+             or to an earlier installation with different certificates. To restore it \
              instead, specify it by name",
             foreign.name, foreign.keys, best.keys
         )
@@ -137,9 +138,9 @@ fn of_unreadable(entries: &[Entry], best: &Candidate) -> String {
     let newer = newest.filter(|name| **name > best.name);
     newer.map_or_else(String::new, |name| {
         format!(
-            ". {name} is newer but unreadable; run `etcd-lifeboat list` to see why. If \
-             `etcd-lifeboat verify` reports that the snapshot file in that backup is \
-             intact, you can restore directly from the file"
+            ". A newer backup, {name}, is unreadable; run `etcd-lifeboat list` for details. \
+             You can still restore from its snapshot file if that file passes \
+             `etcd-lifeboat verify`"
         )
     })
 }

@@ -128,10 +128,8 @@ impl Difference {
         if wal_dir.is_some() && ![from, to].iter().any(|path| path.join(DB_FILE).exists()) {
             return Err(RestoreError::Unreadable {
                 path: from.into(),
-                problem:
-                    "--wal-dir applies only when one of the two paths is a data directory; omit \
-                 the flag"
-                        .into(),
+                problem: "--wal-dir can only be used when one of the two paths is a data directory"
+                    .into(),
             });
         }
         let one = read_side(from, wal_dir, "old keys", &mut fingerprints, monitor)?;

@@ -53,7 +53,7 @@ pub enum RestoreError {
     #[error("{path} is not restorable: {refusal}. {}", .refusal.advice())]
     Refused { path: PathBuf, refusal: Refusal },
     #[error(
-        "the data in {path} is stale because its member was removed from the cluster; \
+        "{path} contains stale data from a member that was removed from the cluster; \
          restore from a backup or from another member's disk"
     )]
     Removed { path: PathBuf },
@@ -98,12 +98,11 @@ pub enum RestoreError {
     )]
     AutoWithId,
     #[error(
-        "this member would be unable to join the others: {path} or the requested revisions \
-         differ from what the first node restored with this --restore-id. Use the same \
-         snapshot as the first node, with the flags printed by that restore. Note that an \
-         off-site backup is not identical to its local original, and that change logs can \
-         differ between nodes. If you use --at-revision, write the recovery point to a file \
-         with `restore --to-snapshot` and restore that file on every node"
+        "the restore ID does not match {path} or the requested revisions, so this member \
+         would be unable to join the cluster. Use the same snapshot as the first node, with \
+         the flags printed on that node. Off-site backups are not identical to local ones, \
+         and change logs can differ between nodes. If you use --at-revision, save the \
+         recovery point with `restore --to-snapshot` and restore that file on every node"
     )]
     NotAsOnFirstNode { path: PathBuf },
     #[error(

@@ -126,8 +126,8 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     if earlier_revisions(source)?.contains(&point.revision) {
         return Ok(vec![format!(
             "only keys are rolled back; etcd users, roles and leases are restored unchanged \
-             from the snapshot. Keys whose lease is no longer in the snapshot will expire \
-             {ENDED_LEASE_TTL_S} s after the restore"
+             from the snapshot. Keys whose lease is not in the snapshot will expire \
+             {ENDED_LEASE_TTL_S}s after the restore"
         )]);
     }
     let failed = |problem: &dyn ToString| not_reached(point, problem);
@@ -163,8 +163,8 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     let unknown = unlogged().count() - in_backup.map_err(|error| failed(&error))?.len();
     if unknown > 0 {
         caveats.push(format!(
-            "the TTL of {} is unknown, so the attached keys will expire {ENDED_LEASE_TTL_S} s \
-             after the restore unless a client renews the lease",
+            "unknown TTL for {}: the attached keys will expire {ENDED_LEASE_TTL_S}s after \
+             the restore unless a client renews the lease",
             counted(unknown, "lease")
         ));
     }

@@ -28,7 +28,7 @@ impl FoundPoint {
         let from = match &self.point {
             None => "directly from the backup",
             Some(_) if self.is_in_history => "from the uncompacted history in the snapshot",
-            Some(_) => "from the backup, rolled forward with the change log",
+            Some(_) => "from the backup and the change log",
         };
         let moment = format!(
             "revision {}{}, {from}",
@@ -38,10 +38,10 @@ impl FoundPoint {
         let mut rows = vec![["recovery point".into(), moment]];
         if let Some(life) = &self.life {
             let text = format!(
-                "the history from before etcd was reset or restored ({life}); the running \
-                 cluster has different data"
+                "this recovery point is from before etcd was reset or restored ({life}); \
+                 the running cluster has different data"
             );
-            rows.push(["belongs to".into(), text]);
+            rows.push(["warning".into(), text]);
         }
         if let Some(other) = &self.other {
             let text = format!(
@@ -65,7 +65,7 @@ impl FoundPoint {
                 1 => "1 change".into(),
                 _ => format!("{changes} changes"),
             };
-            let lost = format!("{changes} up to {until}{since}");
+            let lost = format!("{changes} between the recovery point and {until}{since}");
             rows.push(["data loss".into(), lost]);
         }
         rows

@@ -36,12 +36,12 @@ impl Proof {
             Proof::Sha256 => "verified (SHA-256, all pages and all records)",
             // A copy of the database of a running member can have lost keys, and still look intact.
             Proof::Content => {
-                "not verified as complete: all pages and records are intact, but the file \
-                 has no SHA-256 trailer. Use it only if it came from a stopped member"
+                "possibly incomplete: all pages and records are intact, but the file has no \
+                 SHA-256 trailer. Use it only if it was copied from a stopped member"
             }
             Proof::NotCompared => {
-                "not verified as complete: all pages and records are intact, but the \
-                 SHA-256 check was skipped"
+                "possibly incomplete: all pages and records are intact, but the SHA-256 \
+                 check was skipped"
             }
         }
     }

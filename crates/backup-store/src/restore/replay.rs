@@ -175,7 +175,7 @@ fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result
         if Instant::now() > deadline {
             let seconds = REPLAYS_WITHIN.as_secs();
             return Err(not_replayed(format!(
-                "etcd did not finish within {seconds} s"
+                "etcd did not finish within {seconds}s"
             )));
         }
         std::thread::sleep(POLL_INTERVAL);

@@ -63,9 +63,8 @@ impl Source {
             Trailer::Absent => (file_bytes, None),
             Trailer::Misplaced { odd_bytes } => {
                 let problem = format!(
-                    "expected a {TRAILER_BYTES}-byte SHA-256 trailer after the last full \
-                     sector, found a {odd_bytes}-byte remainder: the file was truncated or \
-                     appended to"
+                    "invalid SHA-256 trailer: expected {TRAILER_BYTES} bytes, found \
+                     {odd_bytes}; the file is truncated or has extra data at the end"
                 );
                 return Err(RestoreError::damaged(&file_path, problem));
             }

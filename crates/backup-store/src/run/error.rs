@@ -30,9 +30,9 @@ pub enum RunError {
     #[error("cannot use database file {db}: {problem}")]
     UnusableFile { db: PathBuf, problem: String },
     #[error(
-        "the snapshot transfer is too slow: received {received_bytes} bytes in {} s, \
-         including {} s spent waiting for the backup disk. Check the backup disk first, \
-         then the member's disk", .took.as_secs(), .waited_for_disk.as_secs()
+        "the snapshot transfer is too slow: received {received_bytes} bytes in {}s, \
+         including {}s spent waiting for the backup disk. Check the backup disk first, then \
+         the member's disk", .took.as_secs(), .waited_for_disk.as_secs()
     )]
     TooSlow {
         received_bytes: u64,
@@ -49,13 +49,13 @@ pub enum RunError {
     Trailer { expected: String, found: String },
     #[error(
         "the member's database is corrupt. Replace this member, but keep its older backups. \
-         Error 1 of {errors}: {first}"
+         Details: {first} (error 1 of {errors})"
     )]
     Damaged { errors: u64, first: String },
     #[error(
-        "backup {name} is incomplete, so it is retained but does not count as verified: \
-         {missing}. If every backup is incomplete, the member's database has lost data. In \
-         that case, keep the older backups and compare this member with the others"
+        "backup {name} is incomplete: {missing}. The backup is retained, but does not count \
+         as verified. If every backup is incomplete, the member's database has lost data; \
+         keep the older backups and compare this member with the others"
     )]
     Incomplete { name: String, missing: String },
     #[error(
@@ -80,11 +80,10 @@ pub enum RunError {
         reserve_bytes: u64,
     },
     #[error(
-        "not enough space on the backup disk: {} free, {} needed. Removing {removed} should \
-         have freed {}, but that space is still in use. Another process, such as an export \
-         or a backup tool, may have the deleted files open, or other files may have filled \
-         the space. No more backups will be removed during this attempt or for an hour \
-         after that removal", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
+        "not enough space on the backup disk: {} free, {} needed. Removing backup {removed} \
+         did not free the expected {}. Check whether another process, such as an export or \
+         a backup tool, has the deleted files open or is filling the disk. No more backups \
+         will be removed for up to an hour", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
     )]
     SpaceAwaited {
         removed: String,

@@ -4,9 +4,9 @@ use backup_plan::retention::Removal;
 use jiff::Timestamp;
 
 /// What becomes of the backups from before etcd began again.
-const OLD_BACKUPS: &str = "The last backup from before this change is retained for up to 13 \
-    months, but older backups will be replaced by new ones. To keep an older backup, run \
-    `etcd-lifeboat hold` with its name";
+const OLD_BACKUPS: &str = "The last backup taken before this change is retained for up to 13 \
+    months. Earlier backups will be pruned as new ones are taken; use `etcd-lifeboat hold` to \
+    keep them";
 
 /// An event during a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -154,12 +154,15 @@ impl std::fmt::Display for RunEvent {
                 "backup {name} is now retained as an hourly or daily backup"
             ),
             RunEvent::HistoryRemovedForSpace(Removal { name, reason, .. }) => {
-                write!(f, "removed hourly or daily backup {name} early: {reason}")
+                write!(
+                    f,
+                    "removed backup {name} before its hourly or daily retention expired: {reason}"
+                )
             }
             RunEvent::ChangesRemovedForSpace(since) => write!(
                 f,
-                "the change log now starts at {since}: older changes were removed to make \
-                 room for this backup. Free up space or use a larger disk"
+                "removed change log entries older than {since} to make room for this \
+                 backup. Free up space or use a larger disk"
             ),
             RunEvent::RemovalFailed(problem) => {
                 write!(
@@ -175,8 +178,8 @@ impl std::fmt::Display for RunEvent {
             RunEvent::LogbookFailed(problem) => f.write_str(problem),
             RunEvent::ClusterChanged { old_id, new_id } => write!(
                 f,
-                "the cluster ID changed from {old_id} to {new_id}, so this is a different \
-                 cluster. {OLD_BACKUPS}"
+                "detected a different cluster: the cluster ID changed from {old_id} to \
+                 {new_id}. {OLD_BACKUPS}"
             ),
             RunEvent::RevisionFell { before, now } => write!(
                 f,

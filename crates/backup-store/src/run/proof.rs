@@ -103,7 +103,7 @@ fn check_content(
         return Err(RunError::Cut {
             received_bytes: data_bytes,
             problem: format!(
-                "the database's meta page reports a size of {} bytes",
+                "expected {} bytes according to the database's meta page",
                 checked.logical_bytes.unwrap_or_default()
             ),
         });

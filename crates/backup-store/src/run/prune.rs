@@ -119,14 +119,8 @@ pub(crate) fn prune_flawed(
 ) -> Result<Pruned, RepositoryError> {
     let is_incomplete = newest.incomplete.is_some();
     let (older_retained, reason) = match is_incomplete {
-        true => (
-            0,
-            "it is incomplete and has been superseded by a newer incomplete backup",
-        ),
-        false => (
-            1,
-            "it is not restorable and has been superseded by two newer unrestorable backups",
-        ),
+        true => (0, "only the newest incomplete backup is retained"),
+        false => (1, "only the two newest unrestorable backups are retained"),
     };
     let mut older = repository.local_entries()?;
     older.retain(|entry| {

@@ -29,9 +29,9 @@ pub enum TransferError {
     },
     /// The only verified backups in the repository were made elsewhere.
     #[error(
-        "{root} has no verified backup taken by this node, only imported backups: \
-         {imported}. Take a backup first. If the directory was moved without its \
-         .repository.json file, put that file back instead"
+        "{root} contains no verified backup taken by this node, only imported backups: \
+         {imported}. Take a backup first. If you moved the directory and left \
+         .repository.json behind, move that file too"
     )]
     OnlyImported {
         /// The repository.

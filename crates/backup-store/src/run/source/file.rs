@@ -131,8 +131,8 @@ impl FileSource<'_> {
         // A member that has just begun has written none yet.
         if !members.is_empty() && !members.iter().any(|member| member.id == id) {
             return Err(self.unusable(format!(
-                "the file belongs to another cluster (it does not list member {id:x}, which \
-                 serves the endpoint); check --data-dir"
+                "the file belongs to another cluster (member {id:x} is not in its member \
+                 list); check --data-dir"
             )));
         }
         let found = facts.current_revision;
@@ -140,8 +140,8 @@ impl FileSource<'_> {
         let index = facts.consistent_index.unwrap_or_default();
         if found > now.revision || (now.applied_index > 0 && index > now.applied_index) {
             return Err(self.unusable(
-                "the file is ahead of the running member, so it comes from another data \
-                 directory or predates a restore; check --data-dir"
+                "the file has newer data than the running member and may be from another \
+                 data directory or from before a restore; check --data-dir"
                     .into(),
             ));
         }
@@ -180,7 +180,7 @@ impl Transaction {
     async fn next(&mut self) -> Result<Bytes, RunError> {
         let piece = self.stream.next().await?.ok_or_else(|| RunError::Cut {
             received_bytes: self.received_bytes,
-            problem: "the database file was still being read".into(),
+            problem: "the database file had not been fully copied".into(),
         })?;
         self.received_bytes += piece.len() as u64;
         Ok(piece)

@@ -214,7 +214,7 @@ fn write(mut writer: SnapshotWriter, mut batches: Receiver<Vec<Bytes>>) -> Resul
     let Trailer::Present { data_bytes } = Trailer::of(received_bytes) else {
         return Err(RunError::Cut {
             received_bytes,
-            problem: "the data is not a complete database with a SHA-256 trailer".into(),
+            problem: "the snapshot is truncated or has no SHA-256 trailer".into(),
         });
     };
     // The digest of the file also includes the trailer.
