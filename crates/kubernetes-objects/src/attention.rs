@@ -77,12 +77,12 @@ impl Reason {
             }
             Reason::DeletedPods => "Pods deleted after the backup. They may start again",
             Reason::OldRights => {
-                "Permissions and accounts reverted to their state in the backup. Any access \
-                 revoked since the backup is granted again"
+                "Permissions and accounts changed or deleted after the backup. Restoring \
+                 them reinstates any access that has since been revoked"
             }
             Reason::OldSecrets => {
-                "Secrets reverted to their state in the backup. Passwords and tokens \
-                 rotated since the backup have their old values again"
+                "Secrets changed or deleted after the backup. Rotated passwords and tokens \
+                 revert to their old values"
             }
             Reason::Webhooks => {
                 "Admission webhooks. A webhook with failurePolicy: Fail blocks writes while \

@@ -37,7 +37,7 @@ pub fn named(arguments: &[String]) -> Result<Vec<Named>, String> {
             }
             None if argument == ALL || argument == VOLUMES => Ok(with_name(argument, None)),
             _ => Err(format!(
-                "{argument:?} is not in KIND/NAME form, such as configmap/web"
+                "invalid argument {argument:?}: expected KIND/NAME, such as configmap/web"
             )),
         };
         return arguments.iter().map(split).collect();

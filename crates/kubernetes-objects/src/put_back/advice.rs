@@ -23,7 +23,9 @@ pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
 /// A controller makes the token of such a Secret.
 pub(super) fn new_token(item: &Item) -> Option<String> {
     let is_token = item.object.get("type")? == "kubernetes.io/service-account-token";
-    is_token.then(|| "a NEW token will be issued; update any clients that use the old token".into())
+    is_token.then(|| {
+        "warning: a new token will be issued; update any clients that use the old one".into()
+    })
 }
 
 /// Whoever names no namespace gets them empty.
@@ -51,7 +53,7 @@ pub(super) fn included(id: &Id) -> String {
 
 pub(super) fn paused(end: &str) -> String {
     format!(
-        "autoscaling is paused to keep the workload from starting without its data. After \
-         restoring the data, resume autoscaling with: {end}"
+        "autoscaling is paused to keep the workload from starting without its data. Once \
+         the data is restored, resume autoscaling with: {end}"
     )
 }

@@ -80,8 +80,7 @@ impl Overwriting {
             return Some(match programs.is_empty() {
                 true => "unchanged".into(),
                 false if programs.iter().all(|by| *by == PERSON) => {
-                    "only the replica count differs, and scaling down automatically is unsafe"
-                        .into()
+                    "only the replica count differs (scale down manually if needed)".into()
                 }
                 false => {
                     let programs: Vec<_> = programs.into_iter().collect();
@@ -89,7 +88,7 @@ impl Overwriting {
                 }
             });
         }
-        let stays = "already in the cluster (use --overwrite to revert)";
+        let stays = "already present (use --overwrite to revert)";
         (!wishes.overwrite).then(|| stays.into())
     }
 }

@@ -86,21 +86,21 @@ impl Held {
                     "PVC {} does not exist and would be recreated empty",
                     quote(claim)
                 ),
-                "Restore the PVC first",
+                "Restore the PVC",
             ),
             several => (
                 format!(
                     "PVCs {} do not exist and would be recreated empty",
                     Vec::from_iter(several.iter().map(quote)).join(", ")
                 ),
-                "Restore the PVCs first",
+                "Restore the PVCs",
             ),
         };
         let command = ShellCommand::new("kubectl lifeboat restore")
             .args(claims.iter().map(|claim| format!("pvc/{claim}")))
             .option("-n", &id.namespace)
             .flag("--yes");
-        Some((why, format!("{back}: {command}")))
+        Some((why, format!("{back} ({command})")))
     }
 
     /// Why a `StatefulSet` that exists does not get its old content: it would start more pods, on new and empty disks.
@@ -112,7 +112,7 @@ impl Held {
         }
         if let Some((why, first)) = self.absent_of(object, id) {
             return Some(format!(
-                "not scaled back up because {why}. {first}. Then run this command again"
+                "cannot scale up because {why}. {first}, then run this command again"
             ));
         }
         let claim = used_claim(object, id, &self.replaced)?;
@@ -121,9 +121,8 @@ impl Held {
             .option("-n", &id.namespace)
             .flag("--replicas=N");
         Some(format!(
-            "not scaled back up because PVC {claim} is now bound to a different volume, \
-             which may be empty. Check the data on that volume, then scale up manually: \
-             {scale}"
+            "cannot scale up because PVC {claim} is now bound to a different volume, which \
+             may be empty. Check its data, then scale up manually: {scale}"
         ))
     }
 
@@ -132,13 +131,13 @@ impl Held {
         let find = |claims| used_claim(object, id, claims).map(str::to_string);
         let (why, first) = if let Some(claim) = find(&self.empty) {
             (
-                format!("PVC {claim} has an empty volume"),
-                "Restore the data first".into(),
+                format!("PVC {claim} will be empty"),
+                "Restore the data".into(),
             )
         } else if let Some(claim) = find(&self.waiting) {
             (
                 format!("the data for PVC {claim} has not been restored yet"),
-                "Follow the instructions for that PVC first".into(),
+                "Follow the instructions for that PVC".into(),
             )
         } else if let Some((why, first)) = self.absent_of(object, id) {
             (why, first)
@@ -147,7 +146,7 @@ impl Held {
         };
         match kinds::stop(object, id) {
             kinds::Stopped::By(start) => Start::Later(Some(format!(
-                "not started because {why}. {first}. Then start the workload: {start}"
+                "will not be started because {why}. {first}, then start the workload with: {start}"
             ))),
             kinds::Stopped::Before => Start::Later(None),
             kinds::Stopped::Cannot if wishes.includes(id) => Start::Now,

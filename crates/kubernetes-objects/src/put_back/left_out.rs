@@ -64,29 +64,29 @@ pub(super) fn reason(
         annotations.and_then(|all| all.get(name)).is_some()
     };
     if annotation("kubernetes.io/config.mirror") {
-        return Some("recreated by the kubelet");
+        return Some("managed by the kubelet");
     }
     let manager = object
         .pointer("/metadata/labels")
         .and_then(|labels| labels.get("endpointslice.kubernetes.io/managed-by"))
         .and_then(Value::as_str);
     if id.kind == "EndpointSlice" && manager.is_some_and(|by| by.ends_with("-controller.k8s.io")) {
-        return Some("recreated by a controller");
+        return Some("managed by a controller");
     }
     if id.is("", "Endpoints") && (others.has_service_selector)(id) {
-        return Some("recreated by a controller");
+        return Some("managed by a controller");
     }
     let is_root_certificate =
         ["kube-root-ca.crt", "openshift-service-ca.crt"].contains(&id.name.as_str());
     if id.is("", "ConfigMap") && is_root_certificate {
-        return Some("recreated by a controller");
+        return Some("managed by a controller");
     }
     if id.is("", "Secret")
         && (annotation("openshift.io/token-secret.name")
             || annotation("service.beta.openshift.io/originating-service-name")
             || annotation("service.alpha.openshift.io/originating-service-name"))
     {
-        return Some("recreated by a controller");
+        return Some("managed by a controller");
     }
     let is_of = |is: &dyn Fn(&Id) -> bool| {
         let mut controllers = references_of(object)
@@ -97,11 +97,11 @@ pub(super) fn reason(
     let is_history = id.is("apps", "ReplicaSet") || id.is("apps", "ControllerRevision");
     let is_made = is_made_by_controllers(id) && !wishes.includes(id);
     if is_of(others.comes_back) && !is_history && is_made {
-        return Some("recreated by the owning controller");
+        return Some("managed by a controller");
     }
     // One that exists has a history of its own, and may select other pods.
     if is_history && is_of(others.is_live) && !(others.is_live)(id) {
-        return Some("recreated by the owning controller");
+        return Some("managed by a controller");
     }
     // Each pod with an ephemeral volume makes the claim of it, and accepts no other.
     let is_of_pod =

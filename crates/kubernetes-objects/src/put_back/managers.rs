@@ -143,8 +143,8 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
     let mut sets = references.filter(|reference| text(reference, "/kind") == "ApplicationSet");
     if let Some(set) = sets.next() {
         return format!(
-            "Before you restore, pause syncing in ApplicationSet {}, which overrides any \
-             pause set on the application itself",
+            "Before you restore, pause syncing in ApplicationSet {}; pausing only the \
+             application has no effect",
             quote(text(set, "/name"))
         );
     }
@@ -153,8 +153,8 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
         .filter(|parent| parent.name() != format!("Argo CD application {}", quote(name)));
     if let Some(parent) = parent {
         return format!(
-            "Before you restore, pause syncing in the parent {}, which overrides any pause \
-             set on the child application",
+            "Before you restore, pause syncing in the parent {}; pausing only the child \
+             application has no effect",
             parent.name()
         );
     }

@@ -17,18 +17,18 @@ pub(super) fn named_volumes(wishes: &Wishes, volumes: &Volumes<'_>, planned: &[I
         let (action, object) = match volumes.live.get(name.as_str()) {
             Some(live) if is_being_deleted(live) && !is_kept(live) => {
                 notes.push(
-                    "the volume is being deleted; setting its reclaim policy to Retain to \
-                     protect the disk"
+                    "the volume is being deleted; its reclaim policy will be set to Retain \
+                     to preserve the data"
                         .into(),
                 );
                 let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
                 (Action::Patch(patch), Value::Null)
             }
-            Some(_) => leave_out("already in the cluster".into()),
+            Some(_) => leave_out("already present".into()),
             None => match volumes.of_lost(name) {
                 Volume::Back { volume } => (Action::Create, volume),
                 Volume::Waits { reason, .. } | Volume::Empty(reason) => leave_out(reason),
-                _ => leave_out("cannot determine whether the disk still exists".into()),
+                _ => leave_out("cannot determine whether the underlying disk still exists".into()),
             },
         };
         let mut item = item_of(Id::of_volume(name), action, object);

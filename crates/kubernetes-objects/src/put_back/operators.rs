@@ -64,10 +64,10 @@ pub(super) fn waiting(
             .flag("--at before-deletion --clean -o yaml");
         let include = ShellCommand::fragment().option("--include", &resource.kind);
         let reason = format!(
-            "the operator would start {resource} on an empty volume because {claims} \
-             {names} would have no data. Recreate {create} data, labels and annotations, \
-             then rerun the restore. To see the labels and annotations, run: {show}. To \
-             start without the data instead, add {include}"
+            "{claims} {names} would be empty, so the operator would start {resource} \
+             without its data. Recreate {create} data, labels and annotations, then rerun \
+             the restore. To start without the data instead, add {include}. To see the \
+             original labels and annotations, run: {show}"
         );
         waiting.insert(resource, reason);
     }

@@ -78,7 +78,7 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
                 if is_request && !wishes.includes(&id) && (now.is_none() || wishes.overwrite) =>
             {
                 notes.push(format!(
-                    "one-off task that would run again if restored. To restore it anyway: {}",
+                    "one-off task that would run again if restored. To restore it anyway, run: {}",
                     included(&id)
                 ));
                 Action::LeaveOut("would run again".into())
@@ -86,15 +86,17 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
             (None, now) => match (fates.get(&id), waiting.remove(&id), now) {
                 (Some(Volume::Waits { reason, .. }), _, _) => {
                     notes.push(reason.clone());
-                    Action::LeaveOut("data recovery needs manual action".into())
+                    Action::LeaveOut("data must be recovered manually".into())
                 }
                 (_, Some(reason), _) => Action::LeaveOut(reason),
                 (_, None, None) => Action::Create,
                 (_, None, Some(found)) if is_being_deleted(found) => {
                     notes.push(
-                        "still being deleted; once it is gone, run this command again".into(),
+                        "still terminating; wait for the deletion to finish, then run this \
+                         command again"
+                            .into(),
                     );
-                    Action::LeaveOut("still being deleted".into())
+                    Action::LeaveOut("still terminating".into())
                 }
                 (_, None, Some(_))
                     if wishes.overwrite
@@ -113,7 +115,7 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
                     if wishes.overwrite && held.more_pods(&object, found, &id).is_some() =>
                 {
                     notes.extend(held.more_pods(&object, found, &id));
-                    Action::LeaveOut("pod data is missing".into())
+                    Action::LeaveOut("volume data is missing".into())
                 }
                 (_, None, Some(account)) if id.is("", "ServiceAccount") && !wishes.overwrite => {
                     let patch = kinds::account_patch(&object);
@@ -210,9 +212,9 @@ fn fates(
             // A disk that can still be saved is never given up.
             Volume::Waits {
                 endangered: None, ..
-            } if now.is_none() && wishes.includes(&id) => Volume::Empty(
-                "starts without its original data, as requested with --include".into(),
-            ),
+            } if now.is_none() && wishes.includes(&id) => {
+                Volume::Empty("requested with --include".into())
+            }
             fate => fate,
         };
         (id, fate)
@@ -282,7 +284,7 @@ fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
     } = &volume
     {
         let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-        let note = "setting the reclaim policy to Retain to protect the disk".to_string();
+        let note = "reclaim policy will be set to Retain to preserve the data".to_string();
         add(name, Action::Patch(patch), Value::Null, note);
     }
     if item.action != Action::Create {
@@ -293,7 +295,7 @@ fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
     match volume {
         Volume::New | Volume::Own | Volume::Waits { .. } => {}
         Volume::Empty(reason) => {
-            item.notes.push(format!("EMPTY: {reason}"));
+            item.notes.push(format!("warning: empty volume ({reason})"));
             item.is_empty_volume = true;
         }
         Volume::Kept { name, patch, note } => {
@@ -305,7 +307,7 @@ fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
         Volume::Back { volume } => {
             let name = text(&volume, "/metadata/name").to_string();
             item.notes.push(format!(
-                "data preserved: the disk of volume {name} was retained"
+                "data preserved: PersistentVolume {name} will be recreated from its retained disk"
             ));
             add(&name, Action::Create, volume, of_claim);
         }

@@ -111,7 +111,8 @@ impl Done {
     pub fn check(&self, live: &Value) -> Result<(), String> {
         let Some(after) = self.after else {
             return Err(
-                "the API server did not confirm the write; check the object manually".into(),
+                "the API server did not confirm that this object was restored; check it manually"
+                    .into(),
             );
         };
         if text(live, "/metadata/uid") != self.uid {
@@ -139,7 +140,7 @@ impl Done {
                 "deleting it could destroy data"
             }
             ("", "Namespace") => "deleting it would delete everything in it",
-            ("", "ServiceAccount") if id.name == "default" => "exists in every namespace",
+            ("", "ServiceAccount") if id.name == "default" => "required in every namespace",
             ("apiextensions.k8s.io", "CustomResourceDefinition") => {
                 "deleting it would delete all objects of this kind"
             }

@@ -24,7 +24,7 @@ pub fn without_taken(
             }
             if other != *service {
                 let says =
-                    format!("cluster IP {address} is already in use, so the Service gets a new IP");
+                    format!("cluster IP {address} is already in use; a new IP will be allocated");
                 return Some((other, says));
             }
         }
@@ -33,7 +33,7 @@ pub fn without_taken(
             if other != *service {
                 return Some((
                     other,
-                    "the health check node port is already in use, so the Service gets a new port"
+                    "the health check node port is already in use; a new port will be allocated"
                         .into(),
                 ));
             }
@@ -54,18 +54,15 @@ pub fn without_taken(
         let own = live.and_then(|live| node_port(live, other.pointer(&place)?));
         let gets = match own.filter(|own| *own != taken) {
             Some(own) => {
-                let says = format!("the Service keeps its current port ({own})");
+                let says = format!("keeping the current port ({own})");
                 if let Some(port) = other.pointer_mut(&place).and_then(Value::as_object_mut) {
                     port.insert("nodePort".into(), own);
                 }
                 says
             }
-            None => "the Service gets a new port".into(),
+            None => "a new port will be allocated".into(),
         };
-        return Some((
-            other,
-            format!("nodePort {taken} is already in use, so {gets}"),
-        ));
+        return Some((other, format!("nodePort {taken} is already in use; {gets}")));
     }
     None
 }

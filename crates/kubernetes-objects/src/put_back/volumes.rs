@@ -86,20 +86,20 @@ impl<'v> Volumes<'v> {
         let new = text(now, "/spec/volumeName");
         let is_in_danger = |name: &str| self.live.get(name).is_some_and(|one| !is_kept(one));
         if is_being_deleted(now) {
-            let again = "Once the PVC is gone, run this command again";
+            let again = "Wait for the PVC to be deleted, then run this command again";
             return match is_in_danger(new) {
                 true => Volume::Waits {
                     reason: format!(
-                        "the PVC is being deleted, and the disk of volume {new} will be \
-                         deleted when the last pod using it stops. Protect the disk now: \
-                         {}. {again}",
+                        "the PVC is being deleted, and the data on volume {new} will be \
+                         lost when the last pod using it stops. To keep the data, set the \
+                         reclaim policy to Retain now ({}). {again}",
                         keep(new)
                     ),
                     endangered: Some(new.into()),
                 },
                 false => Volume::Waits {
                     reason: format!(
-                        "the PVC is being deleted, but its disk will be retained. {again}"
+                        "the PVC is being deleted, but its data will be retained. {again}"
                     ),
                     endangered: None,
                 },
@@ -116,7 +116,7 @@ impl<'v> Volumes<'v> {
             } if is_in_danger(name) => (
                 Some(name.into()),
                 format!(
-                    "Protect that volume now: {}. To recover the data, stop",
+                    "Set its reclaim policy to Retain now ({}). To recover the data, stop",
                     keep(name)
                 ),
             ),
@@ -124,7 +124,7 @@ impl<'v> Volumes<'v> {
             _ => return Volume::Own,
         };
         let lost = match is_in_danger(new) {
-            true => format!(" (this destroys the current data on volume {new})"),
+            true => format!(", which also destroys the data on volume {new}"),
             false => String::new(),
         };
         let delete = ShellCommand::new("kubectl delete pvc")
@@ -133,8 +133,8 @@ impl<'v> Volumes<'v> {
         Volume::Waits {
             reason: format!(
                 "the PVC was recreated, but the original data is still on volume {name}. \
-                 {first} the workloads that use the PVC. Next, delete the new PVC{lost}: \
-                 {delete}. Then run this command again"
+                 {first} the workloads that use the PVC. Delete the new PVC \
+                 ({delete}){lost}. Then run this command again"
             ),
             endangered,
         }
@@ -151,7 +151,7 @@ impl<'v> Volumes<'v> {
         }
         match self.of_missing(claim) {
             Volume::Empty(reason) => Some(format!(
-                "the PVC was recreated and does NOT have its original data: {reason}"
+                "warning: the PVC was recreated without its original data ({reason})"
             )),
             _ => None,
         }
@@ -176,9 +176,9 @@ impl<'v> Volumes<'v> {
         let holder = disk::holder(volume, self.live.values().copied(), &then)?;
         Some(Volume::Waits {
             reason: format!(
-                "the disk of volume {name} now belongs to volume {holder}. Create a PVC \
-                 with volumeName: {holder}, or add --include PersistentVolumeClaim to start \
-                 with an empty volume"
+                "volume {name} has been replaced by volume {holder}, which uses the same \
+                 disk. Create a PVC with spec.volumeName set to {holder}, or add --include \
+                 PersistentVolumeClaim to start with an empty volume"
             ),
             endangered: None,
         })
@@ -189,10 +189,10 @@ impl<'v> Volumes<'v> {
         let Some(volume) = self.past.get(name) else {
             return Volume::Waits {
                 reason: format!(
-                    "cannot determine yet whether the disk of volume {name} was retained. \
-                     If the volume was just deleted, run `kubectl lifeboat backup`, wait a \
-                     minute and try again. To start with an empty volume instead, add \
-                     --include PersistentVolumeClaim"
+                    "cannot yet determine whether the data on volume {name} was retained. \
+                     If the volume was deleted recently, run `kubectl lifeboat backup`, \
+                     wait a minute and try again. To start with an empty volume instead, \
+                     add --include PersistentVolumeClaim"
                 ),
                 endangered: None,
             };
@@ -201,7 +201,7 @@ impl<'v> Volumes<'v> {
             return waits;
         }
         if !is_kept(volume) {
-            return Volume::Empty("the disk was deleted along with the volume".into());
+            return Volume::Empty("the underlying disk was deleted".into());
         }
         let mut volume = (*volume).clone();
         clean(&mut volume);
@@ -227,18 +227,18 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
         ));
     }
     if is_being_deleted(volume) {
-        let again = "Once the volume is gone, run this command again";
+        let again = "Wait for the volume to be deleted, then run this command again";
         return match is_kept(volume) {
             true => Volume::Waits {
                 reason: format!(
-                    "volume {name} is being deleted, but its disk will be retained. {again}"
+                    "volume {name} is being deleted, but its data will be retained. {again}"
                 ),
                 endangered: None,
             },
             false => Volume::Waits {
                 reason: format!(
-                    "volume {name} is being deleted along with its disk. Protect the disk \
-                     now: {}. {again}",
+                    "volume {name} is being deleted, and its data will be lost. To keep the \
+                     data, set the reclaim policy to Retain now ({}). {again}",
                     keep(name)
                 ),
                 endangered: Some(name.into()),
@@ -259,8 +259,8 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
         (true, false) => (
             Some(json!({"spec": {"claimRef": free, "persistentVolumeReclaimPolicy": "Retain"}})),
             format!(
-                "volume {name} still exists, but its disk is about to be deleted. Protect \
-                 the disk now: {}",
+                "volume {name} still exists, but its underlying disk is about to be \
+                 deleted. To keep it, run this now: {}",
                 keep(name)
             ),
         ),

@@ -220,7 +220,7 @@ impl<'t> Decoder<'t> {
                 Some((Around::ListInMessage, inner)) => {
                     self.list_in_message(inner, of, &joined(&value))?
                 }
-                Some(_) => return Err("unexpected type of map value".into()),
+                Some(_) => return Err("unexpected map value type".into()),
             };
             self.path.pop();
             all.insert(key, value);

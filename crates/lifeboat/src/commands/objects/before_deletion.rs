@@ -154,7 +154,7 @@ pub(super) fn before_deletion(
         .replace(&format!(",{VOLUMES}"), "")
         .replace(&format!(" {VOLUMES}"), "");
     bail!(
-        "found no deletions matching {what:?}{place}{since}; specify a time instead of \
+        "no deletions of {what:?} found{place}{since}; specify a time instead of \
          {BEFORE_DELETION}, for example --at 1h"
     )
 }

@@ -22,7 +22,7 @@ const MAX_COMPLAINT_BYTES: usize = 4096;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodesArgs {
-    /// Query only this node [default: try each node until one has a complete answer]
+    /// Query only this node [default: try each node until one returns complete results]
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
     #[command(flatten)]
@@ -44,7 +44,7 @@ impl NodesArgs {
         };
         ensure!(
             !nodes.is_empty(),
-            "no node has any backups; check `kubectl lifeboat status`"
+            "no backups found on any node; run `kubectl lifeboat status` for details"
         );
         Ok(nodes)
     }

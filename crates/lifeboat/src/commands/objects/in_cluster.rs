@@ -41,8 +41,8 @@ pub(crate) struct GetArgs {
 
 /// Show the change history of objects: who changed what, and when
 ///
-/// Queries the backup servers on the control-plane nodes, which record every change from the last
-/// few days. Status-only changes are omitted unless you pass --status.
+/// Queries the backup servers on the control-plane nodes, which keep a log of all changes for the
+/// last few days. Status-only changes are omitted unless you pass --status.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -282,9 +282,7 @@ pub(crate) fn upgrade_check(args: UpgradeCheckArgs) -> anyhow::Result<u8> {
     let mut answer = answer.context("the nodes returned no data")?;
     let files = problems.iter();
     let files = files.map(|problem| {
-        format!(
-            "control-plane files and etcd member of a node that could not be queried ({problem})"
-        )
+        format!("control-plane files and etcd status on an unavailable node ({problem})")
     });
     answer.not_checked.extend(files);
     upgrade_check::print(answer, args.output)

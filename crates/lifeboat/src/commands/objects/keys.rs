@@ -121,8 +121,8 @@ impl Reader {
     fn decrypted(&self, key: &[u8], value: &[u8], by: &Encryption) -> Result<Vec<u8>, String> {
         if by.provider == KMS {
             return Err(format!(
-                "the value is encrypted with {by}, and KMS keys are not included in \
-                 backups; read the object through an API server that has access to this KMS"
+                "the value is encrypted with {by}. KMS keys are not backed up, so the \
+                 object can only be read through an API server with access to the KMS"
             ));
         }
         let (keys, archives) = &mut *self.known.borrow_mut();
@@ -132,9 +132,9 @@ impl Reader {
             }
             if !archives.read_next(keys) {
                 return Err(format!(
-                    "the value is encrypted with {by}, which is not in any control-plane \
-                     archive ({} searched). Run the command on a control-plane node, with \
-                     --encryption-config set to a file that contains the key",
+                    "the value is encrypted with {by}, but the key was not found in any \
+                     backup ({} searched). Run the command on a control-plane node and pass \
+                     a file containing the key to --encryption-config",
                     archives.read
                 ));
             }

@@ -74,7 +74,7 @@ fn is_zero(number: &u64) -> bool {
 /// The warning for an answer that is older than the requested time.
 pub(crate) fn earlier_state(why: &str) -> String {
     let why = crate::cli::output::one_line(why);
-    format!("warning: showing the last known state before the requested time because {why}")
+    format!("warning: {why}; showing the closest earlier state instead")
 }
 
 /// An object name from a [`Line`], such as `minions node1`, with the resource as kubectl names it.
@@ -109,9 +109,9 @@ pub(crate) fn incomplete(of: &[String]) -> String {
         false => format!(" to {}", Vec::from_iter(kinds).join(", ")),
     };
     format!(
-        "results may be incomplete or outdated: the change log is missing changes{of} \
-         around the requested time. Objects deleted shortly after that time may be absent. \
-         Another node may have the missing changes"
+        "results may be incomplete or outdated: some changes{of} were not recorded around \
+         the requested time. Objects deleted shortly afterward may be missing. Another node \
+         may have a complete change log"
     )
 }
 

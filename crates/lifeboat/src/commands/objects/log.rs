@@ -15,7 +15,7 @@ use kubernetes_objects::stored::Stored;
 
 /// Show the change history of Kubernetes objects: who changed what, and when
 ///
-/// Reads the change log on this node, which records every change from the last few days.
+/// Reads the change log on this node, which covers the last few days.
 /// Status-only changes are omitted unless you pass --status.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -99,7 +99,7 @@ fn read(
     place: &PlaceArgs,
     printer: &mut LogPrinter,
 ) -> anyhow::Result<()> {
-    const FAILED: &str = "cannot use a temporary file";
+    const FAILED: &str = "cannot sort changes in a temporary file";
     let since = since_of(how)?;
     let log = Versions::open(which, place)?;
     let mut newest = Newest::new(how.limit, log.scratch());

@@ -107,7 +107,10 @@ impl LogPrinter {
                     output::print("No changes found. Check the name and namespace.\n");
                 }
                 for reason in &self.reasons {
-                    output::print(&format!("Unreadable: {}\n", output::one_line(reason)));
+                    output::print(&format!(
+                        "Some changes could not be read: {}\n",
+                        output::one_line(reason)
+                    ));
                 }
                 output::print(&self.reach);
             }
@@ -178,7 +181,7 @@ fn row(line: &Line) -> Option<[String; 4]> {
 /// Why what follows has nothing to do with what was before.
 fn other_life(ended: &str) -> String {
     format!(
-        "etcd was reset or restored (previously: {})",
+        "etcd was reset or restored (earlier history: {})",
         output::one_line(ended)
     )
 }
@@ -195,8 +198,9 @@ fn reach(line: &Line) -> String {
             match left_out {
                 0 => format!("Showing all changes from {since} to {until}\n"),
                 more => format!(
-                    "Showing the latest changes up to {until} ({more} more since {since} \
-                     not shown). Increase --limit, or narrow the range with --since\n"
+                    "Showing the most recent changes up to {until}; {more} more since \
+                     {since} not shown. Increase --limit to see more, or narrow the range \
+                     with --since\n"
                 ),
             }
         }
@@ -223,7 +227,9 @@ fn with_all_values(line: &Line) -> String {
             let (from, to) = (local(*from), local(*to));
             text += &match ended {
                 Some(life) => format!("{to}  {}\n\n", other_life(life)),
-                None => format!("Changes from {from} to {to} are missing\n\n"),
+                None => format!(
+                    "Gap in the change log: changes from {from} to {to} were not recorded\n\n"
+                ),
             };
         }
         _ => {}

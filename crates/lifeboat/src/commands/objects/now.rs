@@ -21,7 +21,7 @@ pub(crate) fn catch_up(repository: &Repository, until: Option<Timestamp>) -> Opt
         format!(" since {}", super::print::local(reach.until))
     });
     let warning = format!(
-        "changes{since} are not available yet because the backup server could not read \
+        "warning: changes{since} may be missing because the backup server could not read \
          them: {problem}"
     );
     output::note(&warning);

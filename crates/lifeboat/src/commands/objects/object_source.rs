@@ -161,10 +161,9 @@ impl ObjectSource {
         }
         found.ok_or_else(|| {
             anyhow!(
-                "resource type {name:?} did not exist at the requested time; use a name \
-                 from `kubectl api-resources`. If this is a raw etcd key, read it with \
-                 `etcd-lifeboat get --raw KEY` or restore it with `etcd-lifeboat \
-                 restore-keys` on a control-plane node"
+                "resource type {name:?} did not exist at the requested time; run `kubectl \
+                 api-resources` to list valid types. For raw etcd keys, use `etcd-lifeboat \
+                 get --raw KEY` or `etcd-lifeboat restore-keys` on a control-plane node"
             )
         })
     }

@@ -209,8 +209,8 @@ impl Printer {
                 }
                 for field in unknown {
                     output::note(&format!(
-                        "{}: {:?} contains unrecognized protobuf field {} (value: {}); \
-                         upgrade etcd-lifeboat to decode it",
+                        "{}: unknown protobuf field in {:?} (number {}, value {}); upgrade \
+                         etcd-lifeboat to decode it",
                         full_name(&object),
                         field.within,
                         field.number,
@@ -370,7 +370,7 @@ pub(crate) fn for_reader(text: String) -> String {
 }
 
 pub(crate) fn yaml(object: &Value) -> anyhow::Result<String> {
-    let yaml = serde_saphyr::to_string(object).context("cannot write an object as YAML")?;
+    let yaml = serde_saphyr::to_string(object).context("cannot encode object as YAML")?;
     Ok(yaml.trim_end().to_string() + "\n")
 }
 

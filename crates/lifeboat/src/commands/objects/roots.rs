@@ -15,8 +15,8 @@ const NAMED: usize = 5;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct PrefixArgs {
-    /// Key prefix of the API server to read (its --etcd-prefix value), if several API servers share
-    /// this etcd cluster [default: the only prefix in use, or /registry]
+    /// Key prefix to read when several API servers share one etcd cluster. Must match the API
+    /// server's --etcd-prefix [default: auto-detected, or /registry]
     #[arg(long, value_name = "PREFIX")]
     etcd_prefix: Option<String>,
 }

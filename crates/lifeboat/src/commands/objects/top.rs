@@ -128,7 +128,9 @@ pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Resu
         );
         ControlFlow::Continue(())
     })?;
-    let all = tally.finish().context("cannot use a temporary file")?;
+    let all = tally
+        .finish()
+        .context("cannot store usage totals in a temporary file")?;
     if let Some(chosen) = chosen.filter(|_| all.is_empty()) {
         prefix.look_elsewhere(&past, &chosen.roots, false)?;
     }
@@ -172,7 +174,7 @@ fn table(top: &Top) -> String {
     let mut text = output::table(header.into_iter().skip(skipped), rows);
     let sum = |bytes: fn(&Used) -> u64| output::bytes(top.all.iter().map(bytes).sum());
     text += &format!(
-        "Total size of all objects: {}. Written between {} and {}: {}\n",
+        "Total object size: {}. Data written from {} to {}: {}\n",
         sum(|used| used.bytes),
         super::print::local(top.since),
         super::print::local(top.until),

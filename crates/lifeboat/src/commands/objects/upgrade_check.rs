@@ -295,7 +295,7 @@ fn facts(past: &Past, source: &Source, files: &BTreeMap<String, String>) -> anyh
                 .is_some_and(|record| record.not_backed_up.iter().any(|what| what == V2_DATA)),
         },
         opens_bootstrap: opens_bootstrap(past, files)?,
-        no_files: (!has_archive).then(|| "there is no control-plane archive".into()),
+        no_files: (!has_archive).then(|| "no control-plane archive found".into()),
     })
 }
 

@@ -8,7 +8,7 @@ use upgrade_check::{Answer, Breaks, Certainty, Finding};
 pub(super) fn text(answer: &Answer) -> String {
     let etcd = match (&answer.etcd, &answer.next_etcd) {
         (Some(from), Some(to)) if from.starts_with(&format!("{to}.")) => {
-            format!(" (etcd stays at {})", one_line(to))
+            format!(" (etcd remains at {})", one_line(to))
         }
         (Some(now), Some(next)) => format!(" (etcd {} to {})", one_line(now), one_line(next)),
         _ => String::new(),
@@ -47,11 +47,11 @@ fn summary(answer: &Answer) -> String {
     };
     match blocking {
         0 if !answer.is_known => format!(
-            "Cannot determine whether anything blocks the upgrade: this \
-             version of etcd-lifeboat only covers Kubernetes up to {}.{others}",
+            "Cannot determine whether the upgrade is safe: this version of etcd-lifeboat \
+             can only check Kubernetes versions up to {}.{others}",
             one_line(&answer.newest_known)
         ),
-        0 => format!("No known issues block the upgrade.{others}"),
+        0 => format!("No blocking issues found.{others}"),
         1 => format!("1 finding blocks the upgrade.{others}"),
         several => format!("{several} findings block the upgrade.{others}"),
     }

@@ -35,7 +35,10 @@ impl Versions {
     pub(super) fn open(which: &WhichArgs, args: &PlaceArgs) -> anyhow::Result<Self> {
         let place = ObjectSource::open(args)?;
         let Some(repository) = place.repository() else {
-            bail!("a snapshot contains no change history; omit --from");
+            bail!(
+                "cannot show changes from a backup or snapshot, which contains a single point \
+             in time; omit --from"
+            );
         };
         catch_up(repository, None);
         let changes = Changes::of(repository)?;

@@ -51,7 +51,7 @@ pub(crate) struct WhenArgs {
     /// 2026-12-20T22:00:00Z or before-deletion [default: the latest known state]
     #[arg(long, value_name = "WHEN")]
     pub(crate) at: Option<String>,
-    /// Use the state at this etcd revision
+    /// Point in time, given as an etcd revision
     #[arg(long, value_name = "N", conflicts_with = "at")]
     pub(crate) at_revision: Option<i64>,
 }
@@ -59,8 +59,8 @@ pub(crate) struct WhenArgs {
 /// Where a command on a node reads.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct PlaceArgs {
-    /// Read from this source only: a backup name, `latest`, the path to a backup, a snapshot file
-    /// from any tool, or an off-site URL
+    /// Read from a single backup or snapshot. Accepts a backup name or path, `latest`, any etcd
+    /// snapshot file, or an off-site URL
     #[arg(long, value_name = "SOURCE")]
     pub(crate) from: Option<OsString>,
     /// Backup directory

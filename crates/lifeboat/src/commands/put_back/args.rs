@@ -10,9 +10,9 @@ use std::path::PathBuf;
 /// contents. Objects are read from the backup servers on the control-plane nodes and written with
 /// your own permissions.
 ///
-/// A volume can be restored only if its disk still exists. Workloads whose volumes would be empty
-/// are not started; the plan shows how to start them. Custom resources whose operator would
-/// initialize a database on an empty volume are skipped until their data is restored.
+/// Volume data can be recovered only if the underlying disk still exists. Workloads with missing
+/// data are restored but not started; the plan shows how to start them. Operator-managed databases
+/// are skipped until their data is restored, so that they are not reinitialized on empty volumes.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
@@ -50,18 +50,18 @@ pub(crate) struct Args {
     /// workloads, provision machines or cloud resources, or start applications without their data
     #[arg(long, value_name = "KIND")]
     pub(super) include: Vec<String>,
-    /// Also restore the status of custom resources, where some operators keep their state
+    /// Also restore the status of custom resources, which some operators use to store state
     #[arg(long)]
     pub(super) with_status: bool,
     /// Print the objects as manifests, suitable for a Git repository, instead of restoring them.
     /// Secrets are omitted
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "yes")]
     pub(super) output: Option<Manifests>,
-    /// Undo the most recent restore performed from this machine, or the restore recorded in the
-    /// RECEIPT file. Created objects are deleted and modified objects are reverted. Volumes,
+    /// Undo the last restore run from this machine, or the one recorded in the given undo file.
+    /// Deletes the objects that the restore created and reverts those it modified. Volumes,
     /// namespaces and custom resources are never deleted
     #[arg(
-        long, value_name = "RECEIPT", num_args = 0..=1, require_equals = true,
+        long, value_name = "FILE", num_args = 0..=1, require_equals = true,
         conflicts_with_all = ["what", "namespace", "all_namespaces", "selector", "at", "at_revision", "overwrite", "include", "with_status", "output"]
     )]
     pub(super) undo: Option<Option<PathBuf>>,

@@ -49,8 +49,8 @@ pub(super) async fn add_neighbours(
                 Ok(scalers) => found.extend(scalers),
                 // Many people may change workloads, and not these.
                 Err(error) => output::note(&format!(
-                    "cannot determine whether any {kind} in namespace {namespace} scales \
-                     these workloads: {}",
+                    "cannot check for {kind} objects that scale workloads in namespace \
+                     {namespace}: {}",
                     api_error_message(&error)
                 )),
             }
@@ -269,8 +269,8 @@ pub(super) async fn earlier_deletion(
         .arg(format!("namespace/{name}"))
         .option("--at", before);
     Some(format!(
-        "namespace {name} was deleted more than once. To restore its contents from before \
-         the previous deletion, run: {command}"
+        "namespace {name} was deleted more than once. To restore it as it was before the \
+         earlier deletion, run: {command}"
     ))
 }
 
@@ -311,8 +311,8 @@ pub(super) async fn emptied_before(
         .option("-n", name);
     (!deleted.is_empty()).then(|| {
         format!(
-            "found {} in this namespace in the hour before the recovery point. To restore \
-             the deleted objects too, run: {command}",
+            "found {} in this namespace during the hour before the recovery point. To \
+             restore those objects as well, run: {command}",
             counted(deleted.len(), "other deletion")
         )
     })
@@ -327,7 +327,7 @@ pub(super) async fn applications(api: &mut Api) -> Vec<Value> {
         Err(error) => {
             if !is_missing(&error) {
                 output::note(&format!(
-                    "cannot determine whether Argo CD tracks these objects by label: {}",
+                    "cannot check whether Argo CD manages these objects: {}",
                     api_error_message(&error)
                 ));
             }

@@ -77,7 +77,7 @@ impl Changes {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        format!("changes {}{more}", names.join(", "))
+        format!("updates {}{more}", names.join(", "))
     }
 
     fn shown_fields(&self) -> Vec<&FieldChange> {
@@ -111,13 +111,13 @@ impl Changes {
             let value = match &kept.value {
                 _ if self.is_secret(&kept.field) => String::new(),
                 Some(value @ (Value::Object(_) | Value::Array(_))) => {
-                    format!(" at {}", cut(&value.to_string(), MAX_KEPT_CHARS))
+                    format!(" as {}", cut(&value.to_string(), MAX_KEPT_CHARS))
                 }
-                Some(value) => format!(" at {}", cut(&plain(value), MAX_KEPT_CHARS)),
+                Some(value) => format!(" as {}", cut(&plain(value), MAX_KEPT_CHARS)),
                 None => " unset".into(),
             };
             let (field, by) = (one_line(&kept.field), one_line(&kept.by));
-            text += &format!("  {field}: kept{value} (managed by {by})\n");
+            text += &format!("  {field}: left{value} (managed by {by})\n");
         }
         text
     }

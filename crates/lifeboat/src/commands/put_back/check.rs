@@ -16,8 +16,9 @@ fn missed_run(changes: &Changes) -> Option<String> {
         change.field == "spec.suspend" && change.to != Some(Value::Bool(true))
     };
     let is_cron_job = changes.id.group == "batch" && changes.id.kind == "CronJob";
-    (is_cron_job && changes.fields.iter().any(goes_on))
-        .then(|| "RUNS IMMEDIATELY if it missed a scheduled run while suspended".into())
+    (is_cron_job && changes.fields.iter().any(goes_on)).then(|| {
+        "warning: this CronJob will run immediately if it missed a schedule while suspended".into()
+    })
 }
 
 /// Lets the API server check the plan. Returns how many objects it cannot check, because their namespace does not exist yet, and what becomes of those that exist.
@@ -123,7 +124,8 @@ async fn name_missing(api: &mut Api, plan: &mut Plan) {
                 .option("-n", &item.id.namespace)
                 .flag("--yes");
             item.notes.push(format!(
-                "pods will NOT START without {names}. Restore the missing objects first: {command}"
+                "warning: pods cannot start without {names}. Restore the missing objects \
+                 first: {command}"
             ));
         }
     }

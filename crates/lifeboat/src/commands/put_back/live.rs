@@ -22,7 +22,7 @@ pub(super) async fn live_of(
 ) -> anyhow::Result<(BTreeMap<Id, Value>, Vec<String>)> {
     let failed = |error: kube::Error| {
         anyhow::anyhow!(
-            "cannot read the current objects: {}",
+            "cannot read live objects from the cluster: {}",
             api_error_message(&error)
         )
     };
@@ -124,7 +124,8 @@ async fn namespace(api: &mut Api, name: &str) -> anyhow::Result<Option<Value>> {
                 .filter_map(|condition| condition["message"].as_str())
                 .collect();
             bail!(
-                "namespace {name} is still terminating: {}. Try again once it is gone",
+                "namespace {name} is still terminating: {}. Wait for the deletion to finish \
+                 and try again",
                 reasons.join("; ")
             );
         }

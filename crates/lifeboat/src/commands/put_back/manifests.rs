@@ -40,8 +40,8 @@ pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
         |item: &Item| item.id.kind == "PersistentVolumeClaim" && item.action == Action::Create;
     if plan.items.iter().any(is_claim) {
         output::note(
-            "applying these PVC manifests would create empty volumes; to recover the data, \
-             run `kubectl lifeboat restore` with --yes first",
+            "warning: applying these PVC manifests creates empty volumes. To recover the \
+             data, first run `kubectl lifeboat restore` with --yes instead of --output",
         );
     }
     for item in &plan.items {
@@ -55,7 +55,7 @@ pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
         let owners = object.pointer("/metadata/ownerReferences");
         let mut owners = owners.and_then(Value::as_array).into_iter().flatten();
         if owners.any(|owner| owner["controller"] == true) {
-            text += &left_out(&item.id, ": recreated by its owner");
+            text += &left_out(&item.id, ": managed by a controller");
             continue;
         }
         // Whoever can read a repository would know a Secret, also years later. And a volume belongs to one claim of one cluster.
@@ -66,7 +66,7 @@ pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
             continue;
         }
         if item.id.kind == "ServiceAccount" && item.id.name == "default" {
-            text += &left_out(&item.id, ": exists in every namespace");
+            text += &left_out(&item.id, ": created automatically in every namespace");
             continue;
         }
         without_old_life(&mut object);

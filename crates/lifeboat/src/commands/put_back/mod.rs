@@ -92,7 +92,7 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         match api.list_in(&here, "v1", "PersistentVolumeClaim").await {
             Ok(claims) => rescue::keep_disks(&mut api, &claims, args.yes).await?,
             Err(error) => output::note(&format!(
-                "cannot determine which volumes in namespace {here} are being deleted: {}",
+                "cannot check for volumes pending deletion in namespace {here}: {}",
                 api_error_message(&error)
             )),
         }
@@ -136,8 +136,8 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
     }
     if unchecked > 0 {
         output::note(&format!(
-            "the API server could not validate {unchecked} of these objects because their \
-             namespace or resource type does not exist yet"
+            "skipped server-side validation for {unchecked} of these objects: the namespace \
+             or resource type does not exist yet"
         ));
     }
     for problem in past.warning.iter().chain(&past.problems) {
@@ -152,7 +152,7 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         output::note(&emptied);
     }
     if args.overwrite.is_some() && !is_named(&args.which) {
-        output::note("objects created after the recovery point are left untouched");
+        output::note("objects created after the recovery point will not be deleted");
     }
     for managed in managers(&plan.items, &beside::applications(&mut api).await) {
         output::note(&format!(
@@ -184,8 +184,8 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         Ok(all) => {
             for id in all {
                 output::note(&format!(
-                    "changes to {} cannot be undone because its current state is not in the \
-                     change log",
+                    "warning: changes to {} cannot be undone because the change log has no \
+                     record of its current state",
                     undo::place(&id)
                 ));
             }

@@ -69,8 +69,8 @@ impl Past {
                     if !unknown.is_empty() {
                         let id = Id::of(&object);
                         past.problems.push(format!(
-                            "{id} will be restored without some fields, because this \
-                             version of etcd-lifeboat does not recognize them"
+                            "{id} has fields that this version of etcd-lifeboat does not \
+                             recognize; they will not be restored"
                         ));
                     }
                     past.objects.push(object);

@@ -90,7 +90,7 @@ impl Receipt {
 
 fn warn(problem: &anyhow::Error) {
     output::note(&format!(
-        "this restore cannot be reverted with --undo because its receipt could not be saved: {}",
+        "warning: cannot save the undo file, so this restore cannot be reverted with --undo: {}",
         output::with_causes(problem)
     ));
 }
@@ -152,7 +152,7 @@ fn read(path: &Path) -> anyhow::Result<Content> {
     // A run that was killed can have left half a line.
     let mut lines = lines.filter_map(|line| serde_json::from_slice::<Line>(line).ok());
     let Some(Line::Begun(begun)) = lines.next() else {
-        bail!("{} is not a restore receipt", path.display());
+        bail!("{} is not a valid undo file", path.display());
     };
     let (mut all, mut undone) = (Vec::new(), None);
     for line in lines {
@@ -181,7 +181,7 @@ pub(super) fn find(
     let shown = path.display();
     ensure!(
         begun.is_of(cluster),
-        "the receipt {shown} belongs to a different cluster; select that cluster with --context"
+        "undo file {shown} belongs to a different cluster; select that cluster with --context"
     );
     if let Some(at) = undone {
         let at = crate::commands::objects::print::local(at);
@@ -189,8 +189,7 @@ pub(super) fn find(
             Some(_) => bail!("this restore was already undone at {at}"),
             None => bail!(
                 "the last restore was already undone at {at}. To undo an earlier restore, \
-                 pass its receipt with --undo=FILE. Receipts are stored in the same \
-                 directory as {shown}"
+                 use --undo=FILE with one of the undo files in the same directory as {shown}"
             ),
         }
     }
@@ -201,7 +200,7 @@ pub(super) fn find(
 fn newest_of(dir: &Path, cluster: &str) -> anyhow::Result<Option<(PathBuf, Content)>> {
     for path in all(dir)? {
         let content = read(&path)
-            .context("cannot identify the last restore (use --undo=FILE to select a receipt)")?;
+            .context("cannot identify the last restore (specify an undo file with --undo=FILE)")?;
         let (begun, done, undone) = &content;
         if begun.is_of(cluster) && (undone.is_some() || !done.is_empty()) {
             return Ok(Some((path, content)));
@@ -211,7 +210,10 @@ fn newest_of(dir: &Path, cluster: &str) -> anyhow::Result<Option<(PathBuf, Conte
 }
 
 /// Notes what was taken back, so that the next `--undo` neither repeats it nor goes on with an older run.
-pub(super) struct Undoing(File);
+pub(super) struct Undoing {
+    file: File,
+    path: PathBuf,
+}
 
 impl Undoing {
     pub(super) fn begin(path: &Path) -> anyhow::Result<Self> {
@@ -219,7 +221,8 @@ impl Undoing {
         let mut file = file.with_context(|| format!("cannot write to {}", path.display()))?;
         // After half a line of a run that was killed.
         file.write_all(b"\n")?;
-        Ok(Undoing(file))
+        let path = path.to_path_buf();
+        Ok(Undoing { file, path })
     }
 
     pub(super) fn is_back(&mut self, done: &Done) -> anyhow::Result<()> {
@@ -232,9 +235,9 @@ impl Undoing {
 
     fn write(&mut self, line: &Line) -> anyhow::Result<()> {
         let text = serde_json::to_string(line)? + "\n";
-        self.0
+        self.file
             .write_all(text.as_bytes())
-            .context("cannot write the receipt")
+            .with_context(|| format!("cannot record undo progress in {}", self.path.display()))
     }
 }
 

@@ -78,18 +78,18 @@ pub(super) async fn keep_disks(
         let name = output::one_line(&name);
         if !is_allowed {
             output::note(&format!(
-                "the disk of volume {name} is about to be deleted. To protect the disk, \
-                 rerun with --yes, or run this command now: {command}"
+                "warning: PersistentVolume {name} and its underlying disk are about to be \
+                 deleted. To keep the data, rerun with --yes, or run this now: {command}"
             ));
             continue;
         }
         match api.patch(&volume, &patch).await {
             Ok(_) => output::note(&format!(
-                "protected the disk of volume {name}, which was about to be deleted"
+                "patched PersistentVolume {name} to retain its data, which was about to be deleted"
             )),
             Err(error) => output::error(&format!(
-                "cannot protect the disk of volume {name}, which is about to be deleted: \
-                 {}. Try this command now: {command}",
+                "cannot patch PersistentVolume {name} to retain its data: {}. The \
+                 underlying disk is about to be deleted. To keep it, run this now: {command}",
                 api_error_message(&error)
             )),
         }

@@ -27,9 +27,9 @@ pub(super) async fn too_large(nodes: &NodesArgs, client: &Client, plan: &Plan) -
     })?;
     (bytes > room).then(|| {
         format!(
-            "THESE OBJECTS WOULD FILL ETCD: they need {}, but only {} is available. A full \
-             etcd rejects all writes. Restore fewer objects, or free up space first: \
-             kubectl lifeboat space",
+            "warning: these objects need {}, but etcd has only {} available and will reject \
+             all writes once it is full. Restore fewer objects, or free up space first with \
+             `kubectl lifeboat space`",
             output::bytes(bytes),
             output::bytes(room)
         )

@@ -105,7 +105,7 @@ pub(super) fn summary(plan: &Plan) -> String {
             count(&|item| matches!(item.action, Action::Overwrite | Action::Patch(_))),
             "to update",
         ),
-        (count(&|item| item.is_empty_volume), "with an EMPTY volume"),
+        (count(&|item| item.is_empty_volume), "with an empty volume"),
         (
             count(&|item| matches!(item.action, Action::LeaveOut(_)) && !item.notes.is_empty()),
             "requiring manual action (see the notes)",

@@ -390,7 +390,7 @@ pub(super) async fn undo(args: &Args, named: Option<&Path>) -> anyhow::Result<u8
 
 fn failed(error: kube::Error) -> anyhow::Error {
     anyhow::anyhow!(
-        "cannot read the current objects: {}",
+        "cannot read live objects from the cluster: {}",
         api_error_message(&error)
     )
 }

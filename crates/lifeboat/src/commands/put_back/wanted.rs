@@ -14,8 +14,8 @@ pub(super) fn widened(which: &WhichArgs) -> anyhow::Result<WhichArgs> {
     let namespaces: Vec<_> = namespaces.filter_map(|one| one.name.clone()).collect();
     anyhow::ensure!(
         namespaces.len() < 2 && (namespaces.is_empty() || all.len() == 1),
-        "a namespace must be restored on its own; do not list other namespaces or objects \
-         in the same command"
+        "cannot restore a namespace together with other namespaces or objects; run a \
+         separate command for each namespace"
     );
     if let Some(name) = namespaces.into_iter().next() {
         return Ok(WhichArgs {

@@ -78,9 +78,8 @@ async fn write(
         if let Some(fields) = unknown_fields(&error).filter(|_| how == How::TryStrictly) {
             how = How::Try;
             notes.push(format!(
-                "will be restored WITHOUT fields that the current schema no longer defines: \
-                 {fields}. If another version of the CRD defines them, install that version \
-                 first"
+                "warning: fields not in the current schema will be dropped: {fields}. To \
+                 keep them, first install a version of the CRD that defines them"
             ));
             continue;
         }
@@ -135,8 +134,8 @@ pub(super) async fn give_fields_back(api: &mut Api, old_fields: &[Value], writte
             },
             Err(error) => {
                 written.notes.push(format!(
-                    "cannot restore field ownership, so server-side apply may report \
-                     conflicts with etcd-lifeboat: {}",
+                    "cannot restore managedFields (server-side apply may report conflicts \
+                     with field manager etcd-lifeboat): {}",
                     api_error_message(&error)
                 ));
                 return;

@@ -4,6 +4,7 @@ use super::select::{Keys, State};
 use super::text::{JsonArray, base64, shown};
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
+use backup_plan::printable::counted;
 use backup_store::past::sorter::Sorter;
 use backup_store::past::{ScratchDir, When};
 use serde_json::json;
@@ -61,8 +62,9 @@ pub(crate) fn run(
         array.finish();
     }
     output::note(&format!(
-        "compared {}; keys that differ: {count}",
-        described.join(" with ")
+        "found {} between {}",
+        counted(count, "difference"),
+        described.join(" and ")
     ));
     warnings.iter().for_each(|warning| output::error(warning));
     Ok(match warnings.is_empty() {

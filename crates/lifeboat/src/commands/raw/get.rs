@@ -50,7 +50,7 @@ pub(crate) fn run(
         return Ok(exit_code::FAILED);
     }
     let (keys, state) = (keys.described(), state.described());
-    ensure!(count > 0, "no key {keys} exists in {state}");
+    ensure!(count > 0, "no key {keys} found in {state}");
     output::note(&format!("read from {state}"));
     Ok(exit_code::DONE)
 }

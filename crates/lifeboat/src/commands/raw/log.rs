@@ -31,8 +31,8 @@ pub(crate) fn run(keys: &Keys, root: &Path, how: &Shown) -> anyhow::Result<u8> {
     let (first, last) = changes.reach().with_context(|| {
         let root = root.display();
         format!(
-            "no change log found in {root}; the change log is only recorded by `etcd-lifeboat \
-         backup-server`"
+            "no change log found in {root}; changes are recorded only while `etcd-lifeboat \
+             backup-server` is running"
         )
     })?;
     let is_json = !matches!(how.format, LogFormat::Table);
@@ -48,7 +48,7 @@ pub(crate) fn run(keys: &Keys, root: &Path, how: &Shown) -> anyhow::Result<u8> {
             .map_or(ControlFlow::Break(()), |()| ControlFlow::Continue(()))
     })?;
     let sorted = failure.and_then(|()| sorter.finish());
-    let mut sorted = sorted.context("cannot use a temporary file")?;
+    let mut sorted = sorted.context("cannot sort changes in a temporary file")?;
     let (mut array, mut count) = (JsonArray::default(), 0u64);
     while let Some((_, line)) = sorted.next()? {
         count += 1;
@@ -70,7 +70,7 @@ pub(crate) fn run(keys: &Keys, root: &Path, how: &Shown) -> anyhow::Result<u8> {
         let (from, to) = (local(gap.from), local(gap.to));
         output::note(&match gap.ended {
             Some(_) => format!("warning: etcd was reset or restored between {from} and {to}"),
-            None => format!("warning: changes from {from} to {to} are missing"),
+            None => format!("warning: changes from {from} to {to} were not recorded"),
         });
     }
     Ok(exit_code::DONE)

@@ -25,8 +25,8 @@ const MAX_NAMED: u64 = 20;
 /// Restore keys in a running etcd cluster to an earlier point in time
 ///
 /// For etcd clusters without Kubernetes. Shows a plan and asks for confirmation before writing.
-/// Creates missing keys, changes existing ones only with --overwrite, and never deletes a key. Keys
-/// modified after the plan is made are skipped.
+/// Missing keys are recreated, and existing keys are updated only with --overwrite. No keys are
+/// deleted. Keys modified after the plan is generated are skipped.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -143,7 +143,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::note(&format!("warning: {warning}"));
     }
     let (selected, at) = (keys.described(), state.described());
-    ensure!(!counts.is_empty(), "no key {selected} exists in {at}");
+    ensure!(!counts.is_empty(), "no key {selected} found in {at}");
     let endpoint = etcd.endpoint().to_string();
     output::print(&plan_text(&counts, rows, &at, &endpoint));
     let written = [Action::Create, Action::Overwrite].map(|action| counts.get(&action));
@@ -165,12 +165,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .split_first_chunk()
             .context("a temporary file is corrupt")?;
         let put = runtime.block_on(etcd.put_if_unchanged(key, value, i64::from_be_bytes(*seen)));
-        let failed =
-            || format!("stopped after {done} of {planned} keys; run the command again to continue");
+        let failed = || {
+            format!("restore failed after {done} of {planned} keys (rerun the command to resume)")
+        };
         match put.with_context(failed)? {
             true => done += 1,
             false => output::error(&format!(
-                "skipped {}: it was modified after the plan was made",
+                "skipped {}: the key was modified after the plan was generated",
                 shown(key)
             )),
         }
@@ -197,7 +198,7 @@ fn plan_text(
         .iter()
         .map(|(action, count)| [count.to_string(), action.text().into()]);
     text += &output::table(["TOTAL", "ACTION"], totals);
-    text += "\nKeys created after the recovery point are left untouched.\n";
+    text += "\nKeys created after the recovery point will not be deleted.\n";
     if counts.contains_key(&Action::Overwrite) {
         text += "Overwritten values can be recovered only from backups, the change log or etcd's \
          uncompacted history.\n";

@@ -68,9 +68,9 @@ impl Keys {
 pub(crate) fn when_of(args: &WhenArgs) -> anyhow::Result<When> {
     Ok(match (&args.at, args.at_revision) {
         (Some(text), _) if text == "before-deletion" => bail!(
-            "before-deletion only works for Kubernetes objects. Find the revision of the \
-             deletion with `etcd-lifeboat history --raw KEY`, then pass the preceding \
-             revision to --at-revision"
+            "before-deletion can only be used with Kubernetes objects. Run `etcd-lifeboat \
+             history --raw KEY` to find the revision that deleted the key, then pass the \
+             preceding revision to --at-revision"
         ),
         (Some(text), _) => When::Time(moment(text, &Zoned::now())?),
         (None, Some(revision)) => When::Revision(revision),
@@ -89,8 +89,8 @@ impl State {
         if let Some((from, source)) = from {
             ensure!(
                 when == When::Newest,
-                "--from cannot be combined with --at or --at-revision, because a backup or \
-                 snapshot holds only one point in time"
+                "--at and --at-revision cannot be used with --from: a backup or snapshot \
+                 contains a single point in time"
             );
             let source = source.find(from, root, &std::env::temp_dir())?;
             let record = Source::open(&source.chosen.path)
@@ -98,7 +98,8 @@ impl State {
                 .and_then(|one| one.record);
             if let Some(reason) = record.and_then(|record| record.not_restorable) {
                 output::note(&output::one_line(&format!(
-                    "warning: this backup is not restorable, so its values may be wrong: {reason}"
+                    "warning: this backup is not restorable and may contain incorrect data: \
+                     {reason}"
                 )));
             }
             return Ok(State {
