@@ -53,8 +53,9 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     console.confirm(
         node.name(),
         &format!(
-            "This node will join cluster {} at {endpoint} as a new member and receive all data \
-             from the leader. The etcd data currently on this node will be moved aside.{removed}",
+            "This node will join cluster {} at {endpoint} as a new member and sync its data \
+             from the leader. Any existing etcd data on this node will be moved \
+             aside.{removed}",
             journal.cluster_id.as_deref().unwrap_or_default()
         ),
     )?;
@@ -76,9 +77,9 @@ fn only_cluster(survey: &Survey) -> Result<String> {
     match endpoints.find(|other| other.cluster_id != first.cluster_id) {
         None => Ok(first.url.clone()),
         Some(other) => bail!(
-            "cannot join: found two clusters with quorum, {:x} at {} and {:x} at {}; no changes \
-             were made. Fence the nodes of the unwanted cluster with --stand-down, or choose \
-             the cluster to join with --endpoint",
+            "cannot join: found two clusters with quorum ({:x} at {} and {:x} at {}); no \
+             changes were made. Select one with --endpoint, or run `etcd-lifeboat \
+             cluster-restore --stand-down` on each node of the unwanted cluster",
             first.cluster_id,
             first.url,
             other.cluster_id,
@@ -136,8 +137,8 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
         && !own_urls.iter().all(|url| is_loopback(&url))
     {
         bail!(
-            "cannot join: member {} has peer URL {}, which other members cannot reach; no \
-             changes were made. Update the peer URL to the member's real address first: {}",
+            "cannot join: member {} advertises peer URL {}, which is unreachable from other \
+             nodes; no changes were made. Update its peer URL first:\n  {}",
             peer.name,
             peer.peer_urls.join(", "),
             ShellCommand::new("etcdctl member update")
@@ -163,8 +164,8 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     let needed = others.len() / 2 + 1;
     if healthy.len() < needed {
         bail!(
-            "cannot join: too few of the other members responded ({} of {}; quorum requires \
-             {needed}); no changes were made",
+            "cannot join: only {} of {} other members responded (quorum requires {needed}); \
+             no changes were made",
             healthy.len(),
             others.len()
         );
@@ -201,14 +202,14 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
     };
     if journal.is_undone {
         bail!(
-            "cannot resume: the {} was being rolled back. Run `etcd-lifeboat cluster-restore \
-             --rollback` to finish the rollback",
+            "cannot resume the {}: a rollback has already been started. To finish the \
+             rollback, run `etcd-lifeboat cluster-restore --rollback`",
             journal.operation.name()
         );
     }
     if (journal.operation, journal.next) == (Operation::StandDown, Step::Done) {
         bail!(
-            "this node is fenced, and there is nothing to resume; run `etcd-lifeboat \
+            "nothing to resume: this node is already fenced. Run `etcd-lifeboat \
              cluster-restore` to see the next step"
         );
     }
@@ -218,8 +219,9 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
         && !error.needs_user()
     {
         bail!(
-            "cannot resume: etcd has stopped responding: {error}. Check the etcd logs. If etcd \
-             cannot be repaired, fence this node: etcd-lifeboat cluster-restore --stand-down"
+            "cannot resume: etcd has stopped responding: {error}\nCheck the etcd logs. If \
+             etcd cannot be repaired, fence this node:\n  etcd-lifeboat cluster-restore \
+             --stand-down"
         );
     }
     node.lock()?;
@@ -257,10 +259,11 @@ pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -
         (Operation::StandDown, _) => {
             log(node, &journal, false, console);
             console.print(
-                "This node is fenced.\nNext: restore one node, either this one or another. Run \
-                 `etcd-lifeboat cluster-restore` without flags to get the restore command. If \
-                 you restore another node, wait until etcd on that node is serving, then rejoin \
-                 this node: etcd-lifeboat cluster-restore --join\n",
+                "This node is now fenced.\nNext, restore one control-plane node (this one \
+                 or another). To get the restore command, run:\n  etcd-lifeboat \
+                 cluster-restore\nIf you restore a different node, wait until etcd is \
+                 serving on it, then rejoin this node:\n  etcd-lifeboat cluster-restore \
+                 --join\n",
             );
             Ok(())
         }
@@ -281,8 +284,8 @@ pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
     });
     let Some(journal) = journal else {
         bail!(
-            "there is nothing to continue on this node; run `etcd-lifeboat cluster-restore` to \
-             see the node's state"
+            "no restore or join is waiting for --continue on this node; run `etcd-lifeboat \
+             cluster-restore` to see the node's state"
         );
     };
     node.lock()?;
@@ -320,8 +323,8 @@ fn finish(work: &mut Work<'_>) -> Result<()> {
     let aside = work.dirs();
     let mut text = match waits_for_person(&work.journal) {
         true => String::from(
-            "Done: all control-plane components on this node have been started. Restart the \
-             kubelet if you have not already: systemctl restart kubelet\n",
+            "Done: all control-plane components on this node have been started. If you have \
+             not restarted the kubelet yet, run: systemctl restart kubelet\n",
         ),
         false => format!(
             "Done: etcd on {} is serving. API servers that use it have already reconnected.\n{}",
@@ -336,7 +339,10 @@ fn finish(work: &mut Work<'_>) -> Result<()> {
             aside.old_data_dir().display()
         );
     }
-    text += &format!("The journal of this operation is in {}.\n", ended.display());
+    text += &format!(
+        "A record of this operation was saved to {}.\n",
+        ended.display()
+    );
     work.console.print(&text);
     Ok(())
 }

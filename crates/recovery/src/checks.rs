@@ -52,8 +52,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
                 && !dir.is_dir()
             {
                 bail!(
-                    "{} does not exist; create it and set its owner to the User= of \
-                     {unit}.service, for example with `{}`",
+                    "{} does not exist. Create it and set its owner to the user that \
+                     {unit}.service runs as, for example:\n  {}",
                     dir.display(),
                     ShellCommand::new("install -d -m 0700 -o etcd -g etcd").arg(dir.display())
                 );
@@ -63,9 +63,9 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     for url in node.peer_urls() {
         if !is_here(&url) && !has_own_member(node) {
             bail!(
-                "{} configures member {} with peer URL {url}, but that address does not belong \
-                 to this node or match the data directory. Was the configuration copied from \
-                 another node?",
+                "{} sets the peer URL of member {} to {url}, which is not an address of \
+                 this node and does not match the data directory. Check whether the \
+                 configuration was copied from another node",
                 etcd.started_by.name(),
                 node.name()
             );
@@ -73,8 +73,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     }
     if is_locked(node.data_dir()) && node.etcd_processes()?.is_empty() {
         bail!(
-            "{} is in use by an etcd process that does not match the current {}; find out what \
-             started that process and stop it first",
+            "{} is in use by an etcd process that does not match the configuration in {}; \
+             find out how that process was started and stop it",
             node.data_dir().display(),
             etcd.started_by.name()
         );
@@ -127,7 +127,9 @@ pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<Stri
     match expired_kubelet_certificate(Path::new("/"), seconds).filter(|_| has_pods) {
         Some(problem) if processes::kubelet_runs() => warnings.push(problem),
         Some(problem) => {
-            bail!("the control plane would fail to start; no changes were made:\n  - {problem}")
+            bail!(
+                "the control plane would not be able to start; no changes were made:\n  - {problem}"
+            )
         }
         None => {}
     }
@@ -142,9 +144,9 @@ pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<Stri
         Ok(warnings)
     } else {
         bail!(
-            "certificate problems would leave etcd or the API server unreachable; no changes \
-             were made:\n  - {}\nRenew the certificates first (on kubeadm, run `kubeadm certs \
-             renew all`)",
+            "etcd or the API server would be unreachable because of invalid certificates; \
+             no changes were made:\n  - {}\nRenew the certificates first (on kubeadm, run \
+             `kubeadm certs renew all`)",
             refusals.join("\n  - ")
         )
     }
@@ -170,8 +172,9 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
             .redirect(KUBECONFIG);
         format!(
             "the kubelet cannot start because its client certificate {CERTIFICATE} has \
-             expired, and `kubeadm certs renew all` does not renew it. Run `{remove}` and \
-             `{renew}`, replacing NODE with this node's name, then restart the kubelet"
+             expired. `kubeadm certs renew all` does not renew this certificate. To replace \
+             it, run `{remove}` and `{renew}` (where NODE is this node's name), then \
+             restart the kubelet"
         )
     })
 }
@@ -180,10 +183,11 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
 pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
     if let MemberState::Quorum { .. } = survey.facts.member {
         bail!(
-            "cannot restore: etcd is running on this node and the cluster has quorum; no changes \
-             were made. To roll the cluster back to earlier data, first take a backup with \
-             `etcd-lifeboat backup`. Then run `etcd-lifeboat cluster-restore --stand-down` on \
-             every control-plane node, this one last, and retry the restore"
+            "cannot restore: etcd is running on this node and the cluster has quorum; no \
+             changes were made.\nTo revert the cluster to an earlier state:\n  1. Take a \
+             backup with `etcd-lifeboat backup`.\n  2. Run `etcd-lifeboat cluster-restore \
+             --stand-down` on every control-plane node, ending with this one.\n  3. Retry \
+             the restore."
         );
     }
     if let MemberState::Unknown { problem } = &survey.facts.member {
@@ -201,11 +205,11 @@ pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
         .find(|name| !known.contains(&name.as_str()))
     {
         let known = if known.is_empty() {
-            "this node knows of no other members".to_string()
+            "no other members are known".to_string()
         } else {
             format!("the other members are {}", known.join(", "))
         };
-        bail!("--without {unknown}: not a peer of this node; {known}");
+        bail!("--without {unknown}: no such peer; {known}");
     }
     Ok(())
 }
@@ -237,9 +241,9 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
     let answers = with(PeerState::Answers);
     if !answers.is_empty() {
         bail!(
-            "etcd is still running on {}; no changes were made. To avoid two active clusters \
-             (split brain), first run `etcd-lifeboat cluster-restore --stand-down` on each node \
-             where etcd is running",
+            "etcd is still running on {}; no changes were made. To avoid split brain, first \
+             run `etcd-lifeboat cluster-restore --stand-down` on every node that is still \
+             running etcd",
             answers.join(", ")
         );
     }
@@ -253,15 +257,15 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
         let all = peers.len() + 1;
         let quorum = all / 2 + 1;
         let danger = if missing.len() >= quorum {
-            " These members can form a quorum on their own, so if this is only a network \
-             partition, the original cluster is still active."
+            " These members can form a quorum without this node, so the original cluster \
+             may still be running behind a network partition."
         } else {
             ""
         };
         bail!(
-            "the following members are not responding but could come back online: {}.{danger} \
-             Make sure that each one is destroyed, or fence it with `etcd-lifeboat \
-             cluster-restore --stand-down`. Then confirm by retrying with {}",
+            "the following members are not responding but could come back online: \
+             {}.{danger}\nMake sure that each one is permanently gone or has been fenced \
+             with `etcd-lifeboat cluster-restore --stand-down`. Then retry with {}",
             missing.join(", "),
             ShellCommand::fragment().option("--without", known.join(","))
         );
@@ -292,10 +296,11 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
     }
     if has_begun || is_known {
         bail!(
-            "cannot restore: this node has already been an active member of cluster {id} and \
-             must not return with older data; no changes were made. Rejoin the node with \
-             `etcd-lifeboat cluster-restore --join` instead. If no other member is healthy, \
-             repeat the restore on all nodes, omitting --restore-id on the first node"
+            "cannot restore: this node has already been active in cluster {id}, and \
+             restoring it again would discard writes it has acknowledged; no changes were \
+             made.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore --join\nIf \
+             no other member is healthy, repeat the restore on all nodes, omitting \
+             --restore-id on the first node."
         );
     }
     Ok(())
@@ -364,8 +369,8 @@ fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
     let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
     if needed_bytes > free_bytes {
         bail!(
-            "not enough free space in {}: {} is available, but {} is required to write the new \
-             database and WAL alongside the existing data; no changes were made. Free up space \
+            "not enough free space in {} ({} available, {} required); no changes were made. \
+             The new database and WAL must fit alongside the existing data. Free up space \
              and try again",
             dir.display(),
             size(free_bytes),
@@ -394,8 +399,8 @@ pub(crate) async fn check_backup(
         && record.finished_at > now
     {
         refusals.push(format!(
-            "this node's clock ({now}) is earlier than the backup's completion time ({}); \
-             correct the clock first, because certificates and leases depend on it",
+            "the system clock ({now}) is behind the backup's timestamp ({}); correct the \
+             clock first, because certificates and leases depend on it",
             record.finished_at
         ));
     }
@@ -410,12 +415,12 @@ pub(crate) async fn check_backup(
     if let Some(old) = &survey.old {
         if let Some(target) = &old.facts.downgrade {
             warnings.push(format!(
-                "this node's existing data shows an unfinished downgrade to etcd {target}"
+                "a downgrade to etcd {target} was in progress on this node and did not finish"
             ));
         }
         if old.facts.has_no_space {
             warnings.push(
-                "this node's existing data has a NOSPACE alarm: the database had reached its quota"
+                "this node's existing database reached its quota and has an active NOSPACE alarm"
                     .into(),
             );
         }

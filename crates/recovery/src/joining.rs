@@ -23,8 +23,8 @@ impl Work<'_> {
                 {
                     if !is_reported {
                         self.console.report(
-                            "waiting for the cluster to accept a new member (another member \
-                             has only just connected)",
+                            "waiting for the cluster to accept new members (another member \
+                             connected recently)",
                         );
                         is_reported = true;
                     }
@@ -43,9 +43,9 @@ impl Work<'_> {
         let cluster_id = format!("{:x}", cluster.status().await?.cluster_id);
         if self.journal.cluster_id.as_ref() != Some(&cluster_id) {
             bail!(
-                "cannot continue the join: the cluster at {endpoint} was restored in the \
-                 meantime (its ID is now {cluster_id}, expected {}). Run `etcd-lifeboat \
-                 cluster-restore --rollback`, then retry with --join",
+                "cannot finish joining: the cluster at {endpoint} has been restored since \
+                 the join started (cluster ID is {cluster_id}, expected {}). Run \
+                 `etcd-lifeboat cluster-restore --rollback`, then retry with --join",
                 self.journal.cluster_id.as_deref().unwrap_or_default()
             );
         }
@@ -89,8 +89,9 @@ impl Work<'_> {
             .report("waiting for the learner to catch up with the cluster");
         let endpoint = self.journal.endpoint.clone().unwrap_or_default();
         let id = self.journal.learner_id.as_deref().unwrap_or_default();
-        let id = u64::from_str_radix(id, 16)
-            .map_err(|error| problem!("the journal has no valid learner ID: {error}"))?;
+        let id = u64::from_str_radix(id, 16).map_err(|error| {
+            problem!("invalid learner ID in the cluster-restore journal: {error}")
+        })?;
         let started = Instant::now();
         let mut last = String::from("still catching up with the leader");
         loop {
@@ -105,9 +106,9 @@ impl Work<'_> {
             }
             if started.elapsed() > CATCHES_UP_WITHIN {
                 bail!(
-                    "learner {id:x} was not promoted within {} s: {last}. To keep waiting, run \
-                     `etcd-lifeboat cluster-restore --resume`. If {endpoint} is no longer \
-                     available, add --endpoint with the URL of another member",
+                    "learner {id:x} was not promoted within {}s: {last}\nTo keep waiting, \
+                     run `etcd-lifeboat cluster-restore --resume`. If {endpoint} is no \
+                     longer available, use --endpoint to specify another member",
                     CATCHES_UP_WITHIN.as_secs()
                 );
             }

@@ -100,10 +100,9 @@ fn since_text(
     match changes.map(|changes| changes.revisions) {
         Some(0) => return "\nNone of this node's data will be lost.\n".into(),
         Some(..0) => {
-            return "\nThis node's data is at a lower revision than the data being restored. If \
-                 the node is simply behind, nothing will be lost. If etcd on this node was \
-                 reset or restored earlier, everything written since that reset or restore will \
-                 be lost.\n"
+            return "\nThis node's data has a lower revision than the data being restored. If the \
+             node was only lagging, nothing will be lost. However, if its etcd was \
+             previously reset or restored, all writes since then will be lost.\n"
                 .into();
         }
         _ => {}
@@ -118,7 +117,7 @@ fn since_text(
     let time = time.map(|time| SignedDuration::from_secs(time.as_secs()));
     let time = time.filter(SignedDuration::is_positive);
     let time = time.map_or_else(String::new, |time| {
-        format!(", covering up to {time:#} of writes")
+        format!(". The data loss window is at most {time:#}")
     });
     let count = match changes.map(|changes| changes.revisions) {
         None => "all changes".into(),

@@ -23,8 +23,8 @@ pub(super) fn instructions(backups: &Path, wanted: Option<&str>) -> Result<Vec<S
         let own = rustix::system::uname();
         let own = one_line(&own.nodename().to_string_lossy().to_lowercase());
         lines.push(
-            "If this machine replaces a destroyed node and other control-plane nodes are \
-             healthy, join this machine to the cluster:"
+            "If this machine is replacing a lost node and the other control-plane nodes are \
+             healthy, join it to the cluster:"
                 .into(),
         );
         lines.extend(numbered(&kubeadm::replace(&own, "HEALTHY-NODE")));
@@ -68,10 +68,10 @@ fn lost_files(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
         _ => return Ok(Vec::new()),
     };
     let mut lines = vec![format!(
-        "Backup {} contains the control-plane files and certificates of node {}. Use them only \
-         if no other control-plane node is healthy, and this machine is that node or a \
-         replacement with the same name and address. Extract the files (this does not start the \
-         control plane), then run cluster-restore again:",
+        "Backup {} contains the control-plane files and certificates for node {}. Use them \
+         only if no other control-plane node is healthy. This machine must have the same \
+         name and address as that node.\nExtract the files (this does not start the control \
+         plane), then run cluster-restore again:",
         path.display(),
         one_line(&record.node)
     )];

@@ -139,8 +139,8 @@ impl Node {
         let control_plane = ControlPlane::of(found.platform, &WithStopped)?;
         let mut control_plane = control_plane.ok_or_else(|| {
             problem!(
-                "cannot determine how etcd is started on this node: found neither a manifest in \
-             {MANIFESTS} nor a systemd unit named etcd.service"
+                "cannot determine how etcd is started on this node: no etcd manifest in \
+                 {MANIFESTS} and no etcd.service unit found"
             )
         })?;
         // Which URLs MicroShift gives its member depends on its version. The backups know them.

@@ -89,8 +89,9 @@ fn host(url: &str) -> Option<String> {
 fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
     let names: Vec<_> = others.iter().map(|one| one.name.as_str()).collect();
     let mut lines = vec![format!(
-        "only this node's etcd member is unhealthy; the cluster still has quorum (responding: \
-         {}). No changes were made. Do NOT restore the cluster.",
+        "etcd is unhealthy on this node, but the cluster still has quorum (responding \
+         members: {}). No changes were made. Do not restore the cluster; only this member \
+         needs to be repaired.",
         names.join(", ")
     )];
     let steps = match server(&HostRoot(Path::new("/")), found.platform)? {
@@ -129,14 +130,14 @@ fn instructions(
         ));
     } else if found.platform == Platform::Plain {
         lines.push(
-            "cannot determine how etcd is started on this node: found no etcd static pod or \
-             systemd unit. No changes were made."
+            "cannot determine how etcd is started on this node: no static pod or systemd \
+             unit found. No changes were made."
                 .into(),
         );
     } else {
         lines.push(format!(
-            "this node runs {name}, which has its own tools for restoring etcd. No changes were \
-             made. If the failed members can be restarted, restart them instead of restoring."
+            "this node runs {name}, which has its own etcd restore tools. No changes were \
+             made. Try restarting the failed members before you resort to a restore."
         ));
     }
     if found.platform == Platform::Plain {
@@ -151,15 +152,14 @@ fn instructions(
     if has_quorum && wanted.is_none() && moment.is_none() {
         // The newest backup has what is wrong, too.
         lines.push(
-            "If objects were deleted or changed by mistake, restore just those objects rather \
-             than the whole cluster. To preview the restore, run the kubectl plugin on your \
-             workstation: kubectl lifeboat restore namespace/NAME"
+            "If objects were deleted or changed by mistake, you can restore them without \
+             restoring the whole cluster. For a preview, run this on your workstation: \
+             kubectl lifeboat restore namespace/NAME"
                 .into(),
         );
         lines.push(
-            "To roll back all data instead, take a backup of the current state and choose an \
-             older backup. Pass that backup's name to cluster-restore to get the restore \
-             commands:"
+            "To roll back the whole cluster instead, back up the current state, choose an \
+             older backup, and pass its name to cluster-restore to get the restore steps:"
                 .into(),
         );
         lines.extend([
@@ -221,8 +221,8 @@ fn instructions(
             let scripts = openshift_scripts();
             if keeps_disk && !scripts.stops_and_keeps {
                 lines.push(
-                    "This OpenShift version has no script for recovering from the data on disk, \
-                 so changes made after the backup will be lost."
+                    "This OpenShift version cannot recover from the data on disk, so \
+                     changes made after the backup will be lost."
                         .into(),
                 );
                 keeps_disk = false;
@@ -350,7 +350,7 @@ fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
     let data_dir = found.data_dir.as_deref().map(Path::new)?;
     if is_locked(data_dir) {
         let text = format!(
-            "The data in {} was not compared with the backup because etcd is using it.",
+            "Cannot compare the data in {} with the backup while etcd is running.",
             data_dir.display()
         );
         return Some((text, false));
@@ -401,7 +401,7 @@ fn token(server: &Server, best: &Best) -> String {
     );
     match key {
         _ if best.revision.is_none() => {
-            format!("A server needs the cluster token to restore a backup; see {file}.")
+            format!("Restoring a backup requires the cluster token, which is stored in {file}.")
         }
         None => format!(
             "Cannot read the cluster token from {file}. The backup cannot be restored without \

@@ -27,9 +27,9 @@ use jiff::tz::TimeZone;
 use shell_command::ShellCommand;
 use std::path::Path;
 
-const NO_OPTION: &str = "cannot restore: this node has no valid recovery option; no changes were \
-     made. Run `etcd-lifeboat cluster-restore` without flags on each of the other nodes, or \
-     copy a backup to this node";
+const NO_OPTION: &str = "cannot restore: no usable backup or etcd data found on this node; no \
+    changes were made. Copy a backup to this node, or run `etcd-lifeboat cluster-restore` on the \
+    other nodes to see what they can restore";
 
 /// What to restore.
 pub enum RestoreFrom {
@@ -133,7 +133,7 @@ impl Planning<'_> {
         let mut rows = options.rows(chosen);
         if options.all.iter().any(|one| one.source.backup().is_none()) {
             let text = "changes that exist only in this node's data directory will not be \
-                 restored, but the files will be retained";
+                restored; the directory itself will be kept";
             rows.push(["note".into(), text.into()]);
         }
         let backup = self.node.backup_path.join(backup);
@@ -317,9 +317,9 @@ fn danger_of(survey: &Survey) -> String {
     let all = peers.len() + 1;
     match silent.len() > all / 2 {
         true => format!(
-            "Members {} are not responding, but they can form a quorum on their own. If this is \
-             only a network partition, two clusters will be active (split brain), and one \
-             cluster's data will be lost. ",
+            "Members {} are not responding, but they can form a quorum without this node. \
+             If they are still running behind a network partition, this restore will cause \
+             split brain, and data written to one of the two clusters will be lost. ",
             silent.join(", ")
         ),
         false => String::new(),
@@ -331,10 +331,10 @@ fn for_other_api_servers(node: &Node) -> &'static str {
     match node.control_plane.part(Component::KubeApiserver) {
         Some(_) => "",
         None => {
-            " This node does not run an API server. API servers on other machines will reconnect \
-             as soon as etcd is serving, and controllers will act immediately. To inspect the \
-             data first, stop the API servers and controllers now. Restart every API server \
-             after the restore."
+            " This node does not run an API server. API servers on other machines will \
+             reconnect as soon as etcd is up, and controllers will immediately act on the \
+             restored data. If you want to inspect the data first, stop the API servers and \
+             controllers now. Restart all API servers after the restore."
         }
     }
 }
@@ -367,10 +367,7 @@ fn plan_for_people(
             node.data_dir().display().to_string(),
         ],
         old_member_row(node, journal),
-        [
-            "cluster starts at".into(),
-            format!("revision {}", plan.revision()),
-        ],
+        ["starting revision".into(), plan.revision().to_string()],
         [
             "disk space".into(),
             format!(
@@ -393,7 +390,7 @@ fn plan_for_people(
             .options("--without", without)
             .flag_if(journal.skip_hash_check, "--skip-hash-check")
             .flag_if(journal.allow_corrupt_alarm, "--allow-corrupt-alarm");
-        rows.push(["run on the other nodes".into(), command.into()]);
+        rows.push(["command for other nodes".into(), command.into()]);
     }
     let target = plan.target.iter().flat_map(|target| &target.warnings);
     for warning in warnings.iter().chain(target) {
@@ -405,10 +402,10 @@ fn plan_for_people(
 fn old_member_row(node: &Node, journal: &Journal) -> [String; 2] {
     let aside = node.dirs(&journal.own_dir()).old_data_dir();
     let place = match node.old_data().0.join("member").symlink_metadata() {
-        Ok(_) => aside.display().to_string(),
-        Err(_) => "(no etcd data on this node)".into(),
+        Ok(_) => format!("kept in {}", aside.display()),
+        Err(_) => "none on this node".into(),
     };
-    ["previous data kept in".into(), place]
+    ["previous data".into(), place]
 }
 
 fn peer_rows(survey: &Survey, journal: &Journal) -> Vec<[String; 2]> {
@@ -421,7 +418,7 @@ fn peer_rows(survey: &Survey, journal: &Journal) -> Vec<[String; 2]> {
             }
             PeerState::Stopped | PeerState::Unreachable => {
                 format!(
-                    "{}; you have declared it fenced or destroyed",
+                    "{}; you confirmed it is fenced or permanently gone",
                     peer.state.text()
                 )
             }

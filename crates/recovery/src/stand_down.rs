@@ -44,8 +44,8 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     let works = match (advise(&facts).situation, &facts.member) {
         // The newest backup is from before, so nothing speaks against it later.
         (Situation::DataLost, _) => {
-            "etcd started with an empty database, and a backup contains the lost data, so \
-             fencing this node is the correct next step. "
+            "etcd started with an empty database. The missing data can be restored from a \
+             backup once this node is fenced. "
         }
         (_, MemberState::Quorum { .. }) => {
             journal.had_quorum = true;

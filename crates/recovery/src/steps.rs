@@ -156,7 +156,7 @@ impl Work<'_> {
             }
             Operation::Join if !self.dirs().has_member() => Ok(()),
             _ => bail!(
-                "refusing to start etcd: {}/member was changed while the {} was in progress. Run \
+                "refusing to start etcd: {}/member was modified during the {}. Run \
                  `etcd-lifeboat cluster-restore --rollback`",
                 data_dir.display(),
                 self.journal.operation.name()
@@ -197,9 +197,9 @@ impl Work<'_> {
         let from = earlier.map_or_else(|| dirs.clone(), |own| self.node.dirs(own));
         let database = self.collect(&from).map_err(|error| {
             problem!(
-                "cannot restore from this node's previous data: {error}. Run `etcd-lifeboat \
-                 cluster-restore --rollback`, then run `etcd-lifeboat cluster-restore` \
-                 without flags to see the remaining options"
+                "cannot restore from this node's previous data: {error}\nRun `etcd-lifeboat \
+                 cluster-restore --rollback`, then run `etcd-lifeboat cluster-restore` to \
+                 see the remaining recovery options"
             )
         })?;
         self.build_from(&database, true)?;
@@ -236,7 +236,7 @@ impl Work<'_> {
         };
         match promised.filter(|promised| revision < *promised) {
             Some(promised) => {
-                bail!("the data ends at revision {revision}, expected at least {promised}")
+                bail!("recovered data ends at revision {revision}, expected at least {promised}")
             }
             None => Ok(database),
         }
@@ -309,7 +309,7 @@ impl Work<'_> {
                     if waits {
                         let seconds = waited.as_secs();
                         self.console.report(&format!(
-                            "{name} is still running after {seconds} s; sending it a signal"
+                            "{name} is still running after {seconds}s; terminating it"
                         ));
                     }
                     self.end(stopped, signals > 0)?;
@@ -352,10 +352,10 @@ impl Work<'_> {
                     .is_some_and(|begin| begin <= old.revision) =>
             {
                 bail!(
-                    "cannot continue the restore: this node's previous data may have reached \
-                     revision {}, but the restored cluster would start at revision {}, so \
-                     clients would miss changes. Run `etcd-lifeboat cluster-restore \
-                     --rollback`, then restore again",
+                    "cannot continue the restore: clients may have seen revisions up to {}, \
+                     but the restored cluster would start at revision {}, so they would \
+                     miss updates. Run `etcd-lifeboat cluster-restore --rollback`, then \
+                     retry the restore",
                     old.revision,
                     self.journal.revision.unwrap_or_default()
                 )
@@ -391,7 +391,7 @@ impl Work<'_> {
                 ));
             }
             Err(error) => self.console.report(&format!(
-                "warning: cannot determine what the restore changes: {error}"
+                "warning: cannot determine which objects will change: {error}"
             )),
         }
         Ok(())
@@ -444,8 +444,8 @@ impl Work<'_> {
             if waits_for_others && !is_reported && started.elapsed() > REPORTS_WAITING_AFTER {
                 is_reported = true;
                 self.console.report(
-                    "waiting for a majority of members to be restored; on each of the other \
-                     nodes, run the command shown in the plan",
+                    "waiting for a majority of members to be restored; run the command from \
+                     the plan above on the other nodes",
                 );
             }
             if started.elapsed() > within {
@@ -456,8 +456,8 @@ impl Work<'_> {
                          `etcd-lifeboat cluster-restore --rollback`"
                     }
                     _ => {
-                        "If etcd cannot serve the restored data, run `etcd-lifeboat \
-                         cluster-restore --rollback` and start another restore"
+                        "If the restored data is unusable, run `etcd-lifeboat \
+                         cluster-restore --rollback` and start a new restore"
                     }
                 };
                 return Err(not_started(etcd, within, &last, or_else));
@@ -473,7 +473,7 @@ impl Work<'_> {
         if let Some(expected) = &self.journal.cluster_id
             && *expected != cluster_id
         {
-            bail!("the responding etcd belongs to cluster {cluster_id}, expected {expected}");
+            bail!("cluster ID mismatch: etcd reports {cluster_id}, expected {expected}");
         }
         if is_join {
             return Ok(None);
@@ -518,8 +518,8 @@ impl Work<'_> {
             };
             if started.elapsed() > starts_within() {
                 let server = self.node.control_plane.part(Component::KubeApiserver);
-                let or_else = "If the API server cannot use this data, fence this node with \
-                     `etcd-lifeboat cluster-restore --stand-down`";
+                let or_else = "If the restored data is unusable, fence this node with \
+                    `etcd-lifeboat cluster-restore --stand-down`";
                 return Err(not_started(server, starts_within(), &last, or_else));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -544,8 +544,8 @@ impl Work<'_> {
         // Without systemd, somebody else starts it.
         if self.node.parts.restart_kubelet().is_ok() {
             self.console.report(
-                "restarted the kubelet because it did not act on the manifest change (the \
-                 kubelet ignores static pod changes until it has reached an API server)",
+                "restarted the kubelet to apply the manifest change (it ignores static pod \
+                 changes until it has connected to an API server)",
             );
         }
     }
@@ -597,8 +597,8 @@ fn not_started(
     let cause = part.and_then(etcd_log::failure_of);
     let cause = cause.map_or_else(String::new, |cause| format!(" Last fatal error: {cause}."));
     problem!(
-        "{name} is still not serving after {} s: {problem}.{cause}\n{look}\nAfter fixing the \
-         problem, run `etcd-lifeboat cluster-restore --resume`. {or_else}",
+        "{name} is still not serving after {}s: {problem}.{cause}\n{look}\nAfter fixing the \
+         problem, run `etcd-lifeboat cluster-restore --resume`.\n{or_else}",
         within.as_secs()
     )
 }

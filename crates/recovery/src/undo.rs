@@ -30,9 +30,9 @@ pub async fn roll_back(
 ) -> Result<()> {
     let Some(journal) = node.journal.clone() else {
         bail!(
-            "there is nothing to roll back: no operation is in progress on this node. To \
-             start a new cluster from the data this node had before its last restore, run \
-             `etcd-lifeboat cluster-restore --rollback --force`"
+            "nothing to roll back: no operation is in progress on this node.\nTo undo the \
+             last completed restore and start a new cluster from the previous data, run:\n  \
+             etcd-lifeboat cluster-restore --rollback --force"
         );
     };
     match node.way_back(&journal) {
@@ -69,34 +69,36 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
     let old = old.display();
     match journal.operation {
         Operation::StandDown if !dirs.has_old() => problem!(
-            "cannot roll back: this node has no previous etcd data, and etcd must not start with \
-             an empty database; no changes were made. {}Rejoin the cluster with `etcd-lifeboat \
-             cluster-restore --join`, or restore a backup",
+            "cannot roll back: this node has no previous data, so etcd would start with an \
+             empty database; no changes were made.\n{}Restore a backup, or rejoin the \
+             cluster:\n  etcd-lifeboat cluster-restore --join",
             finish_first(journal)
         ),
         Operation::StandDown => problem!(
-            "cannot roll back: this node has already started to join or run another cluster, so \
-             etcd must not restart with the previous data; no changes were made. Rejoin the \
-             cluster with `etcd-lifeboat cluster-restore --join`, restore a backup, or restore \
-             the previous data with `--from-this-disk`. The previous data is in {old}"
+            "cannot roll back: this node has already started joining or running another \
+             cluster, so restarting etcd with its previous data is unsafe; no changes were \
+             made.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore \
+             --join\nAlternatively, restore a backup, or use --from-this-disk to restore \
+             the previous data in {old}"
         ),
         Operation::Join => problem!(
-            "this join can no longer be rolled back: this node is now a voting member, and the \
-             cluster may need it for quorum. Finish the join with `etcd-lifeboat \
-             cluster-restore --continue` or `--resume`. If etcd on this node is unhealthy, run \
-             `etcd-lifeboat cluster-restore --stand-down`, then retry with --join"
+            "cannot roll back the join: this node is already a voting member and may be \
+             needed for quorum.\nTo finish the join, run `etcd-lifeboat cluster-restore \
+             --continue` (or `--resume` if it was interrupted).\nIf etcd on this node is \
+             unhealthy, run `etcd-lifeboat cluster-restore --stand-down`, then retry with \
+             --join"
         ),
         Operation::Restore | Operation::RestoreFromDisk if dirs.has_old() => problem!(
-            "this {begun} can no longer be rolled back: etcd was started, and clients may have \
-             seen the restored data. To discard all changes since the restore and start a new \
-             cluster from the previous data in {old}, run `etcd-lifeboat cluster-restore \
-             --rollback --force`. To use different data, run `etcd-lifeboat cluster-restore \
-             --stand-down`, then restore another backup"
+            "cannot roll back the {begun}: etcd has already started, and clients may have \
+             seen the restored data.\nTo discard all changes since the restore and start a \
+             new cluster from the previous data in {old}, run:\n  etcd-lifeboat \
+             cluster-restore --rollback --force\nTo restore a different backup, fence this \
+             node first:\n  etcd-lifeboat cluster-restore --stand-down"
         ),
         Operation::Restore | Operation::RestoreFromDisk => problem!(
-            "this {begun} can no longer be rolled back: etcd was started, and clients may have \
-             seen the restored data. To use different data, run `etcd-lifeboat cluster-restore \
-             --stand-down`, then restore another backup"
+            "cannot roll back the {begun}: etcd has already started, and clients may have \
+             seen the restored data.\nTo restore a different backup, fence this node \
+             first:\n  etcd-lifeboat cluster-restore --stand-down"
         ),
     }
 }
@@ -105,7 +107,7 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
 fn finish_first(stand_down: &Journal) -> &'static str {
     match stand_down.next {
         Step::Done => "",
-        _ => "First finish fencing this node with `etcd-lifeboat cluster-restore --resume`. ",
+        _ => "Finish fencing this node first:\n  etcd-lifeboat cluster-restore --resume\n",
     }
 }
 
@@ -113,12 +115,13 @@ fn finish_first(stand_down: &Journal) -> &'static str {
 fn if_restored(journal: &Journal) -> &'static str {
     match (journal.operation, journal.next, journal.is_undone) {
         (Operation::StandDown, Step::Done, false) => {
-            "join this node to the restored cluster instead: etcd-lifeboat cluster-restore --join"
+            "join this node to the restored cluster instead:\n  etcd-lifeboat \
+             cluster-restore --join"
         }
         (Operation::StandDown, _, false) => {
-            "finish fencing this node instead: etcd-lifeboat cluster-restore --resume"
+            "finish fencing this node instead:\n  etcd-lifeboat cluster-restore --resume"
         }
-        _ => "fence this node instead: etcd-lifeboat cluster-restore --stand-down",
+        _ => "fence this node instead:\n  etcd-lifeboat cluster-restore --stand-down",
     }
 }
 
@@ -139,8 +142,8 @@ async fn start_old_member(
             return stand_down_again(&mut node, &journal, console).await;
         }
         bail!(
-            "cannot roll back: {other}; no changes were made. {}Join this node to the restored \
-             cluster: etcd-lifeboat cluster-restore --join",
+            "cannot roll back: {other}; no changes were made.\n{}Join this node to the \
+             restored cluster:\n  etcd-lifeboat cluster-restore --join",
             finish_first(&journal)
         );
     }
@@ -152,9 +155,9 @@ async fn start_old_member(
     // The others of the old cluster could be a quorum with the old member of this node, beside the restored cluster.
     if !unknown.is_empty() {
         bail!(
-            "cannot roll back: unable to check whether a restore has been run on {}; no changes \
-             were made. If you are sure that no other node has been restored, run `{}`. If \
-             another node has been restored, {}",
+            "cannot roll back: no response from {}, which may already have been restored. \
+             No changes were made.\nIf you are sure that no other node has been restored, \
+             run:\n  {}\nIf another node has been restored, {}",
             unknown.join(", "),
             ShellCommand::new("etcd-lifeboat cluster-restore --rollback")
                 .option("--without", unknown.join(",")),
@@ -164,8 +167,8 @@ async fn start_old_member(
     console.confirm(
         node.name(),
         &format!(
-            "{}etcd will be restarted with this node's previous data. If any node has been \
-             restored in the meantime, {}.",
+            "{}etcd will be restarted with this node's previous data.\nIf another node has \
+             been restored in the meantime, abort now and {}",
             older_than_backup(&survey.facts).unwrap_or_default(),
             if_restored(&journal)
         ),
@@ -181,7 +184,7 @@ async fn start_old_member(
     }
     node.journal_file.end(&journal)?;
     log(&node, &journal, true, console);
-    console.print("Rolled back to the previous state. This node's control plane is starting.\n");
+    console.print("Rollback complete. This node's control plane is starting.\n");
     Ok(())
 }
 
@@ -246,16 +249,16 @@ async fn check_does_not_serve(node: &Node, journal: &Journal, console: &dyn Cons
     };
     match survey.facts.member {
         MemberState::Unknown { problem } => bail!(
-            "cannot determine whether etcd on this node is serving the restored data: {problem}; \
-             no changes were made. If etcd requires authentication, finish the restore with: \
-             etcd-lifeboat cluster-restore --resume --user root"
+            "cannot determine whether etcd on this node is serving the restored data: \
+             {problem}; no changes were made.\nIf etcd requires authentication, finish the \
+             restore with:\n  etcd-lifeboat cluster-restore --resume --user root"
         ),
         MemberState::Quorum { .. }
             if cluster_id == journal.cluster_id && work.check_others().await.is_ok() =>
         {
             bail!(
-                "refusing to roll back: etcd on this node is serving and has quorum, so the \
-                 restore is almost complete; no changes were made. To finish the restore, run: \
+                "refusing to roll back: the restore is almost complete, and etcd is serving \
+                 with quorum; no changes were made. To finish the restore, run:\n  \
                  etcd-lifeboat cluster-restore --resume"
             )
         }
@@ -270,8 +273,8 @@ fn lost_with(node: &Node, journal: &Journal) -> String {
         Ok(placed) => {
             let members = placed.facts.membership.map_or(0, |all| all.members.len());
             format!(
-                "The restored cluster started at revision {began}, has reached at most revision \
-                 {}, and has {}.",
+                "The restored cluster started at revision {began}. It is now at revision {} \
+                 or lower and has {}.",
                 placed.revision,
                 counted(members, "member")
             )
@@ -296,8 +299,8 @@ fn wait_again(node: &Node, earlier: &Journal, console: &dyn Console) -> Result<(
     }
     node.journal_file.write(earlier)?;
     console.print(
-        "The data from the earlier restore is back in place, but that restore is still \
-         unfinished. Run `etcd-lifeboat cluster-restore` to see the next step.\n",
+        "Rolled back to the earlier restore, which is still unfinished. Run `etcd-lifeboat \
+         cluster-restore` to see the next step.\n",
     );
     Ok(())
 }
@@ -327,8 +330,7 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     let from = node.dirs(&earlier.own_dir());
     if !is_restore || !from.has_old() {
         bail!(
-            "cannot roll back: {} contains no etcd data from before a restore; no changes were \
-             made. {}",
+            "cannot roll back: no pre-restore data found in {}; no changes were made.\n{}",
             from.old_data_dir().display(),
             without_force(&node)
         );
@@ -340,7 +342,8 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     console.show(Shown::Options(&options.all));
     let Some(option) = best(&options.all) else {
         bail!(
-            "cannot roll back: the previous data in {} is not restorable; no changes were made. {}",
+            "cannot roll back: the previous data in {} is not restorable; no changes were \
+             made.\n{}",
             from.old_data_dir().display(),
             without_force(&node)
         );
@@ -351,10 +354,10 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     console.confirm(
         node.name(),
         &format!(
-            "This node's control plane will be stopped, and a new single-member cluster will \
-             start from {}, which holds the data from before the restore at {}. All changes \
-             made since that restore will be missing from the new cluster, but the current data \
-             will be retained on disk.",
+            "This node's control plane will be stopped, and a new single-member cluster \
+             will start from the pre-restore data in {}. The new cluster will not include \
+             any changes made since the restore at {}. The current data will be kept on \
+             disk.",
             from.old_data_dir().display(),
             earlier.started_at
         ),
@@ -420,9 +423,9 @@ async fn check_alone(node: &Node) -> Result<()> {
              made. Fence the other nodes with --stand-down, then restore a backup"
         ),
         None => bail!(
-            "cannot roll back: etcd is not responding and its data is unreadable, so it is \
-             unknown whether other members have joined the restored cluster; no changes were \
-             made. {}",
+            "cannot roll back: other members may have joined the restored cluster. The \
+             member list is unavailable because etcd is not responding and its data is \
+             unreadable. No changes were made.\n{}",
             without_force(node)
         ),
     }
@@ -433,8 +436,9 @@ fn without_force(node: &Node) -> &'static str {
     let begun = node.journal.as_ref();
     match begun.map(|journal| node.way_back(journal)) {
         Some(WayBack::GiveUp) => {
-            "Run `etcd-lifeboat cluster-restore --rollback` to fence this node. Then restore a \
-             backup, or use `--from-this-disk` to restore this node's previous data, if any"
+            "Run `etcd-lifeboat cluster-restore --rollback` to fence this node. Then \
+             restore a backup or, if this node still has its previous data, use \
+             --from-this-disk"
         }
         _ => "Run `etcd-lifeboat cluster-restore --stand-down`, then restore a backup",
     }
@@ -477,8 +481,7 @@ fn other_clusters(survey: &Survey) -> (Option<String>, Vec<String>) {
     let other = endpoints.find(|endpoint| Some(endpoint.cluster_id) != own);
     let other = other.map(|endpoint| {
         format!(
-            "the cluster at {} has been restored (its ID, {:x}, differs from this node's cluster \
-             ID)",
+            "the cluster at {} has been restored and has a new cluster ID ({:x})",
             endpoint.url, endpoint.cluster_id
         )
     });

@@ -13,12 +13,14 @@ pub(super) fn pause_text(node: &Node, journal: &Journal) -> String {
         node.name()
     );
     if journal.operation != Operation::Join {
-        text += "Kubelets, and any controllers that run as pods, resume work \
-             immediately.\n\nNodes that joined after the backup are missing from the restored \
-             cluster, but may still be running pods with volumes. Inspect the cluster now:\n";
+        text += "Kubelets and any controllers that run as pods will start acting on the restored \
+         data immediately.\n\nNodes that joined after the backup was taken are missing from \
+         the restored cluster, but may still be running pods with attached volumes. Inspect \
+         the cluster now:\n";
         text += &lines(&ours::look(node.found().platform));
         text += &format!(
-            "If the data is wrong, fence this node and restore another backup: {}\n",
+            "If the restored data is not what you expected, fence this node before \
+             restoring another backup: {}\n",
             ours::stand_down()
         );
     }
@@ -40,22 +42,22 @@ fn lines(commands: &[String]) -> String {
 pub(super) fn text_for_others(node: &Node, journal: &Journal) -> String {
     let mut text = String::new();
     if journal.together.is_some() {
-        text += "On each of the other nodes in --members, run the following once the node's API \
-             server responds:\n";
+        text += "On each of the other nodes listed in --members, wait for the API server to \
+         respond, then run:\n";
         text += &lines(&ours::go_on());
     }
     if journal.without.is_empty() {
         return text;
     }
     text += &format!(
-        "{}\nRun on {}, one node at a time:\n",
+        "{}\nRun the following on {}, one node at a time:\n",
         ours::ONE_AT_A_TIME.trim_end(),
         journal.without.join(", ")
     );
     text += &lines(&ours::join_restored());
     if let (Platform::Kubeadm, Some(lost)) = (node.found().platform, journal.without.first()) {
-        text += "If a node was destroyed and you are replacing it with a new machine, follow \
-             these steps instead:\n";
+        text +=
+            "If you are replacing a lost node with a new machine, follow these steps instead:\n";
         for line in numbered(&kubeadm::replace(lost, node.name())) {
             text += &format!("  {line}\n");
         }

@@ -17,12 +17,12 @@ pub enum NodeError {
         problem: JournalError,
     },
     /// Another process works on the node.
-    #[error("another cluster-restore is running on this node; wait for it to finish")]
+    #[error("another cluster-restore process is running on this node; wait for it to finish")]
     Busy,
     /// Another process worked on the node.
     #[error(
-        "another cluster-restore has changed this node in the meantime; run `etcd-lifeboat \
-         cluster-restore` to see the node's current state"
+        "this node was modified by another cluster-restore process; run `etcd-lifeboat \
+         cluster-restore` to see its current state"
     )]
     Changed,
     /// Two files where one was expected.

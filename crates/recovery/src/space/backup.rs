@@ -24,7 +24,8 @@ use std::time::{Duration, Instant};
 const OTHER_ENDS_WITHIN: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// What a person can do without a new backup.
-const INSTEAD: &str = "Free up space on the backup disk, or use another disk with --backup-dir DIR";
+const INSTEAD: &str =
+    "Free up space on the backup disk, or use --backup-dir to back up to a different disk";
 /// How long a backup of the largest etcd takes to read.
 const READ_WITHIN: Duration = Duration::from_secs(300);
 const LOOKING: &str = "looking for the newest backup";
@@ -150,8 +151,9 @@ pub(super) async fn back_up(
         && !is_of(record, facts)
     {
         bail!(
-            "cannot take a backup: the existing backup {} belongs to another cluster; no changes \
-             were made. Use --backup-dir DIR to back up this cluster to a different directory",
+            "cannot take a backup: the backup directory contains a backup of a different \
+             cluster ({}); no changes were made. Use --backup-dir to choose another \
+             directory",
             path.display()
         );
     }

@@ -152,8 +152,8 @@ impl Run<'_> {
         let disks = match others.is_empty() {
             true => String::new(),
             false => format!(
-                "\nFree disk space on some members cannot be checked from this node. Check it \
-                 manually with df: {}.",
+                "\nCannot check free disk space on remote members. Use df to verify that \
+                 they have enough: {}.",
                 others.join(", ")
             ),
         };
@@ -162,9 +162,9 @@ impl Run<'_> {
         let is_defragmented = |step: &Step| matches!(step, Step::Defragment { .. });
         let clients = match all.iter().any(is_defragmented) {
             true => {
-                " A member does not respond while it is being defragmented. Clients connected \
-                 only to that member will block, and their leases will expire if the TTL is \
-                 shorter than the pause."
+                " Each member is unavailable while it is being defragmented. Clients \
+                 connected only to that member will block, and leases with a TTL shorter \
+                 than the pause will expire."
             }
             false => "",
         };
@@ -189,9 +189,9 @@ impl Run<'_> {
                 let made = back_up(self.place, &self.disk, facts, self.console).await;
                 let made = made.map_err(|error| {
                     problem!(
-                        "{error}\nTo continue without a backup, use --without-backup. Current \
-                         objects are not affected, but compaction will discard their previous \
-                         versions"
+                        "{error}\nTo continue without a backup, use --without-backup. \
+                         Compaction keeps all current objects but permanently discards \
+                         their previous versions"
                     )
                 })?;
                 // Since an older one, etcd has taken only deletions, and the backup has what they removed.
@@ -296,12 +296,12 @@ impl Run<'_> {
         let read = read.unwrap_or_else(|hangs| Some(Newest::Unknown(hangs.to_string())));
         if let Some(Newest::Unknown(problem)) = read {
             let place = match self.options.without_backup {
-                true => "are not in any backup",
-                false => "exist only in the backup",
+                true => "not in any backup",
+                false => "only in the backup",
             };
             self.console.report(&format!(
-                "the latest changes have not reached this node's change log yet ({problem}); \
-                 they {place}"
+                "warning: cannot update the change log before compacting: {problem}. The \
+                 most recent changes are {place}"
             ));
         }
     }
@@ -326,7 +326,7 @@ impl Run<'_> {
             return Ok(());
         }
         self.console.report(&format!(
-            "defragmenting {name} (may take up to {} s)",
+            "defragmenting {name} (may take up to {}s)",
             pause.longest_s
         ));
         let Shrunk {
@@ -336,7 +336,7 @@ impl Run<'_> {
         } = shrink(&client, name).await?;
         self.done.defragmented.insert(id);
         self.console.report(&format!(
-            "defragmented {name}: database size is {} (was {}), took {:.1} s",
+            "defragmented {name}: database size is now {} (was {}); took {:.1}s",
             size(after_bytes),
             size(before_bytes),
             took.as_secs_f32()
@@ -369,9 +369,9 @@ impl Run<'_> {
             }
             if !std::mem::replace(&mut has_waited, true) {
                 self.console.report(&format!(
-                    "waiting for a client (such as `etcdctl snapshot save`) to finish reading a \
-                     snapshot from {name}; defragmenting now would block the member until the \
-                     snapshot completes"
+                    "waiting for a client (such as `etcdctl snapshot save`) to finish \
+                     reading a snapshot from {name} before defragmenting, to avoid blocking \
+                     the member"
                 ));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -382,7 +382,8 @@ impl Run<'_> {
         self.moves += 1;
         if self.moves > MAX_MOVES {
             bail!(
-                "leadership keeps returning to {}; check the disks and network of the other members",
+                "leadership keeps returning to {}; check the other members for disk or \
+                 network problems",
                 facts.name_of(from)
             );
         }
@@ -401,8 +402,7 @@ impl Run<'_> {
             return Ok(());
         }
         self.console.report(&format!(
-            "etcd is accepting writes again; watching for new alarms for {} s (press Ctrl-C \
-             to stop)",
+            "etcd is accepting writes again; monitoring alarms for {}s (press Ctrl-C to stop)",
             self.options.watch_for.as_secs()
         ));
         let end = Instant::now() + self.options.watch_for;
@@ -418,7 +418,7 @@ impl Run<'_> {
             if told.elapsed() >= TELL_EVERY {
                 told = Instant::now();
                 self.console
-                    .report(&format!("no new alarms, {} s remaining", left.as_secs()));
+                    .report(&format!("no new alarms, {}s remaining", left.as_secs()));
             }
         }
     }
@@ -443,7 +443,7 @@ async fn check_alarms(own: &MemberClient, facts: &Facts) -> Result<()> {
 
 fn is_back() -> RecoveryError {
     problem!(
-        "etcd is full again because a client is writing heavily. Identify the client with \
-         `etcd-lifeboat top`, stop it, and try again"
+        "etcd has exceeded its quota again because a client is writing heavily. Identify \
+         the client with `etcd-lifeboat top`, stop it, and try again"
     )
 }

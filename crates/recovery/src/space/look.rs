@@ -70,7 +70,7 @@ async fn look_once(place: &Place) -> Result<Facts> {
         place.platform == Platform::OpenShift && !defragmentation_is_off(&own).await;
     if peers.len() > MAX_MEMBERS {
         bail!(
-            "{} reports an implausible number of members ({}); is this an etcd endpoint?",
+            "{} reports too many members ({}); check that it is an etcd endpoint",
             own.endpoint(),
             peers.len()
         );

@@ -28,8 +28,8 @@ pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> 
              that disk, restart the member, and try again"
             ),
             false => failed(format!(
-                "defragmentation of {name} did not complete (check the member with \
-                 `etcd-lifeboat space`, then try again)"
+                "cannot finish defragmenting {name} (run `etcd-lifeboat space` to check the \
+                 member before retrying)"
             ))(error),
         })?;
     let took = since.elapsed();
@@ -44,7 +44,7 @@ pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> 
 /// Makes another member the leader, and waits until one is elected.
 pub(super) async fn move_leader(leader: &MemberClient, from: u64, to: u64) -> Result<()> {
     let moved = leader.move_leader(to).await;
-    moved.map_err(failed("leadership transfer failed (it is safe to retry)"))?;
+    moved.map_err(failed("leadership transfer failed (safe to retry)"))?;
     let deadline = Instant::now() + ELECTED_WITHIN;
     while Instant::now() < deadline {
         let status = leader.status().await?;
@@ -54,7 +54,7 @@ pub(super) async fn move_leader(leader: &MemberClient, from: u64, to: u64) -> Re
         tokio::time::sleep(LOOK_EVERY).await;
     }
     bail!(
-        "the leadership transfer did not complete within {} s; try again",
+        "leadership transfer timed out after {}s; try again",
         ELECTED_WITHIN.as_secs()
     )
 }

@@ -30,8 +30,8 @@ use terminal::{Terminal, options_table};
 /// quorum. On OpenShift, k3s, RKE2 and kOps, it only prints the commands for the platform's own
 /// restore tools.
 ///
-/// Unless you use --members, restore on one node only: fence all other control-plane nodes first
-/// (--stand-down), and rejoin them afterward (--join).
+/// Restore only one node (unless you use --members). Fence the other control-plane nodes with
+/// --stand-down before the restore, and rejoin them with --join afterward.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -55,7 +55,7 @@ pub(crate) struct Args {
     /// change log
     #[arg(long, group = "action")]
     newest: bool,
-    /// Restore from this node's own database, replaying as much of the WAL as can be read
+    /// Restore from this node's own database, replaying as much of the WAL as possible
     #[arg(long, group = "action")]
     from_this_disk: bool,
     /// Fence this node: stop its control plane and move its etcd data aside
@@ -74,32 +74,35 @@ pub(crate) struct Args {
     /// is left fenced, as with --stand-down
     #[arg(long, group = "action")]
     rollback: bool,
-    /// With --rollback, roll back even if clients have seen the restored data. Starts a new cluster
+    /// Force --rollback even if clients have already seen the restored data. Starts a new cluster
     /// from this node's pre-restore data and discards all changes made since the restore
     #[arg(long)]
     force: bool,
-    /// Confirm that these other etcd members are destroyed or fenced (comma-separated names). With
-    /// --rollback, confirm that these unresponsive members have not been restored
+    /// Comma-separated list of members that are permanently gone or have been fenced with
+    /// --stand-down. With --rollback, list the unreachable members that you know have not been
+    /// restored
     #[arg(long, value_name = "NAME[,…]", value_delimiter = ',')]
     without: Vec<String>,
-    /// Restore several members at once, listed in the format of etcd's --initial-cluster. Run the
-    /// restore on each member's node, using the same backup. Intended only for very large databases
+    /// Members to restore together, in etcd's --initial-cluster format. Run the restore on every
+    /// listed node with the same backup. Intended only for very large databases
     #[arg(long, value_name = "NAME=URL[,…]")]
     members: Option<String>,
-    /// Restore ID printed by the first node; required with --members on all other nodes
+    /// Restore ID from the first node's output; required on the remaining nodes when using
+    /// --members
     #[arg(long, value_name = "ID", requires = "bump_to_revision")]
     restore_id: Option<String>,
-    /// Starting revision of the restored cluster, as printed by the first node; requires
+    /// Starting revision for the restored cluster, from the first node's output; requires
     /// --restore-id
     #[arg(long, value_name = "REVISION", requires = "restore_id", value_parser = clap::value_parser!(i64).range(1..))]
     bump_to_revision: Option<i64>,
     /// Run all checks and show the restore plan without changing anything
     #[arg(long = "dry-run", alias = "plan")]
     plan: bool,
-    /// Skip the SHA-256 integrity check of BACKUP; required for a stopped member's database file
+    /// Skip the SHA-256 integrity check (required if BACKUP is a database file from a stopped
+    /// member's data directory)
     #[arg(long)]
     skip_hash_check: bool,
-    /// Restore data that has a CORRUPT alarm, and clear the alarm
+    /// Restore even if the data has an active CORRUPT alarm, and clear the alarm
     #[arg(long)]
     allow_corrupt_alarm: bool,
     #[arg(
@@ -117,7 +120,7 @@ pub(crate) struct Args {
     /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// Output format of the diagnosis; cannot be combined with an action
+    /// Output format for the diagnosis; cannot be used with BACKUP or an action such as --join
     #[arg(
         short,
         long,
@@ -160,20 +163,31 @@ impl Args {
     /// Flags that the chosen action does not have. It would ignore them.
     fn misplaced_flag(&self) -> Option<&'static str> {
         let is_restore = self.is_restore();
-        if !self.without.is_empty() && !is_restore && (!self.rollback || self.force) {
-            return Some("--without requires a BACKUP, --newest, --from-this-disk or --rollback");
+        if !self.without.is_empty() && self.rollback && self.force {
+            return Some("--without cannot be used with --force");
+        }
+        if !self.without.is_empty() && !is_restore && !self.rollback {
+            return Some(
+                "--without can only be used with a BACKUP argument, --newest, --from-this-disk \
+                 or --rollback",
+            );
         }
         if self.plan && !is_restore {
-            return Some("--dry-run requires a BACKUP, --newest or --from-this-disk");
+            return Some(
+                "--dry-run can only be used with a BACKUP argument, --newest or --from-this-disk",
+            );
         }
         if self.allow_corrupt_alarm && !is_restore {
-            return Some("--allow-corrupt-alarm requires a BACKUP, --newest or --from-this-disk");
+            return Some(
+                "--allow-corrupt-alarm can only be used with a BACKUP argument, --newest or \
+                 --from-this-disk",
+            );
         }
         if self.skip_hash_check && self.backup.is_none() {
-            return Some("--skip-hash-check requires a BACKUP");
+            return Some("--skip-hash-check can only be used with a BACKUP argument");
         }
         if self.members.is_some() && self.backup.is_none() {
-            return Some("--members requires a BACKUP");
+            return Some("--members can only be used with a BACKUP argument");
         }
         if self.restore_id.is_some() && self.members.is_none() {
             return Some("--restore-id requires --members");
@@ -222,7 +236,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let moment = match args.moment.moment() {
         Ok(None) => None,
         Ok(Some(_)) if args.backup.is_none() => {
-            output::error("--at and --at-revision require a BACKUP, such as latest");
+            output::error(
+                "--at and --at-revision can only be used with a BACKUP argument, such as `latest`",
+            );
             return Ok(exit_code::USAGE);
         }
         Ok(moment) => moment,

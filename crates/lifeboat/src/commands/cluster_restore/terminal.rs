@@ -78,10 +78,10 @@ fn attachments(all: &[VolumeAttachment]) -> String {
         more => format!("and {more} more\n"),
     };
     format!(
-        "\nThese volumes are still recorded as attached to lost or fenced nodes:\n{}{more}If one \
-         of these nodes is permanently gone, run `kubectl delete node NODE` so that its volumes \
-         can be attached to other nodes. If the attachment still exists 10 minutes later, run \
-         `kubectl delete volumeattachment ATTACHMENT`.\n",
+        "\nThe following volumes are still marked as attached to lost or fenced \
+         nodes:\n{}{more}If a node is permanently gone, run `kubectl delete node NODE` to \
+         release its volumes. If a VolumeAttachment still exists after 10 minutes, remove \
+         it with `kubectl delete volumeattachment ATTACHMENT`.\n",
         table(["NODE", "VOLUME", "ATTACHMENT"], rows)
     )
 }
