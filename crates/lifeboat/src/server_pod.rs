@@ -73,8 +73,8 @@ pub(crate) async fn find(client: &Client, node: &str) -> anyhow::Result<ServerPo
         .map_err(anyhow::Error::msg)?;
     found.ok_or_else(|| {
         anyhow!(
-            "no backup server is running on node {node}; you can find its backups on the \
-             node itself, in {REPOSITORY}"
+            "no backup server is running on node {node}; to access its backups, log in to \
+             the node and look in {REPOSITORY}"
         )
     })
 }

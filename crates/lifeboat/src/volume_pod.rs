@@ -56,14 +56,14 @@ impl VolumePod {
             .map_err(failed)?
         {
             bail!(
-                "cannot safely mount the backup volume of {node}: its volume pod is not \
-                 running, but {why}. If two nodes write to the volume, it will be \
-                 corrupted. Make sure the node is powered off, then delete its Node object \
-                 or taint it with node.kubernetes.io/out-of-service, and try again"
+                "cannot safely mount the backup volume: the volume pod is not running, but \
+                 {why}. Mounting the volume on a second node could corrupt it. Make sure \
+                 {node} is powered off, then delete its Node object or taint it with \
+                 node.kubernetes.io/out-of-service, and try again"
             );
         }
         report(&format!(
-            "node {node} is unavailable; creating a pod to read its volume {pvc}"
+            "node {node} is unavailable; creating a pod to read its backup volume (PVC {pvc})"
         ));
         let pod = volume_reader::create(client, namespace, &pvc, node)
             .await

@@ -221,13 +221,13 @@ fn several_budgets(
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "The pods of {workload} in namespace {namespace} match multiple \
-             PodDisruptionBudgets: {}. Such pods cannot be evicted, so `kubectl drain` will \
-             fail.",
+            "Pods belonging to {workload} in namespace {namespace} match multiple \
+             PodDisruptionBudgets: {}. The eviction API does not support this, so `kubectl \
+             drain` will fail.",
             names.join(", ")
         ),
-        advice: "Keep only one of the budgets, or change their selectors so that they do not \
-         overlap. To list them:"
+        advice: "Delete all but one of the budgets, or change their selectors so that they do not \
+         overlap. To list the budgets:"
             .into(),
         commands: vec![
             ShellCommand::new("kubectl")
@@ -265,7 +265,7 @@ impl Budget {
             true if *pods == 1 => "it requires its only pod to remain available".into(),
             true => format!("it requires all {pods} of its pods to remain available"),
             false => format!(
-                "too few of its pods have been ready for the last {}h",
+                "it has had too few ready pods for the last {}h",
                 lasted.unwrap_or_default().as_hours()
             ),
         };
@@ -273,11 +273,11 @@ impl Budget {
         let describe = kubectl("kubectl describe pdb");
         let (then, advice, command) = match (is_of_operator, is_permanent) {
             (true, _) => (
-                "`kubectl drain` will wait until the operator that manages the budget \
-                 releases the pod",
-                "The operator normally does this automatically. If a drain hangs, consult \
-                 the operator's documentation. Do not change the budget, because it guards \
-                 against data loss. To see which pods the budget covers:",
+                "`kubectl drain` will wait until the operator that manages this budget \
+                 allows the eviction",
+                "No action is usually needed, because the operator allows evictions once \
+                 they are safe. If a drain hangs, see the operator's documentation. Do not \
+                 edit the budget; it protects against data loss. To inspect the budget:",
                 describe,
             ),
             (false, true) => (

@@ -52,16 +52,17 @@ pub(crate) fn findings(
         breaks: Breaks::Before,
         certainty: Certainty::Certain,
         problem: format!(
-            "Control-plane certificates on {node} {} on {} (earliest: /{path}). Without \
-             valid certificates, the control plane on this node cannot run or be upgraded.",
-            if is_over { "expired" } else { "expire" },
+            "Certificate /{path} on node {node} {} on {}; other control-plane certificates \
+             may also be affected. The control plane on this node cannot run or be upgraded \
+             with expired certificates.",
+            if is_over { "expired" } else { "expires" },
             end.strftime("%Y-%m-%d"),
         ),
         advice: format!(
-            "Renew the certificates on {node}, then restart the control plane by moving the \
-             manifests out of /etc/kubernetes/manifests and moving them back a minute \
-             later. A minor version upgrade also renews the certificates, provided that \
-             they have not expired yet."
+            "Renew the certificates on {node} with the command below. Then restart the \
+             control plane: move the manifests out of /etc/kubernetes/manifests, wait a \
+             minute, and move them back. A minor version upgrade also renews the \
+             certificates, but only if they have not expired."
         ),
         commands: vec!["sudo kubeadm certs renew all".into()],
     });

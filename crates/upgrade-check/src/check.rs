@@ -103,7 +103,7 @@ impl Survey {
     /// What runs is unknown, or is newer.
     pub fn upgrade_to(mut self, to: Option<Version>) -> Result<Check, String> {
         let from = self.nodes.version().max(self.flags.version()).ok_or(
-            "cannot determine the current Kubernetes version: no Node objects found in this etcd",
+            "cannot determine the current Kubernetes version: no Node objects found in the backup",
         )?;
         let to = to.unwrap_or_else(|| Version::of_minor(from.minor.saturating_add(1)));
         if to.minor < from.minor
@@ -275,7 +275,7 @@ impl Check {
         if !is_known {
             all.push(format!(
                 "features removed in Kubernetes {}: this version of etcd-lifeboat only \
-                 covers releases up to 1.{}; try a newer etcd-lifeboat",
+                 covers releases up to 1.{}; upgrade etcd-lifeboat to check newer releases",
                 upgrade.to,
                 releases().newest
             ));
@@ -309,9 +309,9 @@ fn bootstrap_finding(node: &str) -> Finding {
         breaks: Breaks::After,
         certainty: Certainty::Certain,
         problem: format!(
-            "The token in the backup of {node} cannot decrypt the bootstrap certificates \
-             stored in etcd. If the upgrade fails, no server will be able to start from \
-             this backup."
+            "The server token in the backup from {node} cannot decrypt the bootstrap \
+             certificates stored in etcd. A server restored from this backup would fail to \
+             start, so the backup cannot be used to recover from a failed upgrade."
         ),
         advice: "Find the correct token in the first server's configuration and store it outside \
          the cluster. To print a server's token:"

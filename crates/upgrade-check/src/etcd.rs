@@ -129,10 +129,10 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
              starting (\"detected disallowed custom content in v2store\"). This data is not \
              included in any backup.{unknown}"
         ),
-        advice: "Find out which application owns the data by listing the keys on a control-plane \
-         node with the command below (etcd must be running with --enable-v2). Migrate the \
-         data and delete the keys. Then restart each member once with --snapshot-count=1 to \
-         purge the deleted keys, and confirm the result with `etcdutl check v2store`.".into(),
+        advice: "Run the command below on a control-plane node to list the v2 keys and identify the \
+         application that owns them (etcd must be running with --enable-v2). Migrate the \
+         data, delete the keys, and restart each member once with --snapshot-count=1 to \
+         purge them. Verify the result with `etcdutl check v2store`.".into(),
         // The image of kubeadm's etcd has nothing that sets a variable.
         commands: match upgrade.distribution {
             Distribution::Kubeadm { has_etcd: true } => vec![
@@ -146,7 +146,7 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
 fn when(brings: Brings) -> (&'static str, Certainty, bool) {
     match brings {
         Brings::Unknown => (
-            " It is not known whether this upgrade includes etcd 3.6.",
+            " This only applies if the upgrade includes etcd 3.6, which could not be determined.",
             Certainty::Possible,
             false,
         ),
@@ -227,7 +227,7 @@ fn update(upgrade: &Upgrade, minor: &str, version: &str) -> String {
         }
         // The last ones with etcd 3.5, by their release notes.
         Distribution::K3s | Distribution::Rke2 if minor == "3.5" => {
-            "To do so, first upgrade all servers to v1.33.9, which includes a suitable etcd release"
+            "You can do this by upgrading all servers to v1.33.9 first"
         }
         _ => "Update one member at a time, waiting for each to become healthy",
     };

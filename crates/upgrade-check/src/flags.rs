@@ -21,7 +21,7 @@ const KUBELET: &str = "kubelet";
 /// Where a flag is set, and how a person changes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
-    /// Such as `apiServer.extraArgs in the ConfigMap kubeadm-config`.
+    /// Such as `apiServer.extraArgs in the kubeadm-config ConfigMap`.
     name: String,
     command: String,
     /// Changes of files are known with the next backup.
@@ -32,8 +32,8 @@ impl Place {
     fn advice(&self) -> String {
         let then = match self.is_file {
             true => {
-                " The upgrade check will not see the change until the next backup; run \
-                 `kubectl lifeboat backup` to take one now."
+                " This check reads the file from the latest backup, so run `kubectl \
+                 lifeboat backup` after editing it."
             }
             false => "",
         };
@@ -136,7 +136,7 @@ impl Flags {
             ("etcd/local", ETCD),
         ];
         let in_config_map = |name: String, map: &str| Place {
-            name: format!("{name} in the ConfigMap {map}"),
+            name: format!("{name} in the {map} ConfigMap"),
             command: ShellCommand::new("kubectl -n kube-system edit configmap")
                 .arg(map)
                 .into(),
@@ -189,8 +189,7 @@ fn damaged_configuration() -> Finding {
              and feature gates could not be checked either."
             .into(),
         advice:
-            "Fix the configuration in the ConfigMap. To see its earlier contents, use `kubectl \
-             lifeboat history`."
+            "Repair the ConfigMap. Use `kubectl lifeboat history` to see its previous versions."
                 .into(),
         commands: vec![
             "kubectl -n kube-system edit configmap kubeadm-config".into(),
@@ -327,8 +326,8 @@ impl Given {
         }
         let mut advice = self.place.advice();
         if has_old_data {
-            advice += " An application may still have data in the etcd v2 store, which is also being \
-             removed. Check with `etcdutl check v2store`.";
+            advice += " The etcd v2 store is also being removed and may still contain application \
+             data; check with `etcdutl check v2store`.";
         }
         // k3s and RKE2 write flags of etcd into its configuration file, of which it reads only what it knows (k3s-io/k3s: `pkg/daemons/executor/executor.go`,
         // etcd-io/etcd: `server/embed/config.go`).

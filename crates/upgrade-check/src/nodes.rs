@@ -193,8 +193,8 @@ impl Nodes {
                 nodes.of("Node", "Nodes"),
                 nodes.of("uses", "use"),
             ),
-            advice: "Reboot the affected nodes with cgroup v2 (kernel parameter \
-             systemd.unified_cgroup_hierarchy=1). The following command should then print \
+            advice: "Reboot the affected nodes with cgroup v2 enabled (kernel parameter \
+             systemd.unified_cgroup_hierarchy=1). To verify, check that this command prints \
              cgroup2fs on each node:"
                 .into(),
             commands: vec!["stat -fc %T /sys/fs/cgroup".into()],
@@ -215,9 +215,10 @@ fn not_ready_finding(nodes: &Few) -> Finding {
             nodes.of("Control-plane node", "Control-plane nodes"),
             nodes.of("is", "are"),
         ),
-        advice: "Get the kubelet running again on each affected node, or remove the node from the \
-         cluster. To see why a node is not ready:"
-            .into(),
+        advice:
+            "Fix the affected nodes, or remove them from the cluster. To see why a node is not \
+         ready:"
+                .into(),
         commands: vec!["kubectl describe nodes -l node-role.kubernetes.io/control-plane".into()],
     }
 }
@@ -255,10 +256,10 @@ fn forgotten_by_kubeadm(nodes: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Likely,
         problem: format!(
-            "{} {nodes} {} cgroup v1, which appears to be allowed only by a local setting \
-             in /var/lib/kubelet/config.yaml. kubeadm overwrites that file during the \
-             upgrade. The kubelet will then fail to start, unless KUBELET_EXTRA_ARGS or a \
-             kubeadm patch also allows cgroup v1.",
+            "{} {nodes} {} cgroup v1, and the setting that allows this appears to exist \
+             only in /var/lib/kubelet/config.yaml. The upgrade overwrites that file, so the \
+             kubelet will fail to start unless the setting is also applied through \
+             KUBELET_EXTRA_ARGS or a kubeadm patch.",
             nodes.of("Node", "Nodes"),
             nodes.of("uses", "use"),
         ),
@@ -288,8 +289,8 @@ fn old_runtimes_finding((name, nodes): (&&'static str, &Few)) -> Finding {
         breaks: Breaks::After,
         certainty: Certainty::Possible,
         problem: format!(
-            "{} {nodes} {} a version of {name} older than {major}.{minor}. Kubelet \
-             1.{ENDS_OLD_RUNTIMES} still supports it, but may be the last release to do so.",
+            "{} {nodes} {} a version of {name} older than {major}.{minor}. Support for \
+             these versions may be removed after Kubernetes 1.{ENDS_OLD_RUNTIMES}.",
             nodes.of("Node", "Nodes"),
             nodes.of("runs", "run"),
         ),

@@ -56,10 +56,9 @@ impl Policies {
             breaks: Breaks::During,
             certainty: Certainty::Possible,
             problem: format!(
-                "ValidatingAdmissionPolicy {name} may reject ClusterRoles or \
-                 ClusterRoleBindings. An upgraded API server updates the built-in RBAC \
-                 roles and bindings at startup, and exits after 30s if the updates are \
-                 rejected."
+                "ValidatingAdmissionPolicy {name} may reject changes to ClusterRoles or \
+                 ClusterRoleBindings. The new API server updates the built-in RBAC roles \
+                 and bindings at startup, and exits after 30s if those updates are rejected."
             ),
             advice: "Test the policy with the dry-run commands below. If both succeed, no action is \
              needed. If either is rejected, exempt the system:masters group from the policy.".into(),

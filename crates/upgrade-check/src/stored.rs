@@ -168,9 +168,9 @@ fn built_in_finding(
         ),
         true => (
             format!(
-                "Kubernetes 1.{} has no newer API version to migrate these objects to. Save \
-                 and delete them before the upgrade, then recreate them afterward with a \
-                 supported API version.",
+                "These objects cannot be migrated in place because Kubernetes 1.{} does not \
+                 serve a newer API version. Export and delete them before the upgrade, then \
+                 recreate them afterward using a supported API version.",
                 since - 1
             ),
             vec![save("kubectl get").and(delete).into()],
@@ -193,8 +193,9 @@ fn built_in_finding(
         },
         certainty: Certainty::Certain,
         problem: format!(
-            "{} {kind} {} {} stored as {api_version}: {objects}. As of 1.{since}, the API \
-             server cannot read {}, so listing {kind} objects fails.",
+            "{} {kind} {} {} stored as {api_version}: {objects}. Starting with Kubernetes \
+             1.{since}, the API server cannot decode {}, which causes list requests for \
+             {kind} objects to fail.",
             objects.count,
             objects.of("object", "objects"),
             objects.of("is", "are"),
@@ -244,7 +245,7 @@ impl Crd {
         let all: u64 = self.stored.values().map(|few| few.count).sum();
         let objects = self.stored.get(version).cloned().unwrap_or_default();
         format!(
-            "{} {} {} stored as {version} (out of {all} in total): {objects}",
+            "{} {} {} stored as {version}: {objects} (total across all versions: {all})",
             objects.count,
             self.name,
             objects.of("object is", "objects are"),
@@ -279,17 +280,18 @@ impl Crd {
             .and(patch(vec![removed; versions.len()]));
         let (advice, commands) = match self.has_converter {
             true => (
-                "Save the objects with the command below. Only the conversion webhook can \
-                 convert them from the old version, so reinstall the last operator release \
-                 whose CRD still includes that version. Then rewrite all of the objects.",
+                "Export the objects with the command below. Converting them requires the \
+                 conversion webhook, so reinstall the last operator release whose CRD \
+                 includes the old version. Then rewrite all objects in the current storage \
+                 version.",
                 vec![save.into()],
             ),
             false => (
-                "Save the objects with `kubectl lifeboat get` and compare their fields with \
-                 the CRD schema, because the API server drops any field that is not in the \
-                 schema, including renamed fields. Then run the `kubectl patch` sequence, \
-                 which temporarily adds the missing versions to the CRD and rewrites all of \
-                 the objects.",
+                "Export the objects with `kubectl lifeboat get` and compare them with the \
+                 CRD schema. The API server will drop any field that the schema does not \
+                 define, including renamed fields. Then run the `kubectl patch` command \
+                 below, which temporarily adds the missing versions back to the CRD and \
+                 rewrites all objects.",
                 vec![save.into(), mend.into()],
             ),
         };
@@ -344,11 +346,10 @@ impl Crd {
                      that removes it will be rejected."
                 ),
             },
-            advice:
-                "Save the objects to a file. Then rewrite them in the current storage version, \
-                 and record that version as the only one in `status.storedVersions`. Rewriting \
-                 drops any fields that the storage version does not define."
-                    .into(),
+            advice: "Export the objects to a file, rewrite them in the current storage version, \
+                 and remove all other versions from `status.storedVersions`. Any fields \
+                 that the storage version does not define will be dropped."
+                .into(),
             commands: vec![save.into(), command.into()],
         })
     }
@@ -371,10 +372,10 @@ impl Crd {
             breaks: Breaks::Before,
             certainty: Certainty::Certain,
             problem: format!(
-                "The API server cannot list {name}: some of these objects are stored in an \
-                 older version, and the conversion webhook's Service {service} {problem}."
+                "The API server cannot list {name}: some objects require conversion from an \
+                 older version, but the conversion webhook Service {service} {problem}."
             ),
-            advice: "Get the conversion webhook running again.".into(),
+            advice: "Fix the conversion webhook. To check its pods:".into(),
             commands: vec![
                 ShellCommand::new("kubectl")
                     .option("-n", &service.namespace)

@@ -39,17 +39,14 @@ fn deleted_claims(claims: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "{} {claims} {} deleted and still {} only because pods are using {}. Evicting \
-             those pods will release the volumes, which usually destroys their data.",
+            "{} {claims} {} marked for deletion but still in use. Once the pods are evicted, \
+             the deletion will complete, which usually destroys the data on the volumes.",
             claims.of("PersistentVolumeClaim", "PersistentVolumeClaims"),
-            claims.of("was", "were"),
-            claims.of("exists", "exist"),
-            claims.of("it", "them"),
+            claims.of("is", "are"),
         ),
-        advice:
-            "If you need the data, copy it to another volume first. To list all claims (deleted \
-         ones show as Terminating):"
-                .into(),
+        advice: "If you need the data, copy it to another volume first. To find the affected \
+             claims, look for the status Terminating:"
+            .into(),
         commands: vec!["kubectl get pvc -A".into()],
     }
 }

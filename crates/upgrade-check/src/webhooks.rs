@@ -234,8 +234,8 @@ impl Webhooks {
             } = hook;
             let but = match has_conditions {
                 true => {
-                    " The webhook has match conditions, which were not evaluated, so the \
-                     affected requests may be exempt."
+                    " These requests may be excluded by the webhook's match conditions, \
+                     which this check does not evaluate."
                 }
                 false => "",
             };
@@ -252,8 +252,7 @@ impl Webhooks {
                     "Webhook {name} fails closed (failurePolicy: Fail), and its Service \
                      {service} {problem}. {then}.{but}"
                 ),
-                advice: "Get the webhook running again. If that will take a while, temporarily set \
-                 its failure policy to Ignore:".into(),
+                advice: "Fix the webhook. As a temporary workaround, set its failure policy to Ignore:".into(),
                 commands: vec![
                     ShellCommand::new("kubectl patch")
                         .arg(kind)
@@ -302,7 +301,7 @@ impl Webhooks {
                      leftover APIService."
                             .into()
                     }
-                    _ => "Get the component that provides this API running again.".into(),
+                    _ => "Fix the component that serves this API. To check its pods:".into(),
                 },
                 commands: vec![command.into()],
             });

@@ -96,16 +96,16 @@ impl Writers {
                 breaks: Breaks::After,
                 certainty: Certainty::Likely,
                 problem: format!(
-                    "Client {by} writes {kind} objects using {version}, most recently on \
-                     {}. Affected objects: {}. Kubernetes 1.{ends} no longer serves this \
-                     API version, so the client's requests will fail.",
+                    "Client {by} uses the deprecated {version} API to write {kind} objects \
+                     (last write: {}). Affected objects: {}. This API version is removed in \
+                     Kubernetes 1.{ends}, so the client's requests will fail.",
                     last.strftime("%Y-%m-%d"),
                     writer.objects,
                 ),
-                advice:
-                    "Update the client. Read-only clients leave no trace in stored objects, so \
-                     also check this metric for requests to deprecated APIs:"
-                        .into(),
+                advice: "Update the client to use a supported API version. This check cannot \
+                     detect read-only clients, so also look for deprecated API requests in \
+                     the API server metrics:"
+                    .into(),
                 commands: vec![
                     "kubectl get --raw /metrics | grep ^apiserver_requested_deprecated_apis".into(),
                 ],

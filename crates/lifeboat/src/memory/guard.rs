@@ -105,8 +105,7 @@ fn refuse_if_crowded(cgroup: &Cgroup) -> anyhow::Result<()> {
     if commands >= MAX_COMMANDS {
         bail!(
             "too many commands ({commands}) are already running in the backup server's \
-             container, and another could exhaust its memory; try again when they have \
-             finished"
+             container; starting another could exceed its memory limit. Try again later"
         );
     }
     Ok(())
@@ -140,7 +139,7 @@ fn wait_for_turn(cgroup: &Cgroup) -> anyhow::Result<File> {
         if waited >= next_report {
             output::note(&format!(
                 "{PROGRESS_PREFIX}waiting for another command in the backup server's \
-                 container to finish (commands share its memory limit)"
+                 container to finish (commands are queued to limit memory usage)"
             ));
             next_report = waited + REPORT_EVERY;
         }
@@ -182,9 +181,9 @@ fn watch(cgroup: &Cgroup) {
             && must_exit(own, &cgroup.others(), cgroup.limit_bytes)
         {
             output::error(&format!(
-                "out of memory: the command was aborted at {} to keep the backup server's \
-                 container within its {} memory limit. Select fewer objects, or run \
-                 etcd-lifeboat directly on the node",
+                "out of memory: this command was using {} and was aborted because the \
+                 backup server's container is close to its {} memory limit. Select fewer \
+                 objects, or run etcd-lifeboat directly on the node",
                 output::bytes(own.anonymous_bytes),
                 output::bytes(cgroup.limit_bytes)
             ));

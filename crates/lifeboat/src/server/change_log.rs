@@ -33,7 +33,8 @@ pub(super) const LAST_FLUSH_WITHIN: Duration = Duration::from_secs(3);
 const MERGE_TIME: Duration = Duration::from_secs(10);
 /// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
 const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
-const UNRECORDED: &str = "etcd has been restored or compacted, and there have been no writes since";
+const UNRECORDED: &str =
+    "etcd was restored or compacted; the change log will resume with the next write";
 
 /// Tests can shorten the interval in a debug build.
 fn flush_interval() -> Duration {
@@ -125,7 +126,7 @@ impl ChangeLogKeeper<'_> {
             close(state).await;
             let (delay, problem) = match interruption {
                 Interruption::NotReady | Interruption::Failed(ChangeLogError::Stopped) => {
-                    (POLL_INTERVAL, "the server is not ready".into())
+                    (POLL_INTERVAL, "the backup server is not ready".into())
                 }
                 Interruption::RateLimited(delay) => {
                     let reason = state.snapshot_reason.as_deref().unwrap_or_default();
@@ -352,7 +353,7 @@ async fn close(state: &mut State) {
     match follower.close().await {
         Ok(taken) => report(&taken),
         // The next attempt reads these changes again, and reports the problem if it persists.
-        Err(error) => tracing::debug!("cannot flush the remaining changes from the watch: {error}"),
+        Err(error) => tracing::debug!("cannot flush pending changes to the change log: {error}"),
     }
 }
 
@@ -367,8 +368,8 @@ async fn answer(wishes: Wishes, problem: Option<String>, disk: &Disk) {
 fn report(taken: &Taken) {
     if taken.is_new_life {
         tracing::warn!(
-            "etcd was restored, reset or replaced by a different cluster; starting a new \
-             history in the change log (earlier changes remain readable)"
+            "etcd was restored, reset or replaced by a different cluster; restarting the \
+             change log from the current revision (earlier changes are still available)"
         );
     }
     if let Some((after, to)) = taken.gap {

@@ -92,14 +92,15 @@ impl State {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => {
                 return Err(format!(
-                    "cannot read the cached Backup from {}: {error}; waiting for the API server",
+                    "cannot read the cached Backup resource from {}: {error}; waiting for \
+                     the API server",
                     path.display()
                 ));
             }
         };
         serde_json::from_slice(&bytes).map_err(|error| {
             format!(
-                "{} does not contain a valid Backup: {error}; waiting for the API server",
+                "cannot parse the cached Backup resource in {}: {error}; waiting for the API server",
                 path.display()
             )
         })

@@ -80,7 +80,7 @@ impl LastDefragmentation {
         )?;
         out.gauge(
             "defragmentation_failing",
-            "Whether this node's etcd member needs defragmentation that is blocked or has failed",
+            "Whether a required defragmentation of this node's etcd member has failed or is blocked",
             flag(self.problem.is_some()),
         )
     }

@@ -34,8 +34,8 @@ pub(super) fn explained(error: RunError, guessed: bool) -> Failed {
         }) if guessed => (
             Reason::NoEtcd,
             format!(
-                "no etcd found on this node: no configuration file refers to etcd, and \
-                 nothing is listening on {endpoint}"
+                "no etcd found on this node: there is no etcd configuration, and nothing is \
+                 listening on {endpoint}"
             ),
         ),
         RunError::Member(problem) if guessed => (

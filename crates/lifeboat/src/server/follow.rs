@@ -236,7 +236,7 @@ impl Follower {
                         // Only what is valid survives a restart.
                         let wanted = history(&backup.annotations);
                         let history = wanted.clone().unwrap_or_else(|problem| {
-                            self.report(&format!("{problem}; keeping the current hourly and daily retention"));
+                            self.report(&format!("{problem}; keeping the current hourly and daily retention settings"));
                             self.current_history()
                         });
                         if self.apply(Some(&backup.spec), history) {

@@ -121,8 +121,8 @@ impl View {
         // No value if no backup is due: backups are not enabled, or the node has nothing to back up.
         out.gauge(
             "stale_at_timestamp_seconds",
-            "Time when the newest verified backup becomes stale according to the schedule, \
-             or 0 if there is none",
+            "Time when the newest verified backup will be considered stale, or 0 if no \
+             verified backup exists",
             self.freshness
                 .filter(|_| !self.has_nothing_to_back_up())
                 .and_then(stale_at),
@@ -209,8 +209,8 @@ impl View {
         };
         out.family(
             "other_etcd_stale_at_timestamp_seconds",
-            "Time when the newest verified backup of an additional etcd instance on this \
-             node becomes stale according to the schedule, or 0 if there is none",
+            "Time when the newest verified backup will be considered stale, for each \
+             additional etcd instance on this node (0 if no verified backup exists)",
             etcds().filter_map(|(label, etcd)| {
                 let at = etcd.freshness.and_then(stale_at)?;
                 Some((label, ConstGauge::new(at)))
@@ -232,7 +232,7 @@ impl View {
         )?;
         out.time(
             "change_log_until_timestamp_seconds",
-            "Time when the newest changes in the change log were read from etcd",
+            "Time when the change log last recorded changes from etcd",
             changes.map(|changes| changes.until),
         )?;
         out.gauge(
@@ -274,7 +274,7 @@ impl View {
         )?;
         out.gauge(
             "not_restorable_backups",
-            "Number of backups newer than the last verified one that are not restorable",
+            "Number of unrestorable backups taken since the last verified backup",
             number(self.kept.not_restorable.len() as u64),
         )?;
         out.gauge(
@@ -289,16 +289,16 @@ impl View {
         )?;
         out.gauge(
             "archive_complete",
-            "Whether the newest verified backup includes all control-plane files and, on \
-             k3s and RKE2, the matching token",
+            "Whether the newest verified backup includes all control-plane files (and the \
+             correct server token on k3s and RKE2)",
             self.kept.newest.as_ref().and_then(|newest| {
                 flag(newest.archive_missing.is_empty() && !self.has_wrong_token())
             }),
         )?;
         out.gauge(
             "cluster_changed",
-            "Whether etcd was restored or reset in the last week and backups from before \
-             that are still retained",
+            "Whether etcd was reset or restored within the last week and earlier backups \
+             still exist",
             flag(self.kept.cluster_changed(Timestamp::now()).is_some()),
         )?;
         out.gauge(
@@ -324,7 +324,7 @@ impl View {
         )?;
         out.gauge(
             "disk_reserve_bytes",
-            "Space that backup runs keep free on the backup filesystem",
+            "Minimum free space to maintain on the backup filesystem",
             self.reserve_bytes.and_then(number),
         )
     }

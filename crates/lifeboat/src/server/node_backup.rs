@@ -369,8 +369,9 @@ const FORMER_CLUSTERS: usize = 8;
 fn cluster_changed(view: &View) -> Option<String> {
     let former = view.kept.cluster_changed(Timestamp::now())?;
     Some(format!(
-        "etcd was restored or reset. The last backup taken before that is {} ({}). If this \
-         was unintended, run `etcd-lifeboat cluster-restore` on this node",
+        "etcd was restored or reset. If this was unintended, run `etcd-lifeboat \
+         cluster-restore` on this node. The last backup taken before the restore or reset \
+         is {} ({})",
         former.backup, former.life
     ))
 }
@@ -450,8 +451,8 @@ fn archive_problem(view: &View) -> Option<String> {
     let missing = &view.kept.newest.as_ref()?.archive_missing;
     let first = missing.first()?;
     Some(format!(
-        "the newest backup's control-plane archive is missing files that are needed to \
-         restore on a new machine: {first}"
+        "the newest backup is missing control-plane files that are required to restore on a \
+         new machine: {first}"
     ))
 }
 

@@ -367,8 +367,8 @@ impl Observed {
                     .into()
             }
             _ => format!(
-                "the {} operation that started on this node at {} has not finished; run \
-                 `etcd-lifeboat cluster-restore` on the node",
+                "this node has an unfinished {} operation (started at {}); run \
+                 `etcd-lifeboat cluster-restore` on the node for next steps",
                 journal.operation.name(),
                 journal.started_at
             ),
@@ -452,8 +452,8 @@ impl Observed {
             .filter(|_| before.imported_summary != imported)
         {
             tracing::warn!(
-                "found backups that were not taken by this node; they are not counted as \
-                 local backups and will not be uploaded or copied to a volume: {names}"
+                "found backups that were not taken by this node: {names}. They do not count \
+                 as local backups and will not be uploaded or copied to a volume"
             );
         }
         if let Some(why) = self.view(now).history_off().filter(|_| !was_off) {
@@ -566,11 +566,11 @@ impl View {
         }
         let has_no_place = self.kept.history_cost == Some(Cost::WholeBackups { fitting: 0 });
         (is_wanted && has_no_place).then_some(
-            "a single backup exceeds 10% of the disk, and the filesystem does not support \
-             reflinks. Use a larger disk, btrfs, or XFS with reflinks. To override this \
-             limit, set --keep-hourly and --keep-daily, or the lifeboat.etcd.io/keep-hourly \
-             and lifeboat.etcd.io/keep-daily annotations on Backup/default. Setting both to \
-             0 silences this message",
+            "each backup uses more than 10% of the disk, and the filesystem does not \
+             support reflinks. Use a larger disk, or btrfs or XFS with reflinks. To retain \
+             them anyway, set --keep-hourly and --keep-daily (or the \
+             lifeboat.etcd.io/keep-hourly and lifeboat.etcd.io/keep-daily annotations on \
+             Backup/default). Set both to 0 to silence this message",
         )
     }
 

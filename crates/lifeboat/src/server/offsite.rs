@@ -213,7 +213,7 @@ impl Copies {
         };
         let failed = |problem: String| {
             tracing::warn!(
-                "cannot upload the last backup from before etcd was reset or restored: \
+                "cannot upload the last backup taken before the etcd reset or restore: \
                  {problem}; will retry after the next off-site backup"
             );
         };
@@ -228,16 +228,16 @@ impl Copies {
                             if copied.copy.backup != backup {
                                 tracing::warn!(
                                     backup,
-                                    "the last backup from before etcd was reset or restored \
-                                     is corrupt on disk, so an earlier backup was uploaded \
-                                     instead; check the disk"
+                                    "the last backup taken before the etcd reset or restore \
+                                     is corrupt; uploaded an earlier backup instead. Check \
+                                     the backup disk"
                                 );
                             }
                             tracing::info!(
                                 backup = copied.copy.backup,
                                 sent_bytes = copied.sent_bytes,
                                 expires = %copied.expires,
-                                "uploaded the last backup from before etcd was reset or restored"
+                                "uploaded the last backup taken before the etcd reset or restore"
                             );
                             self.change(|state| state.sent_bytes += copied.sent_bytes);
                         }

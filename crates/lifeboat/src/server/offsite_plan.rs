@@ -62,7 +62,7 @@ pub(crate) fn times(schedule: &str, zone: TimeZone) -> Result<Times, String> {
     let parsed = Schedule::parse(schedule).map_err(|error| error.to_string())?;
     if parsed.next_after(Timestamp::now(), &zone).is_none() {
         return Err(format!(
-            "{schedule:?} has no runs in the next five years; use a different schedule"
+            "{schedule:?} does not match any time in the next five years; use a different schedule"
         ));
     }
     Ok(Times {

@@ -110,7 +110,7 @@ impl OffsiteState {
         )?;
         out.time(
             "offsite_stale_at_timestamp_seconds",
-            "Time when the newest off-site backup becomes stale according to the off-site schedule",
+            "Time when the newest off-site backup will be considered stale",
             stale_at,
         )?;
         out.family(
@@ -146,8 +146,8 @@ impl OffsiteState {
         )?;
         out.gauge(
             "offsite_lost_copies",
-            "Number of off-site backups that are not restorable because some of their data \
-             is missing or archived at the destination",
+            "Number of off-site backups that cannot be restored because data is missing \
+             from the destination or was moved to archive storage",
             Some(self.checked.lost as f64),
         )
     }

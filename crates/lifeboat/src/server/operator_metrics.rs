@@ -24,7 +24,7 @@ impl Answers for OperatorMetrics {
         let state = self.0.snapshot();
         let not_evaluated = state.leader && state.evaluates && state.evaluated_at.is_none();
         not_evaluated.then(|| {
-            "the operator has not yet evaluated the nodes' backups; see the operator log".into()
+            "the operator has not completed its first backup freshness check; see the operator log".into()
         })
     }
 }
@@ -51,8 +51,7 @@ impl Collector for View {
         }
         out.gauge(
             "operator_opted_out",
-            "Whether a user opted out by deleting Backup/default, which stops the operator \
-             from recreating it",
+            "Whether Backup/default was deleted by a user and will not be recreated by the operator",
             flag(state.opted_out),
         )?;
         out.family(
@@ -71,14 +70,14 @@ impl Collector for View {
         )?;
         out.gauge(
             "operator_unsupported_crds",
-            "Number of externally managed CRDs that lack fields the operator writes; see \
-             the operator log for their names",
+            "Number of externally managed CRDs that are missing fields required by the \
+             operator; see the operator log for details",
             number(state.api_problems as u64),
         )?;
         out.gauge(
             "operator_unreadable_objects",
-            "Number of objects that the operator ignores because it cannot read them; see \
-             the operator log for their names",
+            "Number of objects ignored by the operator because they cannot be parsed; see \
+             the operator log for details",
             number(state.unreadable.len() as u64),
         )?;
         let backups = || {

@@ -375,7 +375,7 @@ impl Server {
         if !delay.is_zero() {
             tracing::info!(
                 delay_s = delay.as_secs(),
-                "delaying the backup so that members are not all backed up at the same time"
+                "delaying the backup to avoid overlapping with other etcd members"
             );
             tokio::select! {
                 () = self.stop.sleep(delay) => {}

@@ -53,8 +53,8 @@ pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<i
         Ok(certificate) => Arc::new(certificate),
         Err(problem) => {
             tracing::error!(
-                "cannot generate a self-signed certificate: {problem}; metrics are \
-                 unavailable over TLS, but nothing else is affected"
+                "cannot generate a self-signed certificate: {problem}; continuing without \
+                 the HTTPS metrics endpoint"
             );
             return;
         }
@@ -178,8 +178,8 @@ impl Door {
         };
         if !self.is_failing.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "cannot authorize metrics requests: {problem}; metrics are unavailable \
-                 until the API server responds, but nothing else is affected"
+                "cannot authorize metrics requests: {problem}; scrapes will fail until the \
+                 API server is available (backups are not affected)"
             );
         }
         Err(())
