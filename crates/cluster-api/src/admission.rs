@@ -14,30 +14,30 @@ const NO_FIELDS: &str = "self.matches('^(@|(CRON_)?TZ=)')";
 /// The fields of a schedule: the name of the field, a pattern of one number or name, what to write.
 const FIELDS: [(&str, &str, &str); 5] = [
     (
-        "minute (the first field)",
+        "minute (first field)",
         r"[0-5]?\d",
         "numbers from 0 to 59, for example \"5\", \"0,30\", \"10-20\", \"*/15\" or \"*\" \
          (every minute)",
     ),
     (
-        "hour (the second field)",
+        "hour (second field)",
         r"1?\d|2[0-3]",
         "numbers from 0 to 23, for example \"3\", \"0,12\", \"9-17\", \"*/6\" or \"*\" (every hour)",
     ),
     (
-        "day of the month (the third field)",
+        "day of month (third field)",
         r"[1-9]|[12]\d|3[01]",
         "numbers from 1 to 31, for example \"1\", \"1,15\", \"1-7\" or \"*\" (every day); L \
          and W are not supported",
     ),
     (
-        "month (the fourth field)",
+        "month (fourth field)",
         r"[1-9]|1[0-2]|jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec",
         "numbers from 1 to 12 or names from JAN to DEC, for example \"1\", \"JAN,JUL\", \
          \"4-9\" or \"*\" (every month)",
     ),
     (
-        "day of the week (the fifth field)",
+        "day of week (fifth field)",
         r"[0-6]|sun|mon|tue|wed|thu|fri|sat",
         "numbers from 0 (Sunday) to 6 or names from SUN to SAT, for example \"0\", \
          \"MON-FRI\" or \"*\" (every day); 7, L and # are not supported",
@@ -64,8 +64,8 @@ pub fn schedule() -> Vec<Value> {
         ),
         rule(
             format!("self == '' || {NO_FIELDS} || {five}"),
-            "the schedule must have five fields (minute, hour, day of the month, month, day \
-             of the week), such as 0 3 * * * for every day at 03:00",
+            "the schedule must have five fields (minute, hour, day of month, month, day of \
+             week), for example \"0 3 * * *\" to run daily at 03:00",
         ),
     ];
     rules.extend((0..).zip(FIELDS).map(|(index, (what, number, write))| {
@@ -81,7 +81,7 @@ pub fn schedule() -> Vec<Value> {
         );
         rule(
             format!("{NO_FIELDS} || !({five}) || self.matches(r'{field}')"),
-            &format!("the {what} is not valid: use {write}"),
+            &format!("invalid {what}: use {write}"),
         )
     }));
     rules

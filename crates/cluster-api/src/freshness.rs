@@ -190,7 +190,7 @@ pub fn sum_up(verdicts: &[(&str, Verdict)]) -> Judgement {
         (false, StatusReason::AsExpected, message)
     } else {
         let message = format!(
-            "{} an up-to-date verified backup; waiting for {}",
+            "{} an up-to-date verified backup; waiting for the first backup on {}",
             has(fresh),
             pending.join(", ")
         );

@@ -225,32 +225,34 @@ pub fn volumes(
     let none = |why: &str| Ok(Volumes::None(why.into()));
     match wish {
         Storage::Auto => {
-            none("storage is set to auto: backups are stored only on the nodes' local disks")
+            none("backups are stored only on the nodes' local disks (storage type: auto)")
         }
         Storage::HostPath => {
-            none("storage is set to hostPath: backups are stored only on the nodes' local disks")
+            none("backups are stored only on the nodes' local disks (storage type: hostPath)")
         }
         Storage::Pvc => match class {
             Some(class) => Ok(Volumes::Class(class.into())),
             None => Err(format!(
-                "storage is set to pvc, but the cluster has no default StorageClass; set \
-                 the annotation {STORAGE_CLASS}"
+                "cannot provision backup volumes: the cluster has no default StorageClass. \
+                 Specify a StorageClass with the {STORAGE_CLASS} annotation"
             )),
         },
         Storage::AutoPvc => match (&around.infrastructure, class) {
             (None, _) => none(
-                "auto-pvc provisions volumes only on OpenShift clusters that run on a cloud \
-             platform",
+                "backup volumes are disabled: storage type auto-pvc requires OpenShift on a \
+                 cloud platform",
             ),
             (Some(kind), _) if NO_CLOUD.contains(&kind.as_str()) => {
-                none("auto-pvc does not provision volumes on non-cloud platforms")
+                none("backup volumes are disabled: storage type auto-pvc requires a cloud platform")
             }
-            (Some(_), _) if around.single_node => {
-                none("auto-pvc does not provision volumes on single-node clusters")
-            }
-            (Some(_), None) => {
-                none("auto-pvc does not provision volumes without a default StorageClass")
-            }
+            (Some(_), _) if around.single_node => none(
+                "backup volumes are disabled: storage type auto-pvc requires a multi-node \
+                 cluster",
+            ),
+            (Some(_), None) => none(
+                "backup volumes are disabled: storage type auto-pvc requires a default \
+                 StorageClass",
+            ),
             (Some(_), Some(class)) => Ok(Volumes::Class(class.into())),
         },
     }

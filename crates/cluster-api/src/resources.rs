@@ -159,16 +159,16 @@ pub struct RetentionSize {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BackupStatus {
-    /// The current conditions of the Backup. The Degraded condition reports whether its backups are
-    /// up to date and, if they are not, why.
+    /// The current conditions of the Backup. If backups are not up to date, the Degraded condition
+    /// is True and gives the reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
     /// The time of the next scheduled backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_run: Option<String>,
-    /// The last time the operator checked whether the backups are up to date, which it does every
-    /// five minutes. The conditions reflect the state at that time.
+    /// The last time the operator checked whether the backups are up to date. The check runs every
+    /// five minutes, and the conditions reflect its most recent result.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub last_evaluated: Option<String>,
@@ -225,7 +225,7 @@ pub struct BackupJob {
     pub name: String,
 }
 
-/// The spec is empty, because a NodeBackup only reports status.
+/// This field is empty. NodeBackup is a status-only resource.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "lifeboat.etcd.io",
@@ -261,7 +261,7 @@ pub struct NodeBackupStatus {
     /// The latest verified backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_verified: Option<NodeBackupEntry>,
-    /// The most recently finished backup attempt, whether or not it succeeded.
+    /// The last completed backup attempt, whether successful or not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_attempt: Option<Attempt>,
     /// A human-readable description of the current problem. It is omitted if there is none.
@@ -278,8 +278,8 @@ pub struct NodeBackupStatus {
     /// The state of the node's change log. It is omitted if the node has no change log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change_log: Option<ChangeLogStatus>,
-    /// The previous clusters, from before etcd was reset or restored, whose backups the node still
-    /// retains. At most 8 are listed.
+    /// Earlier incarnations of the etcd cluster for which the node still has backups. Each reset or
+    /// restore of etcd starts a new incarnation. At most 8 are listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub former_clusters: Vec<FormerClusterStatus>,
@@ -299,8 +299,8 @@ pub struct NodeBackupStatus {
     /// until the check has run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_upgrade: Option<UpgradeStatus>,
-    /// Additional etcd instances on the node, each of which stores a subset of the Kubernetes
-    /// objects. At most 8 are listed.
+    /// Additional etcd instances on the node, such as one dedicated to Events. At most 8 are
+    /// listed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
     pub other_etcds: Vec<OtherEtcdStatus>,
@@ -316,22 +316,22 @@ pub struct HistoryStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub oldest: Option<String>,
-    /// The reason why the node is not retaining new hourly and daily backups. It is set only if the
-    /// backup disk is the cause.
+    /// The reason new hourly and daily backups are not being retained. Set only when the backup
+    /// disk is the cause, for example when it is low on space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_kept_because: Option<String>,
 }
 
-/// A previous cluster, which existed before etcd was reset or restored.
+/// An earlier incarnation of the etcd cluster, from before a reset or restore.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FormerClusterStatus {
-    /// The name of the latest backup of the previous cluster.
+    /// The name of the last backup taken before the reset or restore.
     pub newest_backup: String,
-    /// A human-readable description of the previous cluster.
+    /// A human-readable description of the cluster before the reset or restore.
     pub description: String,
-    /// The last time the previous cluster is known to have been running, according to the node's
-    /// clock.
+    /// The last time the cluster was seen running before the reset or restore, according to the
+    /// node's clock.
     #[schemars(extend("format" = "date-time"))]
     pub ended_at: String,
 }
@@ -385,35 +385,35 @@ pub struct OffsiteStatus {
     /// The latest backup that has been uploaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_copied: Option<OffsiteCopy>,
-    /// The time at which the off-site backups become stale unless another one is uploaded,
-    /// according to the node's clock.
+    /// The deadline for the next upload, according to the node's clock. After this time, the
+    /// off-site backups are considered stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub stale_at: Option<String>,
-    /// The public key that verifies the node's signatures on its off-site backups, in hexadecimal.
+    /// The hex-encoded public key used to verify the signatures on this node's off-site backups.
     pub signer: String,
     /// The last time `etcd-lifeboat offsite verify` confirmed that the off-site backups can be
     /// decrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub decrypted_at: Option<String>,
-    /// The last time the node listed the destination to check for missing objects, according to the
-    /// node's clock.
+    /// The last time the node checked the destination for missing objects, according to the node's
+    /// clock.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub listed_at: Option<String>,
-    /// The last time the node read back a sample of its off-site data. It is omitted if the node
-    /// has never done so, for example because its credentials lack read permission.
+    /// The last time the node spot-checked its off-site data by downloading a sample. Omitted if no
+    /// check has run, for example because the credentials do not allow reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub read_at: Option<String>,
-    /// A human-readable description of the off-site backups that are no longer restorable, or that
-    /// a bucket lifecycle rule will delete too early. A loss is reported for 30 days after it is
-    /// detected.
+    /// A human-readable warning that off-site backups are no longer restorable, or will be deleted
+    /// prematurely by a bucket lifecycle rule. Lost backups are reported for 30 days after
+    /// detection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
-    /// The latest backup that another server uploaded to the same destination with this node's
-    /// identity. It is omitted if there was no such upload in the last day.
+    /// Set if another backup server has uploaded to the same destination under this node's identity
+    /// in the last 24 hours. The value is the name of the latest backup it uploaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other_server: Option<String>,
     /// A human-readable description of the current problem. It is omitted if there is none.
@@ -425,10 +425,10 @@ pub struct OffsiteStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct UpgradeStatus {
-    /// The next Kubernetes minor release, which the check was run against.
+    /// The target version for the check, which is the next Kubernetes minor release.
     pub to: String,
-    /// The findings that block the upgrade, each with the name of the check and the affected item.
-    /// At most 10 are listed. Run `kubectl lifeboat upgrade-check` to see how to fix them.
+    /// The findings that block the upgrade. Each entry names the failed check and the affected
+    /// item. At most 10 are listed. Run `kubectl lifeboat upgrade-check` for remediation steps.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 10))]
     pub blocked_by: Vec<String>,
@@ -448,20 +448,19 @@ pub struct OffsiteCopy {
     /// The time at which the backup was uploaded, according to the node's clock.
     #[schemars(extend("format" = "date-time"))]
     pub copied_at: String,
-    /// The time until which the off-site backup is retained.
+    /// The time at which the off-site backup expires.
     #[schemars(extend("format" = "date-time"))]
     pub expires_at: String,
     /// The number of bytes uploaded for this backup. It is omitted if the upload took place before
     /// the backup server last started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sent_bytes: Option<i64>,
-    /// The ID of the series of incremental backups with which this backup shares pages, in
-    /// hexadecimal.
+    /// The hex-encoded ID of the incremental backup series that this backup belongs to. Backups in
+    /// the same series share unchanged database pages.
     pub lineage: String,
 }
 
-/// The backups of an additional etcd instance that stores a subset of the Kubernetes objects, such
-/// as Events.
+/// The backup status of an additional etcd instance, such as one dedicated to Events.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OtherEtcdStatus {

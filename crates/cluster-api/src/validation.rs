@@ -72,8 +72,8 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
     // Every date that exists occurs within the five years that are searched.
     if parsed.next_after(Timestamp::UNIX_EPOCH, &zone).is_none() {
         return invalid(format!(
-            "spec.etcd.schedule {schedule:?} would never run because no date matches it: \
-             change the day or the month"
+            "spec.etcd.schedule {schedule:?} does not match any date, so backups would \
+             never run; check the day and month fields"
         ));
     }
     if name == ON_DEMAND {
@@ -83,15 +83,15 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
     }
     if name == history_origin(DEFAULT_BACKUP) {
         return invalid(format!(
-            "metadata.name {name:?} is reserved for the hourly and daily backups of \
-             Backup/default: choose a different name"
+            "metadata.name {name:?} is reserved for hourly and daily backups: choose a \
+             different name"
         ));
     }
     let is_default = name == DEFAULT_BACKUP;
     if is_default && !etcd.pvc_name.is_empty() {
         return invalid(format!(
-            "spec.etcd.pvcName {:?} is not allowed on Backup/default, which always uses the \
-             nodes' local disks; remove pvcName or give this Backup a different name",
+            "spec.etcd.pvcName {:?} is not allowed: Backup/default always stores backups on \
+             the nodes' local disks. Remove pvcName or use a different Backup name",
             etcd.pvc_name
         ));
     }
@@ -131,7 +131,8 @@ fn policy(
     };
     let misplaced = |field: &str, kind: &str| {
         InvalidBackup(format!(
-            "spec.etcd.retentionPolicy.{field} is only allowed with retentionType {kind}: remove it, or change retentionType"
+            "spec.etcd.retentionPolicy.{field} can only be set when retentionType is \
+             {kind}; remove the field or change retentionType"
         ))
     };
     let number = |set: Option<&RetentionNumber>| {
@@ -158,8 +159,8 @@ fn policy(
             Ok(Policy::SizeBytes(gib.saturating_mul(1 << 30)))
         }
         RetentionType::Other => Err(InvalidBackup(
-            "spec.etcd.retentionPolicy.retentionType has a value that this version does not \
-             support: use RetentionNumber or RetentionSize"
+            "unsupported value for spec.etcd.retentionPolicy.retentionType: this version \
+             supports only RetentionNumber and RetentionSize"
                 .into(),
         )),
         _ if retention.retention_size.is_some() => Err(misplaced("retentionSize", "RetentionSize")),

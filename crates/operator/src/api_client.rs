@@ -87,7 +87,7 @@ impl Service<Request<Body>> for Limited {
         let query = request.uri().query().unwrap_or_default();
         let is_watch = query.split('&').any(|part| part == "watch=true");
         let late = format!(
-            "the API server is not responding: {} {} timed out after {} s",
+            "the API server is not responding: {} {} timed out after {}s",
             request.method(),
             request.uri().path(),
             limit.as_secs_f32()

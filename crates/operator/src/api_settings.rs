@@ -21,8 +21,8 @@ pub(crate) fn checked(mut config: Config) -> Result<Config, WrongSetting> {
         let token = token.expose_secret().trim();
         if !token.chars().all(|char| char.is_ascii_graphic()) {
             return Err(WrongSetting(
-                "the token contains a line break or another invalid character: paste it \
-                 again as a single line"
+                "the bearer token contains a line break or other invalid character; make \
+                 sure it was pasted as a single line"
                     .into(),
             ));
         }

@@ -28,7 +28,7 @@ pub enum OperatorError {
     /// Another replica can hold the lease now, so this one must not write.
     #[error("lost the lease: {0}")]
     LeaseLost(String),
-    #[error("a feature gate or CRD has changed; the operator must restart")]
+    #[error("a feature gate or CRD has changed, which requires a restart")]
     ClusterChanged,
 }
 

@@ -17,8 +17,8 @@ tests:
             exp_annotations:
               summary: No control-plane node has taken a verified etcd backup in the last hour
               description: >-
-                Run kubectl lifeboat status, or check the Degraded condition of Backup/default, to
-                see the cause on each node.
+                For the cause on each node, run 'kubectl lifeboat status' or check the Degraded
+                condition on Backup/default.
               runbook_url: docs/runbooks/alerts.md#etcdlifeboatnorecentbackup
 
   - name: with several clusters, alerts fire only for the affected one

@@ -118,8 +118,8 @@ fn problem_of(found: &CustomResourceDefinition, fields: &[&str]) -> Option<Strin
     });
     lacks.map(|field| {
         format!(
-            "the CRD {name} is managed by another component and has a missing or \
-             incompatible field ({field})"
+            "the CRD {name} is managed by another component, and its {field} field is \
+             missing or incompatible"
         )
     })
 }

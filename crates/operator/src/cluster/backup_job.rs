@@ -48,8 +48,8 @@ pub(crate) async fn run(
     if nodes.is_empty() {
         let where_ = only.map_or_else(String::new, |node| format!(" on node {node}"));
         let message = format!(
-            "cannot create a backup Job: no backup server pod found{where_} in namespace \
-             {namespace} to use as a template; run `kubectl lifeboat status` for details"
+            "cannot create a backup Job: no backup server pod found{where_} (namespace \
+             {namespace}). Run `kubectl lifeboat status` for details"
         );
         return Ok(RequestResult::NotCreated { message });
     }
@@ -68,14 +68,14 @@ pub(crate) async fn run(
             .create(&PostParams::default(), &on_demand_job(set, node))
             .await?;
         name = created.name_any();
-        report(&format!("created Job {name} on {node}"));
+        report(&format!("created Job {name} on node {node}"));
         if let Err(problem) = wait_for_end(client, namespace, &name, deadline).await? {
             failed.push(format!("node {node}: {problem}"));
         }
     }
     let made = nodes.len() - failed.len();
     let message = format!(
-        "{made}/{} nodes have a new verified backup in {REPOSITORY}{}",
+        "backup completed and verified on {made}/{} nodes (stored in {REPOSITORY}){}",
         nodes.len(),
         failed
             .iter()

@@ -95,7 +95,7 @@ pub async fn run(
         let Ok(ended) =
             tokio::time::timeout(left, wait_for_end(&client, &mut group, &name, report)).await
         else {
-            let message = format!("timed out after {} s", options.timeout.as_secs());
+            let message = format!("timed out after {}s", options.timeout.as_secs());
             return Ok(RequestResult::Failed { name, message });
         };
         match ended {
@@ -106,7 +106,7 @@ pub async fn run(
                 if deadline.is_none_or(|at| Instant::now() + delay < at) =>
             {
                 report(&format!(
-                    "EtcdBackup {name}: {message}; retrying in {} s",
+                    "EtcdBackup {name}: {message}; retrying in {}s",
                     delay.as_secs()
                 ));
                 let requests: Api<EtcdBackup> = Api::all_with(client.clone(), &group);

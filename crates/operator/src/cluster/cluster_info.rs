@@ -40,8 +40,8 @@ pub(crate) fn gate_off_message() -> String {
 }
 
 /// The message for clusters whose control plane is hosted elsewhere.
-pub(crate) const EXTERNAL_CONTROL_PLANE: &str = "the operator is not taking backups: this cluster has an externally hosted control plane, \
- so etcd does not run on its nodes";
+pub(crate) const EXTERNAL_CONTROL_PLANE: &str = "backups are disabled: this cluster's control plane is hosted externally, so etcd does not \
+ run on any of its nodes";
 
 /// The properties of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

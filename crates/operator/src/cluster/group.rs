@@ -102,9 +102,9 @@ where
     let found = all.list(&ListParams::default()).await;
     let ignored = |object: Lenient<K>| Ignored {
         problem: format!(
-            "{} {} is ignored because it is not in the API group that this cluster uses. \
-             Recreate it with apiVersion {}, or migrate all resources with `kubectl \
-             lifeboat move-resources`",
+            "{} {} is ignored because this cluster uses a different API group. Recreate it \
+             with apiVersion {}, or run `kubectl lifeboat move-resources` to migrate all \
+             resources",
             K::kind(&other),
             object.name_any(),
             K::api_version(&in_force)

@@ -82,8 +82,9 @@ pub(crate) fn must_wait(own: &str, working: &str) -> bool {
 /// What an operator logs while it waits, and what `status` shows.
 pub(crate) fn second_operator(working: &str, waiting: &str) -> String {
     format!(
-        "two operators are installed: the one in namespace {working} is active, and the one \
-         in namespace {waiting} is on standby until the active one is uninstalled"
+        "the operator is installed in both {working} and {waiting}. The instance in \
+         namespace {waiting} will remain on standby until the active instance in {working} \
+         is uninstalled"
     )
 }
 

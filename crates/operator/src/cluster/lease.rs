@@ -115,13 +115,13 @@ impl Lease {
                     }
                     continue;
                 }
-                Ok(Ok(false)) => return "another replica has acquired it".into(),
+                Ok(Ok(false)) => return "it was acquired by another replica".into(),
                 Ok(Err(error)) => api_error_message(&error),
                 Err(_) => "the API server is not responding".into(),
             };
             if !self.is_held() {
                 return format!(
-                    "not renewed for {} s: {problem}",
+                    "renewal failed for {}s: {problem}",
                     HOLDER_STOPS_AFTER.as_secs()
                 );
             }
@@ -163,7 +163,7 @@ impl Lease {
             Err(_) => "the API server is not responding".into(),
         };
         tracing::warn!(
-            "cannot release the lease on shutdown: {problem}; another replica can take over in {} s",
+            "cannot release the lease on shutdown: {problem}; another replica can take over in {}s",
             LEASE_DURATION.as_secs()
         );
     }

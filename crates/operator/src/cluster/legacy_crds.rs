@@ -83,8 +83,8 @@ pub(crate) async fn upgrade_warning(client: &Client) -> Result<Option<String>, k
     let names = leftovers(client).await?;
     Ok((!names.is_empty()).then(|| {
         format!(
-            "CRDs left in OpenShift's API groups can block an OpenShift upgrade: {}. Run \
-             `kubectl lifeboat move-resources` before upgrading",
+            "the following leftover CRDs can block an OpenShift upgrade: {}. Run `kubectl \
+             lifeboat move-resources` before upgrading",
             names.join(", ")
         )
     }))

@@ -70,7 +70,7 @@ pub fn node_directory(path: &str) -> Result<String, String> {
     }
     let is_in = |dir: &&str| path == *dir || path.starts_with(&format!("{dir}/"));
     if NOT_FILES.iter().chain(&[REPOSITORY]).any(is_in) {
-        return refused("the path is reserved and does not contain control-plane files");
+        return refused("the path is reserved");
     }
     Ok(path.into())
 }

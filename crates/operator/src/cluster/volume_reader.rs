@@ -94,8 +94,8 @@ pub async fn create(
     });
     let image = image.ok_or_else(|| {
         format!(
-            "cannot determine which image to use for the volume reader pod: DaemonSet \
-             {DAEMON_SET} not found in namespace {namespace}"
+            "cannot determine the image for the volume reader pod: DaemonSet {DAEMON_SET} \
+             not found in namespace {namespace}"
         )
     })?;
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
@@ -129,10 +129,10 @@ pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), 
             return Ok(());
         }
         if Instant::now() > deadline || phase.as_deref() == Some("Failed") {
-            let problem = pod_problem(&found).unwrap_or_else(|| "it did not start".into());
+            let problem = pod_problem(&found).unwrap_or_else(|| "the pod did not start".into());
             return Err(format!(
-                "pod {name} cannot read the volume: {problem}; a local volume can only be \
-                 read on the node that hosts it"
+                "cannot read the backup volume from pod {name}: {problem}. Note that a \
+                 local volume is accessible only from its own node"
             ));
         }
         tokio::time::sleep(LOOK_AGAIN).await;

@@ -55,9 +55,9 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
 
 fn message(problem: &str) -> String {
     format!(
-        "{problem}. EtcdBackups and all Backups except Backup/{DEFAULT_BACKUP} are ignored. \
-         The backup servers are not affected, and `kubectl lifeboat backup` falls back to \
-         creating Jobs directly"
+        "{problem}. The operator will process only Backup/{DEFAULT_BACKUP} and ignore all \
+         other Backup and EtcdBackup resources. Backup servers are not affected, and \
+         `kubectl lifeboat backup` will create Jobs directly"
     )
 }
 

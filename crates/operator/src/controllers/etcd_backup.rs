@@ -252,7 +252,7 @@ async fn create_job(
     tracing::info!("EtcdBackup/{}: created Job {name}", request.name_any());
     cache.wait_until_cached(&cache.jobs, &made).await;
     let message = match &node {
-        Some(node) => format!("Job {name} on {node} is running"),
+        Some(node) => format!("Job {name} is running on node {node}"),
         None => format!("Job {name} is running"),
     };
     write_outcome(context, request, Outcome::Pending, message, Some(name)).await
@@ -288,7 +288,8 @@ async fn existing_job(
         );
         return Ok(Err((Outcome::Failed, message)));
     }
-    let message = format!("waiting for Job {name} from an earlier EtcdBackup to be deleted");
+    let message =
+        format!("waiting for Job {name}, left over from an earlier EtcdBackup, to be deleted");
     Ok(Err((Outcome::Pending, message)))
 }
 
@@ -312,8 +313,8 @@ fn origin_and_policy(cache: &Cache, request: &EtcdBackup) -> Result<(String, Pol
     let refused = |why: &str| {
         let short: String = name.chars().take(MAX_NAME_CHARS).collect();
         Err(format!(
-            "invalid value {short:?} for annotation {BACKUP_ANNOTATION}: {why}. Remove the \
-             annotation; only a Backup's CronJob may set it"
+            "invalid value {short:?} for annotation {BACKUP_ANNOTATION}: {why}. This \
+             annotation is reserved for scheduled backups; remove it"
         ))
     };
     if !is_origin(name) {

@@ -112,8 +112,8 @@ pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String
         },
     });
     let message = format!(
-        "skipped because EtcdBackup {} is already running and only one can run at a time; \
-         wait for it to finish, then create a new EtcdBackup",
+        "skipped because EtcdBackup {} is already running. Only one EtcdBackup can run at a \
+         time; try again when it has finished",
         first.name
     );
     all.extend(
@@ -131,10 +131,15 @@ fn nodes_of_request(request: &RequestView, nodes: &[String]) -> Vec<String> {
 
 fn no_node_message(request: &RequestView) -> String {
     match &request.node {
-        Some(node) => format!("{node} is not a control-plane node with a voting etcd member"),
-        None => "no voting etcd member found on any node with the control-plane, master or etcd \
-             role label"
-            .into(),
+        Some(node) => format!(
+            "cannot back up node {node}: it is not a control-plane node or does not run a \
+             voting etcd member"
+        ),
+        None => {
+            "nothing to back up: no node with a control-plane, master or etcd role label runs a \
+             voting etcd member"
+                .into()
+        }
     }
 }
 
@@ -145,10 +150,11 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
         outcome,
         message,
     };
-    let place = |job: &JobView| {
-        let node = job.node.iter().map(|node| format!(" on {node}"));
-        format!("Job {}{}", job.name, node.collect::<String>())
+    let on_node = |job: &JobView| match &job.node {
+        Some(node) => format!(" on node {node}"),
+        None => String::new(),
     };
+    let place = |job: &JobView| format!("Job {}{}", job.name, on_node(job));
     let done = jobs
         .iter()
         .filter(|job| job.end == Some(JobEnd::Complete))
@@ -157,13 +163,14 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
     if let Some(job) = running {
         let pod = job.pod_problem.iter().map(|pod| format!(": {pod}"));
         let so_far = if request.pvc.is_none() {
-            format!("{done}/{} nodes done; ", nodes.len().max(jobs.len()))
+            format!("{done}/{} nodes completed; ", nodes.len().max(jobs.len()))
         } else {
             String::new()
         };
         let message = format!(
-            "{so_far}{}{IS_RUNNING}{}",
-            place(job),
+            "{so_far}Job {}{IS_RUNNING}{}{}",
+            job.name,
+            on_node(job),
             pod.collect::<String>()
         );
         return write_outcome(Outcome::Pending, message);
@@ -194,19 +201,21 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
         let places: Vec<_> = jobs.iter().map(|job| place(job)).collect();
         return write_outcome(
             Outcome::Completed,
-            format!("backup taken and verified by {}", places.join(", ")),
+            format!("backup completed and verified ({})", places.join(", ")),
         );
     }
     let mut message = if request.pvc.is_none() {
-        format!("{done}/{} nodes have a new backup. ", jobs.len())
+        format!("backup succeeded on {done}/{} nodes. ", jobs.len())
     } else {
         String::new()
     };
     message += &failed.join(". ");
     // The pods do not exist any more, but the last message has the problem of one.
-    if jobs.iter().all(|job| job.pod_problem.is_none())
-        && request.last_message.contains(&format!("{IS_RUNNING}: "))
-    {
+    let had_problem = request
+        .last_message
+        .split_once(IS_RUNNING)
+        .is_some_and(|(_, rest)| rest.contains(": "));
+    if had_problem && jobs.iter().all(|job| job.pod_problem.is_none()) {
         message += &format!(" (previous status: {})", request.last_message);
     }
     write_outcome(Outcome::Failed, message)

@@ -63,8 +63,8 @@ async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), ku
             }
             Some(_) => {
                 tracing::warn!(
-                    "cannot sync settings from OpenShift's Backup/{name}: they are not \
-                     valid for etcd-lifeboat"
+                    "cannot sync settings from OpenShift's Backup/{name}: the settings \
+                     failed validation"
                 );
                 context.state.count_error(NAME);
             }
@@ -79,7 +79,7 @@ async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), ku
         let params = PostParams::default();
         match context.write(own.replace(&name, &params, &updated)).await {
             Ok(_) => {
-                tracing::info!("updated Backup/{name} to match OpenShift's Backup of the same name")
+                tracing::info!("synced Backup/{name} with its OpenShift counterpart")
             }
             // It was changed or deleted meanwhile. The next poll sees that.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}

@@ -107,7 +107,7 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
     let Some(mut current) = list(context, group).await? else {
         let crd = group.crd_name::<Backup>();
         return Err(kube::Error::Service(
-            format!("the CRD {crd} is not served yet").into(),
+            format!("the API server is not serving the CRD {crd} yet").into(),
         ));
     };
     let crd_uid = current.crd.uid().unwrap_or_default();
@@ -183,11 +183,11 @@ async fn recreate(
     annotations.retain(|key, _| !is_setting(key));
     annotations.extend(settings.annotations.clone());
     let crd = group.crd_name::<Backup>();
-    let mut note = format!("recreated Backup/{name} in {crd} with its previous settings");
+    let mut note = format!("recreated Backup/{name} ({crd}) with its previous settings");
     if let Some(uid) = followed {
         annotations.insert(FOLLOW_OPENSHIFT.into(), follow_only(&uid));
-        note += "; its settings will be kept in sync with OpenShift's Backup of the same name \
-             until that one is deleted";
+        note += "; it will be kept in sync with its OpenShift counterpart for as long as the \
+         counterpart exists";
     }
     let all: Api<Backup> = Api::all_with(context.client.clone(), &group);
     let params = PostParams::default();
@@ -309,8 +309,8 @@ async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
     let (text, omitted) = encode(&saved.backups);
     if omitted > 0 {
         tracing::warn!(
-            "cannot save the settings of every Backup: ConfigMap {CONFIG_MAP} is full \
-             ({omitted} omitted). The unsaved settings will be lost if the CRD is deleted"
+            "cannot save all Backup settings: ConfigMap {CONFIG_MAP} is full ({omitted} not \
+             saved). Unsaved settings will be lost if the CRD is deleted"
         );
     }
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);

@@ -92,8 +92,7 @@ pub(crate) fn sum_up(
         named.push(format!("and {} more", problems.len() - NODES_NAMED));
     }
     let message = format!(
-        "backup volumes are unhealthy on the following nodes, so their latest backups may \
-         exist only on local disk: {}",
+        "some backup volumes are unhealthy, so recent backups may exist only on local disk. {}",
         named.join("; ")
     );
     (true, StatusReason::VolumeProblem, message)

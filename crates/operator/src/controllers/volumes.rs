@@ -196,9 +196,9 @@ async fn provide(
                     .arg(format!("pvc/{}", volume_claim_name(node)));
                 let message = format!(
                     "cannot change the StorageClass, size or access mode of an existing \
-                     volume. To recreate the volume for {node}, run `{delete}`. This \
-                     deletes the backups on the volume, but not those on the node's local \
-                     disk"
+                     volume. To recreate the volume for node {node}, run `{delete}`. All \
+                     backups on the volume will be lost; backups on the node's local disk \
+                     are not affected"
                 );
                 note.get_or_insert(message);
                 let known = sets.iter().find(|set| set.name_any() == name);

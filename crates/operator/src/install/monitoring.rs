@@ -35,8 +35,8 @@ pub fn parse_docs_url(url: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || URL_PUNCTUATION.contains(c);
     if url.is_empty() || !url.chars().all(is_allowed) {
         return Err(format!(
-            "expected a URL without a query or fragment, containing only letters, digits and \
-             the characters {URL_PUNCTUATION}"
+            "invalid URL: only letters, digits and the characters {URL_PUNCTUATION} are \
+             allowed (no query string or fragment)"
         ));
     }
     Ok(url.trim_end_matches('/').into())
@@ -295,8 +295,8 @@ fn alerts() -> Value {
             "5m",
             "critical",
             "No control-plane node has taken a verified etcd backup in the last hour",
-            "Run kubectl lifeboat status, or check the Degraded condition of \
-             Backup/default, to see the cause on each node.",
+            "For the cause on each node, run 'kubectl lifeboat status' or check the \
+             Degraded condition on Backup/default.",
         ),
         alert(
             "EtcdLifeboatNodeStale",
@@ -304,8 +304,8 @@ fn alerts() -> Value {
             "5m",
             "warning",
             "{{ $labels.node }} has no recent verified etcd backup",
-            "Run kubectl lifeboat status, or check the Degraded condition of \
-             Backup/default, to see the cause.",
+            "For details, run 'kubectl lifeboat status' or check the Degraded condition on \
+             Backup/default.",
         ),
         alert(
             "EtcdLifeboatBackupDegraded",
@@ -313,8 +313,8 @@ fn alerts() -> Value {
             "5m",
             "warning",
             "Backup {{ $labels.backup }} is degraded",
-            "Backups are not being taken as configured. Run kubectl lifeboat status, or \
-             check the conditions of the Backup, to see the cause.",
+            "Backups are not being taken as configured. For details, run 'kubectl lifeboat \
+             status' or check the Backup's status conditions.",
         ),
         alert(
             "EtcdLifeboatNoNodesCovered",
@@ -331,8 +331,8 @@ fn alerts() -> Value {
             "5m",
             "warning",
             "The etcd-lifeboat operator has stopped checking etcd backups",
-            "The operator has not checked backup freshness in the last 15 minutes. See the \
-             operator logs for the cause.",
+            "The operator has not checked backup freshness in the last 15 minutes. Check \
+             the operator logs for errors.",
         ),
         alert(
             "EtcdLifeboatUnreadableObjects",
@@ -340,8 +340,8 @@ fn alerts() -> Value {
             "5m",
             "warning",
             "The etcd-lifeboat operator cannot read {{ $value }} of the objects it watches",
-            "The operator skips unreadable objects and continues to process the others. See \
-             the operator logs for their names and the cause.",
+            "Unreadable objects are skipped; all other objects are processed normally. \
+             Check the operator logs for the object names and errors.",
         ),
         alert(
             "EtcdLifeboatVolumeProblem",
@@ -349,9 +349,8 @@ fn alerts() -> Value {
             "15m",
             "warning",
             "etcd backups on {{ $labels.node }} are not being copied to the node's backup volume",
-            "Backups to the node's local disk are not affected. Run kubectl lifeboat \
-             status, or check the VolumesDegraded condition of Backup/default, to see the \
-             cause.",
+            "Backups to the node's local disk are not affected. For details, run 'kubectl \
+             lifeboat status' or check the VolumesDegraded condition on Backup/default.",
         ),
         alert(
             "EtcdLifeboatApiNotSupported",
@@ -359,9 +358,10 @@ fn alerts() -> Value {
             "5m",
             "warning",
             "etcd-lifeboat is incompatible with {{ $value }} of the installed backup CRDs",
-            "A CRD managed by another component lacks required fields, so EtcdBackups and \
-             all Backups except Backup/default are ignored. The backup servers keep \
-             running. See the operator logs for the affected CRDs and fields.",
+            "A CRD managed by another component is missing required fields. The operator is \
+             processing only Backup/default and ignoring all other Backup and EtcdBackup \
+             resources. Backup servers are not affected. Check the operator logs for the \
+             affected CRDs and fields.",
         ),
         alert(
             "EtcdLifeboatOptedOut",
@@ -377,8 +377,8 @@ fn alerts() -> Value {
             "15m",
             "warning",
             "The etcd-lifeboat operator is down",
-            "The nodes are still taking backups, but the operator is not checking them or \
-             applying changes to Backup resources. Check the etcd-lifeboat-operator \
+            "Nodes continue to take backups, but the operator is not checking backup \
+             freshness or reconciling Backup resources. Check the etcd-lifeboat-operator \
              Deployment.",
         ),
     ]}]})

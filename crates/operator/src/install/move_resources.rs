@@ -87,9 +87,9 @@ impl Move {
         // On OpenShift, adding --crds would install a second operator, so the move creates them.
         if !is_openshift && plan.crds.ownership(&own).await?.is_none() {
             return Err(MoveError(format!(
-                "the CRD {own} is not installed. Install it with `etcd-lifeboat manifests \
-                 --image IMAGE --crds | kubectl apply -f -` or the Helm chart value \
-                 crds=true, then try again"
+                "the CRD {own} is not installed. Run `etcd-lifeboat manifests --image IMAGE \
+                 --crds | kubectl apply -f -`, or set crds=true in the Helm chart, then try \
+                 again"
             )));
         }
         match to {
@@ -99,8 +99,9 @@ impl Move {
         // Without this, it is of an earlier version, which knows only one group.
         if lease::group(&plan.client, &plan.namespace).await?.is_none() {
             return Err(MoveError(
-                "the operator is not running or has not been upgraded to this version; check \
-             `kubectl lifeboat status`, and try again once the new version is active"
+                "the operator is not running or is still on an older version. Run `kubectl \
+                 lifeboat status` to check, and try again once the upgraded operator is \
+                 running"
                     .into(),
             ));
         }
@@ -131,24 +132,24 @@ impl Move {
             match ownership {
                 Ownership::Ours => self.deleted_crds.push(name),
                 Ownership::Shared(manager) if is_leftover => self.notes.push(format!(
-                    "keeping the CRD {name} and its objects because field manager \
-                     {manager:?} owns its spec. If they are no longer needed, run `{}` \
-                     after the migration",
+                    "the CRD {name} and its objects will not be deleted because the CRD is \
+                     managed by {manager:?}. If you no longer need them, run `{}` after the \
+                     migration",
                     ShellCommand::new("kubectl delete crd").arg(&name)
                 )),
                 Ownership::Shared(manager) => self.notes.push(format!(
-                    "keeping the CRD {name} and its objects because field manager \
-                     {manager:?} owns its spec"
+                    "the CRD {name} and its objects will not be deleted because the CRD is \
+                     managed by {manager:?}"
                 )),
                 Ownership::Foreign if is_openshift => self.notes.push(format!(
-                    "keeping the CRD {name} and its objects because etcd-lifeboat did not \
-                     create the CRD"
+                    "the CRD {name} was not created by etcd-lifeboat, so it and its objects \
+                     will not be deleted"
                 )),
                 Ownership::Foreign => {
                     return Err(MoveError(format!(
-                        "cannot migrate objects from the CRD {name}: the etcd-lifeboat \
-                         operator did not create this CRD. Recreate the objects you need \
-                         with apiVersion {}",
+                        "cannot migrate objects: the CRD {name} was not created by the \
+                         etcd-lifeboat operator. Recreate any objects you need with \
+                         apiVersion {}",
                         Backup::api_version(&Group::Lifeboat)
                     )));
                 }
@@ -161,14 +162,15 @@ impl Move {
         let refused = |why: String| {
             let hint = if is_openshift {
                 format!(
-                    ". To sync settings from OpenShift's Backup/default instead, annotate \
-                     Backup/default in the lifeboat.etcd.io API group with \
-                     {FOLLOW_OPENSHIFT}=true"
+                    ". To sync settings from OpenShift's Backup/default instead, add the \
+                     annotation {FOLLOW_OPENSHIFT}=true to backups.lifeboat.etcd.io/default"
                 )
             } else {
                 String::new()
             };
-            Err(MoveError(format!("cannot migrate back: {why}{hint}")))
+            Err(MoveError(format!(
+                "cannot revert the migration: {why}{hint}"
+            )))
         };
         if is_openshift && is_openshift_gate_on(&self.client).await? {
             return refused(
@@ -343,8 +345,8 @@ impl Move {
             }
             if !is_follower && copied != Some(&of_copy) {
                 return Err(MoveError(format!(
-                    "{} {name} exists in both API groups with different settings; remove \
-                     the unwanted one with `kubectl delete` and try again",
+                    "{} {name} exists in both API groups with different settings; delete \
+                     the one you do not need and try again",
                     resource.kind
                 )));
             }
@@ -488,8 +490,8 @@ impl Move {
     }
 
     async fn wait_for_operator(&self) -> Result<(), MoveError> {
-        let problem = "the operator has not switched to the target API group, so the original objects \
-         were not deleted. Run `kubectl lifeboat status` to find the cause, then try again";
+        let problem = "the operator has not switched to the target API group. The original objects have \
+         not been deleted. Run `kubectl lifeboat status` for details, then try again";
         wait_until(problem, || async {
             if read_group(&self.client).await? != self.to {
                 return Err(MoveError(problem.into()));

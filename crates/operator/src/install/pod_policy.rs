@@ -171,15 +171,15 @@ impl PodPolicy<'_> {
                 &format!(
                     "variables.args.filter(arg, !(arg in {exact_flags} || (!arg.contains('$') && {prefixes}.exists(flag, arg.startsWith(flag))))).size() == 1"
                 ),
-                "must use only the flags that the operator sets, without variable references",
+                "must not use variable references or any flags other than those set by the operator",
             ),
             rule(
                 &format!(
                     "variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) && has(variable.valueFrom.fieldRef) && {sources}.exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))"
                 ),
                 &format!(
-                    "must not set environment variables other than {}, each with its \
-                     standard fieldRef",
+                    "may set only these environment variables, using the expected fieldRef \
+                     for each: {}",
                     names.join(", ")
                 ),
             ),
@@ -263,7 +263,7 @@ impl PodPolicy<'_> {
                         &["mountPath", "mountPropagation", "name", "readOnly"]
                     )
                 ),
-                "must mount whole volumes, without subPath or other options",
+                "must not use subPath or other unsupported volumeMount fields",
             ),
             // Otherwise a volume could be mounted over the binary or over etcd's configuration.
             rule(

@@ -77,7 +77,7 @@ fn own_node_only(home: &str) -> [Value; 2] {
             }],
             "validations": [validation(
                 &expression,
-                "a backup server may write only its own node's NodeBackup",
+                "a backup server may only modify the NodeBackup for its own node",
             )],
         }),
     )
@@ -102,7 +102,7 @@ fn own_token_only(home: &str) -> [Value; 2] {
                 &format!(
                     "has(object.spec.boundObjectRef) && object.spec.boundObjectRef.kind == 'Node' && {node}"
                 ),
-                "a backup server sidecar may renew only its own node's token",
+                "a backup server sidecar may only request tokens bound to its own node",
             )],
         }),
     )
@@ -147,8 +147,8 @@ fn asked_by_a_backup(home: &str, earlier: Option<&str>) -> [Value; 2] {
             ],
             "validations": [validation(
                 "variables.now == variables.before",
-                &format!("only a Backup's CronJob may set the annotation {BACKUP_ANNOTATION}; remove \
-                 the annotation"),
+                &format!("the annotation {BACKUP_ANNOTATION} is reserved for scheduled backups and \
+                 cannot be set manually; remove it"),
             )],
         }),
     )
@@ -170,7 +170,7 @@ fn no_conversion(home: &str) -> [Value; 2] {
             "matchConditions": [{"name": "the-operator", "expression": user(home, OPERATOR_ACCOUNT)}],
             "validations": [validation(
                 "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'",
-                "a CRD written by the etcd-lifeboat operator must not have a conversion webhook",
+                "the etcd-lifeboat operator is not allowed to configure a CRD conversion webhook",
             )],
         }),
     )

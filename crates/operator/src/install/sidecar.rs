@@ -133,8 +133,8 @@ pub fn with_sidecar(mut manifest: Value, image: &str) -> Result<Value, NotSuppor
     }
     if text("/metadata/namespace") == Some("openshift-etcd") {
         return refused(
-            "this manifest is managed by OpenShift's etcd operator, which would overwrite \
-             the change; use the DaemonSet created by the etcd-lifeboat operator instead",
+            "this manifest is managed by OpenShift's etcd operator, which would remove the \
+             sidecar. Use the default DaemonSet deployment instead",
         );
     }
     let host_network = manifest.pointer("/spec/hostNetwork");

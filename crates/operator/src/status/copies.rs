@@ -14,8 +14,8 @@ pub(crate) fn stale(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Optio
         return None;
     }
     let newest = match &copies.last_copied {
-        Some(last) => format!("the latest upload was at {}", last.copied_at),
-        None => "nothing has been uploaded yet".into(),
+        Some(last) => format!("last upload: {}", last.copied_at),
+        None => "nothing uploaded yet".into(),
     };
     let why = copies.problem.as_ref();
     let why = why.map_or(String::new(), |why| format!(": {why}"));
@@ -39,9 +39,8 @@ pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
 pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let newest = copies.other_server.as_ref()?;
     Some(format!(
-        "{node}: another backup server is uploading to {} with this node's identity (latest \
-         backup: {newest}). If that server belongs to another cluster, give each cluster \
-         its own bucket or prefix",
+        "{node}: another backup server is uploading to {} under this node's identity (most \
+         recent upload: {newest}). Make sure that each cluster uses its own bucket or prefix",
         copies.url
     ))
 }
@@ -67,8 +66,8 @@ pub(crate) fn untried_key<'c>(
         None => "yet".into(),
     };
     Some(format!(
-        "the private key for the off-site backups in {url} has not been tested {since}; run \
-         `{}` on the machine that holds the key",
+        "decryption of the off-site backups in {url} has not been tested {since}; run `{}` \
+         on the machine that has the private key",
         ShellCommand::new("etcd-lifeboat offsite verify")
             .arg(url)
             .flag("--offsite-key FILE")

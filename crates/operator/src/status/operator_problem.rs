@@ -36,7 +36,7 @@ impl Operator {
         if self.is_new() && matches!(self.deployment, Some(None)) {
             return Some(format!(
                 "the operator is not installed: Deployment {OPERATOR_APP} not found in \
-                 namespace {}; apply the output of `etcd-lifeboat manifests`",
+                 namespace {}. To install it, apply the output of `etcd-lifeboat manifests`",
                 self.namespace
             ));
         }
@@ -80,7 +80,7 @@ impl Operator {
                 Some(at) => format!("its leader lease was last renewed at {at:.0}"),
                 None => "no replica has acquired the leader lease yet".into(),
             });
-        with_remedy(&why).unwrap_or_else(|| format!("{why}; check Deployment {OPERATOR_APP}"))
+        with_remedy(&why).unwrap_or_else(|| format!("{why}; check the {OPERATOR_APP} Deployment"))
     }
 }
 

@@ -37,9 +37,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Without such a node, the operator cannot run either, so nobody else says this.
-const NO_CONTROL_PLANE_NODE: &str = "cannot schedule backup servers: no node has the control-plane, master or etcd role label. \
- If the control-plane machines are not Kubernetes nodes (the default in k0s), run \
- `etcd-lifeboat backup-server` as a service on each machine (see docs/how-to/systemd.md)";
+const NO_CONTROL_PLANE_NODE: &str = "cannot schedule backup servers: no node has a control-plane, master or etcd role label. If \
+ your control-plane hosts are not registered as Kubernetes nodes (the default in k0s), run \
+ `etcd-lifeboat backup-server` as a service on each host. See docs/how-to/systemd.md";
 
 /// The backups of a cluster. Scripts depend on its JSON.
 #[derive(Debug, Clone, Serialize)]
@@ -400,8 +400,8 @@ fn outdated_evaluation(backup: &Backup, now: Timestamp) -> Option<String> {
     let age = now.duration_since(evaluated_at.parse::<Timestamp>().ok()?);
     (age > RENEWED_WITHIN).then(|| {
         format!(
-            "Backup {DEFAULT_BACKUP} was last evaluated at {evaluated_at}, so its \
-             conditions may be out of date; check Deployment {OPERATOR_APP}"
+            "the status of Backup/{DEFAULT_BACKUP} may be out of date (last evaluated at \
+             {evaluated_at}); check the {OPERATOR_APP} Deployment"
         )
     })
 }

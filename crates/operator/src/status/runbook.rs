@@ -192,10 +192,10 @@ fn changes(before: &[RunbookNode], now: &[RunbookNode]) -> Vec<String> {
         match named(before, name) {
             None => changes.push(format!("{name} was added")),
             Some(old) if old.address != node.address => {
-                changes.push(format!("the address of {name} changed"));
+                changes.push(format!("{name} has a new address"));
             }
             Some(old) if old.version != node.version => {
-                changes.push(format!("the Kubernetes version of {name} changed"));
+                changes.push(format!("{name} is running a different Kubernetes version"));
             }
             Some(_) => {}
         }

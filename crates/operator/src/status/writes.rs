@@ -46,11 +46,11 @@ impl EtcdWrites {
     pub(super) fn problem(self) -> Option<String> {
         (self == EtcdWrites::Refused).then(|| {
             format!(
-                "etcd is not accepting writes: its revision has not changed for {} s. The \
-                 reported node and operator status is out of date. This usually means that \
-                 etcd has exceeded its quota (NOSPACE alarm). To check, run `kubectl \
-                 lifeboat space`, or run `etcd-lifeboat space` as root on a control-plane \
-                 node",
+                "etcd is not accepting writes: its revision has not changed in {}s. This \
+                 usually means that etcd has exceeded its storage quota (NOSPACE alarm). \
+                 The node and operator status shown here is out of date. To check the \
+                 quota, run `kubectl lifeboat space`, or run `etcd-lifeboat space` as root \
+                 on a control-plane node",
                 MAX_SILENCE.as_secs()
             )
         })
@@ -58,9 +58,10 @@ impl EtcdWrites {
 
     pub(super) fn warning(self) -> Option<String> {
         (self == EtcdWrites::Unknown).then(|| {
-            "cannot determine whether etcd accepts writes: the operator's Lease is not \
-             being renewed or cannot be read. If etcd has exceeded its quota, this status \
-             is out of date. To check, run `kubectl lifeboat space`"
+            "cannot determine whether etcd is accepting writes: the operator's Lease is \
+             unreadable or is not being renewed. The status shown here may be out of date. \
+             Run `kubectl lifeboat space` to check whether etcd has exceeded its storage \
+             quota"
                 .into()
         })
     }
