@@ -199,7 +199,9 @@ struct Plugin {
 #[derive(Subcommand)]
 enum PluginCommand {
     Diff(Box<commands::objects::in_cluster::DiffArgs>),
-    #[command(after_help = "Examples:\n  kubectl lifeboat status\n  kubectl lifeboat status -o json")]
+    #[command(
+        after_help = "Examples:\n  kubectl lifeboat status\n  kubectl lifeboat status -o json"
+    )]
     Status(status::Args),
     /// List the most recent backups on all nodes
     #[command(after_help = "Examples:\n  kubectl lifeboat list\n  kubectl lifeboat list -o json")]

@@ -78,7 +78,9 @@ impl Listed {
             Kind::Partial => ("partial", None),
         };
         let what = match &entry.kind {
-            Kind::Backup(backup) if backup.record.damage.is_some() => "disk corruption detected in backup",
+            Kind::Backup(backup) if backup.record.damage.is_some() => {
+                "disk corruption detected in backup"
+            }
             Kind::Backup(backup) if backup.record.incomplete.is_some() => {
                 "records are missing from backup"
             }

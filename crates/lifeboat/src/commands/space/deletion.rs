@@ -305,9 +305,9 @@ pub(super) async fn delete(
             counted(objects, "object")
         ),
     )?;
-    back_up.await.context(
-        "cannot take a backup before deleting objects; no changes were made",
-    )?;
+    back_up
+        .await
+        .context("cannot take a backup before deleting objects; no changes were made")?;
     let mut problems = Vec::new();
     for flood in &floods {
         let kind = flood.deletion.kind();
