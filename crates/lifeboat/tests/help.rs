@@ -244,7 +244,7 @@ fn each_flag_of_the_other_ways_is_refused_with_what_to_write_when_it_is_wrong() 
             &["backup-server"],
             "--follow-backup=",
             ["", "Default", "a b", "../x", "a/b"],
-            "use default",
+            r#"use a name such as "default""#,
         ),
         (
             &["sidecar", "--kubeadm-patch"],
@@ -309,7 +309,7 @@ fn each_flag_of_the_other_ways_is_refused_with_what_to_write_when_it_is_wrong() 
         ),
         (
             "kind: Pod\nmetadata: {namespace: openshift-etcd}\nspec: {hostNetwork: true, containers: [{name: etcd}]}",
-            "use the DaemonSet",
+            "Use the default DaemonSet deployment",
         ),
     ] {
         std::fs::write(&manifest, content).unwrap();

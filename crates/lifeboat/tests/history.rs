@@ -196,7 +196,7 @@ fn where_a_backup_takes_much_of_the_disk_there_is_no_history_unless_somebody_ask
         // The log of both.
         let said = agent.log();
         let times = said
-            .matches("hourly and daily backups are not being retained: a single backup takes")
+            .matches("hourly and daily backups are not being retained: each backup uses")
             .count();
         assert_eq!(times, 1, "{said}");
     }
@@ -226,7 +226,8 @@ fn history_goes_first_when_the_disk_is_short_and_no_backup_is_missed() {
     }
     assert_eq!(agent.terminate(), Some(0));
     let log = agent.log();
-    assert!(log.contains("removed hourly or daily backup"), "{log}");
+    let removed_early = "before its hourly or daily retention expired";
+    assert!(log.contains(removed_early), "{log}");
     // The change log gets even less of a short disk.
     let is_warning = |line: &&str| line.contains(" WARN ") && !line.contains("change log");
     assert_eq!(log.lines().find(is_warning), None, "{log}");

@@ -156,7 +156,7 @@ fn whoever_may_ask_for_a_backup_decides_nothing_about_those_of_others() {
         assert!(!output.status.success(), "{backup:.20}");
         let said = told(&output);
         assert!(
-            said.contains("only a Backup's CronJob may set the annotation"),
+            said.contains("is reserved for scheduled backups and cannot be set manually"),
             "{said:.300}"
         );
     }
@@ -195,10 +195,7 @@ fn whoever_may_ask_for_a_backup_decides_nothing_about_those_of_others() {
     let binding = "etcd-lifeboat-asked-by-a-backup";
     let _ = cluster.kubectl_ok(&["delete", "validatingadmissionpolicybinding", binding]);
     for (number, (backup, why)) in [
-        (
-            "default",
-            "a Backup with this name does not create EtcdBackups",
-        ),
+        ("default", "the name is reserved"),
         ("other", "Backup not found"),
         (long.as_str(), "not a valid Backup name"),
         (forged, "not a valid Backup name"),

@@ -191,7 +191,7 @@ fn a_wrong_trailer_alone_is_damage() {
     let (code, text) = verify(&file, &["--level", "trailer"]);
     assert_eq!(code, 1);
     assert!(
-        text.contains("after the last full sector, found a 33-byte remainder"),
+        text.contains("invalid SHA-256 trailer: expected 32 bytes, found 33;"),
         "{text}"
     );
 }

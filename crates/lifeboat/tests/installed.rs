@@ -122,7 +122,7 @@ fn installed_by_its_manifests_it_works_and_takes_over_and_goes_again() {
     });
     let refused = tell_as(&cluster, &token, "node-2").unwrap_err();
     assert!(
-        refused.contains("a backup server may write only its own node's NodeBackup"),
+        refused.contains("a backup server may only modify the NodeBackup for its own node"),
         "{refused}"
     );
 
@@ -282,7 +282,7 @@ fn on_openshift_it_brings_constraints_of_its_own() {
     ]);
     assert_eq!(
         told(&refused).trim(),
-        "error: node node-1 has no backup volume; omit --from-volume to read from its local disk"
+        "error: node node-1 has no backup volume; omit --from-volume to read from the node's local disk"
     );
 }
 
@@ -351,7 +351,7 @@ fn files_of_the_api_server_elsewhere_are_in_backups_once_their_directory_is_name
     let (missing, _) = wait_until("a first backup", newest);
     assert!(
         missing
-            .contains("/srv/audit/policy.yaml: referenced by kube-apiserver's --audit-policy-file"),
+            .contains("/srv/audit/policy.yaml (referenced by kube-apiserver's --audit-policy-file"),
         "{missing}"
     );
     cluster.apply(&manifests(IMAGE, &["--node-directory=/srv/audit"]));

@@ -76,9 +76,9 @@ fn on_openshift_it_has_a_namespace_of_its_own_where_a_second_operator_waits_for_
     // Times of creation have no fractions of a second.
     std::thread::sleep(std::time::Duration::from_secs(2));
     cluster.apply(&manifests(IMAGE, &["--openshift"]));
-    let message = "two operators are installed: the one in namespace etcd-lifeboat is active, \
-                   and the one in namespace openshift-etcd is on standby until the active one \
-                   is uninstalled";
+    let message = "the operator is installed in both etcd-lifeboat and openshift-etcd. The \
+                   instance in namespace openshift-etcd will remain on standby until the active \
+                   instance in etcd-lifeboat is uninstalled";
     let _ = status(&cluster, message);
     let log = || {
         let pods = get(&cluster, &["-n", "openshift-etcd", "pods"])?;
@@ -179,7 +179,7 @@ fn status_says_why_the_operator_has_no_place_to_run_and_what_to_do() {
     let _ = kubectl(&["scale", operator, "--replicas=1"]);
     let _ = status(
         &cluster,
-        "no node has the control-plane, master or etcd role label",
+        "no node has a control-plane, master or etcd role label",
     );
 
     // The operator fits the level restricted, and the backup servers do not.

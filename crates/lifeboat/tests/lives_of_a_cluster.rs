@@ -89,7 +89,7 @@ fn what_happened_before_a_restore_is_still_known_after_it() {
     let of_web = log.lines().filter(|line| line.contains("shop/web"));
     assert_eq!(of_web.count(), 2, "{log}");
     assert!(
-        log.contains("etcd was reset or restored (previously:"),
+        log.contains("etcd was reset or restored (earlier history:"),
         "{log}"
     );
     let before = ["--at", "before-deletion"];
@@ -536,7 +536,7 @@ fn a_lost_cluster_comes_back_although_the_disk_has_damaged_its_last_backup() {
     let data_dir = story.repository().with_file_name("restored");
     let restore = ["restore", &last, "--data-dir", data_dir.to_str().unwrap()];
     let refused = story.says(&restore);
-    let named = format!("The previous backup is {before}");
+    let named = format!("Try the previous backup, {before}");
     assert!(refused.contains(&named), "{refused}");
     let restore = ["restore", &before, "--data-dir", data_dir.to_str().unwrap()];
     assert!(!story.refuses(&restore));

@@ -154,7 +154,7 @@ fn memory_does_not_grow_with_the_number_of_segments() {
     let backup = backup_once(&Server::start(&binaries), &log.repository(), &[]);
     assert!(backup.status.success(), "{}", told(&backup));
     let changes = log.run_within_target("log all -A --etcd-prefix /registry");
-    assert!(changes.contains("omitted 1660 more"), "{changes}");
+    assert!(changes.contains("; 1660 more since"), "{changes}");
     let top = log.run_within_target("top --output json");
     assert!(top.contains("\"changes\": 1760"), "{top}");
 }
@@ -221,11 +221,11 @@ fn memory_does_not_grow_with_the_number_of_deletions_or_of_keys_before_a_restore
     log.add(1, deletions(2_000_000));
     // There is no backup, so it ends when it has found the point in time.
     let deleted = log.run_within_target("get configmaps -n shop --at before-deletion");
-    assert!(!deleted.contains("no deletions found"), "{deleted}");
+    assert!(!deleted.contains("no deletions of"), "{deleted}");
     log.life += 1;
     log.add(1, deletions(1));
     let changes = log.run_within_target("log all -A");
-    assert!(changes.contains("omitted 1999901 more"), "{changes}");
+    assert!(changes.contains("; 1999901 more since"), "{changes}");
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn commands_beside_a_server_queue_and_fail_before_memory_runs_out() {
     }
     let refused = told(&in_cgroup("log all -A").output().unwrap());
     assert!(
-        refused.contains("8 other commands are already running"),
+        refused.contains("too many commands (8) are already running"),
         "{refused}"
     );
     drop(running);
@@ -321,7 +321,7 @@ fn commands_beside_a_server_queue_and_fail_before_memory_runs_out() {
     let stopped = in_cgroup("log all -A").output().unwrap();
     let message = told(&stopped);
     assert!(
-        message.contains("to protect the backup server"),
+        message.contains("was aborted because the backup server's container is close to"),
         "{message}"
     );
     assert_eq!(stopped.status.code(), Some(1));

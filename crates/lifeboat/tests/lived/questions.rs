@@ -17,6 +17,11 @@ const NAMES_ANOTHER_LIFE: [&str; 4] = [
     "is ambiguous",
 ];
 
+/// `restore` prints these warnings for correct recovery points too, so they do not excuse a wrong one.
+const EARLIER_POINT: &str = "this recovery point is from before etcd was reset or restored";
+const REUSED_REVISION: &str =
+    "this revision number was also used before etcd was reset or restored";
+
 /// What the program has answered.
 pub(crate) struct Answer {
     command: String,
@@ -27,8 +32,9 @@ pub(crate) struct Answer {
 
 impl Answer {
     fn is_of_another_life(&self) -> bool {
-        let mut words = NAMES_ANOTHER_LIFE.iter();
-        words.any(|words| self.said.contains(words))
+        let said = self.said.replace(EARLIER_POINT, "");
+        let said = said.replace(REUSED_REVISION, "");
+        NAMES_ANOTHER_LIFE.iter().any(|words| said.contains(words))
     }
 
     fn text(&self) -> String {
@@ -164,7 +170,8 @@ impl Story {
             return self.judge(&answer, &right);
         }
         self.answers.push(answer.text());
-        if answer.state.is_some() && !answer.said.contains("warning") {
+        let warns = |line: &str| line.contains("warning") && !line.contains(EARLIER_POINT);
+        if answer.state.is_some() && !answer.said.lines().any(warns) {
             let fault = answer.fault(&format!("several lives had this revision: {right:?}"));
             self.faults.push(fault);
         }
@@ -211,7 +218,7 @@ impl Story {
         let listed = self.list();
         self.answers.push(listed.clone());
         let window = listed.split_once("Recovery window: ");
-        let window = window.map_or("", |(_, rest)| rest.split_once(". Restore to").unwrap().0);
+        let window = window.map_or("", |(_, rest)| rest.split_once(". To restore").unwrap().0);
         let spans = window.split(" to ").skip(1);
         let ends: Vec<Timestamp> = spans
             .map(|end| {
