@@ -74,7 +74,7 @@ fn turning_the_gate_off_ends_the_servers_keeps_the_backups_and_is_reported() {
     assert_eq!(status.status.code(), Some(1));
     assert_eq!(
         told(&status)
-            .matches("is disabled, so no backup servers are running")
+            .matches("backup servers are not running because")
             .count(),
         1,
         "{}",
@@ -352,7 +352,7 @@ spec:
             .then_some(output)
     });
     assert_eq!(refused.status.code(), Some(1));
-    assert!(told(&refused).contains("two nodes writing to the same volume will corrupt it"));
+    assert!(told(&refused).contains("Mounting the volume on a second node could corrupt it"));
     assert_eq!(std::fs::read_dir(&to).unwrap().count(), 0);
 
     let _ = cluster.kubectl_ok(&["delete", "node", &lost]);
@@ -361,7 +361,7 @@ spec:
         output.status.success().then_some(output)
     });
     assert!(
-        told(&exported).contains("creating a pod to read its volume"),
+        told(&exported).contains("creating a pod to read its backup volume"),
         "{}",
         told(&exported)
     );
@@ -461,11 +461,11 @@ fn auto_pvc_adds_volumes_in_a_cloud_with_a_default_class_and_nowhere_else() {
         annotate(&cluster, &[&format!("test={kind}-{topology}")]);
     };
     edit(&cluster, r#"{"schedule":"@every 3s"}"#);
-    wait_for("on non-cloud platforms");
+    wait_for("auto-pvc requires a cloud platform");
     infrastructure("AWS", "SingleReplica");
-    wait_for("on single-node clusters");
+    wait_for("auto-pvc requires a multi-node cluster");
     infrastructure("AWS", "HighlyAvailable");
-    wait_for("without a default StorageClass");
+    wait_for("auto-pvc requires a default StorageClass");
     // A CSI driver is known to Kubernetes, so its volumes are for one pod each.
     cluster.apply(
         "
@@ -490,12 +490,12 @@ provisioner: csi.cloud.example
     assert_eq!(claim["spec"]["storageClassName"], "cloud");
     assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "20Gi");
     // Nothing provides it here: it is waited for, and the backups on the disk go on.
-    wait_for("waiting for the volumes of these nodes: node-1");
+    wait_for("waiting for backup volumes on node-1");
     let before = kept(&cluster);
     wait_until("newer backups", || (kept(&cluster) != before).then_some(()));
     // An annotation says otherwise.
     annotate(&cluster, &["lifeboat.etcd.io/storage=hostPath"]);
-    wait_for("storage is set to hostPath");
+    wait_for("(storage type: hostPath)");
 }
 
 #[test]

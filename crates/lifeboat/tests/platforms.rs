@@ -500,14 +500,17 @@ fn files_of_the_api_server_that_are_not_there_are_missing_from_the_archive_and_n
     let missing = record["archive_missing"].as_array().unwrap();
     let missing: Vec<_> = missing.iter().map(|line| line.as_str().unwrap()).collect();
     let named = [
-        ("/srv/audit/policy.yaml", "--audit-policy-file"),
-        ("/srv/tls/a.crt", "--tls-sni-cert-key"),
-        ("/srv/tls/a.key", "--tls-sni-cert-key"),
+        (
+            "cannot archive /srv/audit/policy.yaml",
+            "--audit-policy-file",
+        ),
+        ("cannot archive /srv/tls/a.crt", "--tls-sni-cert-key"),
+        ("cannot archive /srv/tls/a.key", "--tls-sni-cert-key"),
         ("/var/lib/kubelet/config.yaml", "kubelet"),
     ];
     assert_eq!(missing.len(), named.len(), "{missing:#?}");
-    for (line, (path, what)) in missing.iter().zip(named) {
-        assert!(line.starts_with(path) && line.contains(what), "{line}");
+    for (line, (start, what)) in missing.iter().zip(named) {
+        assert!(line.starts_with(start) && line.contains(what), "{line}");
     }
     // What the operating system brings is not needed from a backup.
     let warnings = record["warnings"].to_string();
@@ -543,7 +546,7 @@ fn links_to_files_of_the_api_server_lead_to_the_nodes_own_files() {
     let warnings = record["warnings"].to_string();
     assert!(
         warnings
-            .contains("/etc/linked/os-release: resolves through a symlink to /data/usr/os-release"),
+            .contains("/etc/linked/os-release: resolves to /data/usr/os-release through a symlink"),
         "{warnings}"
     );
     let back = TempDir::new().unwrap();

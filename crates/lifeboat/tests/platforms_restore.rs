@@ -248,7 +248,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     ));
     edge.put("after-the-backup");
     let said = edge.refused("latest");
-    assert!(said.contains("its cluster has quorum"), "{said}");
+    assert!(said.contains("the cluster has quorum"), "{said}");
 
     // The data is wrong: it is stood down, and does not start by itself.
     edge.ok("etcd-lifeboat cluster-restore --yes --stand-down");
@@ -261,7 +261,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     edge.is_version("4.17.9");
     let said = edge.refused("latest");
     assert!(
-        said.contains("from version 4.17, but the backup is from version 4.18"),
+        said.contains("written by version 4.17, but the backup was taken with version 4.18"),
         "{said}"
     );
     edge.is_version("4.18.3");
@@ -315,15 +315,15 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
         ));
         let said = edge.refused("latest");
         assert!(
-            said.contains("has quorum. No restore is needed, and nothing was changed"),
+            said.contains("has quorum, so no restore is needed. No changes were made"),
             "{said}"
         );
         edge.ok("systemctl stop its-etcd");
         let said = edge.refused("latest");
         for expected in [
-            "Nothing was changed",
+            "No changes were made",
             "(revision 2).",
-            "goes up to revision 2, which is not newer",
+            "is at revision 2, which is not newer",
             "matches the backup",
             " --cluster-reset --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false",
             "https://10.0.0.5:",
@@ -355,7 +355,10 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
         assert!(said.contains("does not match the backup"), "{said}");
         edge.ok(&format!("rm {token}"));
         let said = edge.refused("");
-        assert!(said.contains("cannot be read from"), "{said}");
+        assert!(
+            said.contains("Cannot read the cluster token from"),
+            "{said}"
+        );
         // The disk has more than the backup.
         edge.ok("systemctl start its-etcd");
         edge.wait_until_healthy("/pki/ca.crt", "/pki/client");

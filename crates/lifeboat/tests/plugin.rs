@@ -107,12 +107,16 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
         &["backup", "--timeout", "30s", "--node", "node-2"],
     );
     assert!(output.status.success(), "{}", told(&output));
-    assert!(told(&output).contains("on node-2"), "{}", told(&output));
+    assert!(
+        told(&output).contains("on node node-2"),
+        "{}",
+        told(&output)
+    );
     assert_eq!((on_demand(0), on_demand(1)), (0, 1));
     let output = kubectl_lifeboat(&cluster, &["backup", "--timeout", "30s"]);
     assert!(output.status.success(), "{}", told(&output));
     assert!(
-        told(&output).contains("1 of 3 nodes done"),
+        told(&output).contains("1/3 nodes completed"),
         "it shows how far it is: {}",
         told(&output)
     );
@@ -131,7 +135,7 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
     );
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        told(&output).contains("node-7 is not a control-plane node"),
+        told(&output).contains("node node-7: it is not a control-plane node"),
         "{}",
         told(&output)
     );
@@ -176,12 +180,13 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
         told.contains("the operator has not picked up the EtcdBackup yet"),
         "{told}"
     );
-    assert!(told.contains("timed out after 25 s"), "{told}");
+    assert!(told.contains("timed out after 25s"), "{told}");
     wait_until("that its status is told, too", || {
         let (code, overview) = status(&cluster);
         let problems = overview["problems"].to_string();
-        (code == Some(1) && problems.contains("the operator is unavailable: its lease was last"))
-            .then_some(())
+        (code == Some(1)
+            && problems.contains("the operator is unavailable: its leader lease was last"))
+        .then_some(())
     });
 }
 
@@ -545,7 +550,7 @@ spec:
         if output.status.success() {
             std::fs::remove_dir_all(target.join(&large)).unwrap();
         }
-        let is_told = told(&output).contains("does not match the entry in NodeBackup/node-1");
+        let is_told = told(&output).contains("does not match its entry in NodeBackup/node-1");
         (is_told && output.status.code() == Some(1)).then_some(())
     });
     assert_eq!(count(&target), 1);

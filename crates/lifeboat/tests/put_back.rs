@@ -254,9 +254,9 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
     let plan = ok(&cluster, &["put-back", "namespace/shop"]);
     for words in [
         "No changes were made",
-        "the API server could not validate",
-        "because their namespace or resource type does not exist yet",
-        "EMPTY: the disk was deleted along with the volume",
+        "skipped server-side validation for",
+        "the namespace or resource type does not exist yet",
+        "warning: empty volume (the underlying disk was deleted)",
         "volume kept still exists",
         "kubectl scale statefulset.apps/db -n shop --replicas=1",
     ] {

@@ -158,7 +158,7 @@ fn after_any_mix_of_mistakes_no_volume_is_lost_no_pod_ends_and_nothing_runs_agai
         assert_eq!(new_jobs.count(), 0, "the job of {name} ran again");
         let again = kubectl_lifeboat(&cluster, &["put-back", "all", "-n", name, "--yes"]);
         let again = told(&again);
-        let is_done = ["nothing to restore", "no deletions found"];
+        let is_done = ["nothing to restore", "no deletions of"];
         let is_done = is_done.iter().any(|words| again.contains(words));
         assert!(is_done, "{name}: {again}");
     }

@@ -298,14 +298,15 @@ printf %s '{{{head}, "status": {{{status}}}}}'"#
             r#""clientCertificateData": $V1_CRT, "clientKeyData": $V1_KEY"#,
         )
         .user("v1"),
-        printing("half a certificate", r#""clientKeyData": "hunter2""#).fails("neither a token"),
+        printing("half a certificate", r#""clientKeyData": "hunter2""#)
+            .fails("did not return a token or a certificate/key pair"),
         script(
             "a plugin that fails",
             "echo hunter2; echo log in first >&2; exit 3",
         )
         .fails("log in first"),
         script("a plugin that prints text", "echo hunter2")
-            .fails("did not print an ExecCredential"),
+            .fails("did not return a valid ExecCredential"),
         Case::new("a missing plugin", CLUSTER, &missing).fails("ask IT"),
         Case::new(
             "a certificate wins over a plugin",

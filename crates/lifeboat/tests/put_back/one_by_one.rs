@@ -54,7 +54,7 @@ pub(crate) fn a_field_that_cannot_come_back_is_named(cluster: &Operated) {
     cluster.apply(&WIDGETS.replace("FIELD", "speed"));
     let plan = super::operated::node::wait_until("the new schema", || {
         let plan = ok(cluster, &["put-back", "gadget/one", "-n", "many"]);
-        plan.contains("WITHOUT").then_some(plan)
+        plan.contains("will be dropped").then_some(plan)
     });
-    assert!(plan.contains("WITHOUT spec.mode"), "{plan}");
+    assert!(plan.contains("will be dropped: spec.mode"), "{plan}");
 }
