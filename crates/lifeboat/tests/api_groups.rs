@@ -119,7 +119,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
         (kept(&cluster)[0].first() != before[0].first()).then_some(())
     });
     let asked = done(person(&cluster, &["request-backup"]));
-    assert!(asked.contains("backup taken and verified"), "{asked}");
+    assert!(asked.contains("backup completed and verified"), "{asked}");
     run_now(&cluster, "weekly", "now");
     let requests = get(&cluster, &[OWN_REQUESTS]).unwrap();
     assert_eq!(requests["items"].as_array().unwrap().len(), 2);

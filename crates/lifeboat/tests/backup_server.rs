@@ -325,7 +325,7 @@ fn a_bug_in_what_a_server_does_beside_its_backups_ends_none_of_them() {
     });
     let log = agent.log();
     for work in ["change log", "health and metrics endpoint"] {
-        assert!(log.contains(&format!("{work}: task crashed")), "{log}");
+        assert!(log.contains(&format!("task \"{work}\" crashed")), "{log}");
     }
     assert_eq!(agent.terminate(), Some(0));
 }
@@ -448,7 +448,7 @@ fn certificates_that_rotate_between_runs_are_read_again() {
 fn a_wrong_command_line_ends_with_2_and_says_what_to_write() {
     for (flags, told_is) in [
         (&["--schedule", "* * * * 7"][..], "Sunday is 0"),
-        (&["--schedule", "0 0 31 2 *"], "would not run at any time"),
+        (&["--schedule", "0 0 31 2 *"], "would not trigger a backup"),
         (&["--timezone", "Berlin"], "Europe/Berlin"),
         (&["--type", "Some"], "RetentionNumber"),
         (&["--max-number-of-backups", "0"], "0 is not in 1.."),

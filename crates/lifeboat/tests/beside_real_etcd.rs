@@ -392,11 +392,11 @@ fn a_member_with_a_certificate_of_its_own_is_reached_as_etcdctl_reaches_it(
         ),
         (
             &encrypted.replace("https", "http"),
-            "uses TLS, use https://",
+            "uses TLS, specify an https:// endpoint",
         ),
         (
             &plain.replace("http", "https"),
-            "does not use TLS, use http://",
+            "does not use TLS, specify an http:// endpoint",
         ),
     ] {
         let found = against(endpoint, &pki.ca);

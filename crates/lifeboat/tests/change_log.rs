@@ -22,6 +22,9 @@ use test_support::etcd_binaries::require_usual;
 use test_support::etcd_server::Server;
 use test_support::hanging_dir::HangingDir;
 
+/// The warning of a command that could not get the latest changes.
+const MAY_BE_MISSING: &str = "may be missing because the backup server could not read them";
+
 fn reach(repository: &Path) -> Option<Reach> {
     let repository = Repository::open(repository).ok()?;
     ChangeLog::of(&repository).reach().ok()?
@@ -115,12 +118,12 @@ fn an_object_that_was_deleted_a_moment_ago_is_known_at_once() {
     // A member that does not answer is said, with the time of what is known.
     server.signal("-STOP");
     let old = ask(&["log", "configmap/web"]);
-    assert!(old.contains("are not available yet because"), "{old}");
+    assert!(old.contains(MAY_BE_MISSING), "{old}");
     assert!(old.contains("deleted"), "{old}");
     server.signal("-CONT");
     assert_eq!(agent.terminate(), Some(0));
     let alone = ask(&["log", "configmap/web"]);
-    assert!(!alone.contains("are not available yet"), "{alone}");
+    assert!(!alone.contains(MAY_BE_MISSING), "{alone}");
 }
 
 #[test]

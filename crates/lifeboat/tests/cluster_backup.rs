@@ -94,7 +94,7 @@ fn a_member_that_freezes_or_dies_in_mid_stream_is_told_and_nothing_is_published(
         return;
     };
     for (signal, is_told) in [
-        ("-STOP", "for 30 s; the member or its disk may be hung"),
+        ("-STOP", "for 30s; the member or its disk may be hung"),
         ("-KILL", "without responding"),
     ] {
         let server = Server::start(&binaries);
@@ -411,7 +411,7 @@ fn a_frozen_member_is_a_failed_run_within_seconds_also_with_tls() {
     server.signal("-CONT");
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        told(&output).contains("within 5 s; the member or its disk may be hung"),
+        told(&output).contains("within 5s; the member or its disk may be hung"),
         "{}",
         told(&output)
     );

@@ -508,6 +508,6 @@ fn who_restores_the_latest_backup_learns_of_a_newer_one_whose_record_is_damaged(
     std::fs::write(repository.join(&backups[2]).join("backup.json"), "{").unwrap();
     assert!(!plan().contains("unreadable"), "{}", plan());
     std::fs::write(repository.join(&backups[0]).join("backup.json"), "{").unwrap();
-    let wanted = format!("{} is newer but unreadable", backups[0]);
+    let wanted = format!("A newer backup, {}, is unreadable", backups[0]);
     assert!(plan().contains(&wanted), "{}", plan());
 }

@@ -388,7 +388,7 @@ fn a_member_that_crashed_while_it_took_over_the_database_of_the_leader_is_read_a
     .unwrap();
     let message = refused(&[text(&crashed), text(&after)]);
     assert!(
-        message.contains("depends on a snapshot received from the leader, but"),
+        message.contains("depend on a snapshot received from the leader, but"),
         "{message}"
     );
     assert!(
@@ -448,7 +448,8 @@ fn what_a_log_does_under_authentication_is_left_out_and_said() {
     let reason = log["left_out_because"].as_str().unwrap();
     assert!(reason.contains("authentication"), "{reason}");
     let output = told(&lifeboat(&["diff", text(&crashed), text(&empty)]));
-    assert!(output.contains("NOT including"), "{output}");
+    assert!(output.contains("; skipped "), "{output}");
+    assert!(output.contains(" at the end of the WAL: "), "{output}");
 }
 
 #[test]
@@ -460,7 +461,7 @@ fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
     let data_dir = server.db().ancestors().nth(3).unwrap().to_path_buf();
     let snapshot = server.snapshot("s.db", &[]);
     let message = refused(&[text(&data_dir), text(&snapshot)]);
-    assert!(message.contains("stop it first"), "{message}");
+    assert!(message.contains("stop etcd first"), "{message}");
     server.crash();
     let dir = TempDir::new().unwrap();
     let crashed = copied(&server, &dir);
@@ -514,7 +515,10 @@ fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
         text(&snapshot),
         text(&snapshot),
     ]);
-    assert!(message.contains("neither path is one"), "{message}");
+    assert!(
+        message.contains("only be used when one of the two paths is a data directory"),
+        "{message}"
+    );
     let message = refused(&[text(&crashed.join("member")), text(&snapshot)]);
     assert!(
         message.contains(&format!("specify {} instead", text(&crashed))),

@@ -113,7 +113,7 @@ fn a_backup_that_somebody_reads_frees_nothing_and_no_other_is_removed_for_it() {
         let output = backup_once(&server, &repository, &[]);
         assert_eq!(output.status.code(), Some(1), "{}", told(&output));
         assert!(
-            told(&output).contains("may have its files open"),
+            told(&output).contains("has the deleted files open"),
             "{}",
             told(&output)
         );
@@ -141,7 +141,7 @@ fn a_backup_gets_the_space_that_it_needs_from_the_oldest_changes() {
     let output = backup_once(&server, &repository, &[]);
     assert!(output.status.success(), "{}", told(&output));
     assert!(
-        told(&output).contains("the change log now starts at"),
+        told(&output).contains("removed change log entries older than"),
         "{}",
         told(&output)
     );
@@ -226,7 +226,7 @@ fn after_a_disk_did_not_respond_a_backup_is_written_whole_and_the_next_one_share
     let frozen = disk.freeze();
     agent.wait_for("reason=\"disk-hangs\"");
     drop(frozen);
-    agent.wait_for("shares no blocks with earlier ones: the disk was unresponsive");
+    agent.wait_for("instead of an incremental one: the disk was unresponsive");
     let before = names(&repository, "backup")[0].clone();
     wait_until("a backup that shares with a later one", || {
         let newest = names(&repository, "backup").first()?.clone();
@@ -294,7 +294,8 @@ fn what_the_disk_holds_is_proven_and_not_what_memory_still_has_of_it(
         told(&output)
     );
     // The member is well: nobody is to replace it.
-    assert!(!told(&output).contains("replace"), "{}", told(&output));
+    let message = told(&output);
+    assert!(!message.to_lowercase().contains("replace"), "{message}");
     assert_eq!(names(&repository, "backup"), [""; 0]);
     // A disk that tells the truth again has a backup, and its record says how it was read.
     let output = backup_once(&server, &repository, &[]);

@@ -120,7 +120,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     let message = wait_until_degraded(
         &cluster,
         "node-2",
-        "the server is stuck or cannot reach the API server",
+        "the server may be stuck or unable to reach the API server",
     );
     assert!(
         !message.contains("node-1") && !message.contains("node-3"),

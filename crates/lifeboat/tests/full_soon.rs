@@ -101,8 +101,8 @@ fn a_backup_names_who_will_have_filled_etcd_and_when() {
     let output = backup_once(&server, dir.path(), &[]);
     let log = told(&output);
     let foretold = "etcd is projected to reach its quota in 1 day and will then reject all \
-                    writes. Main source of growth: 60 example.com/reports, written by reporter, \
-                    +5.0";
+                    writes. Main source of growth: 60 example.com/reports written by reporter \
+                    (+5.0";
     assert!(output.status.success() && log.contains(foretold), "{log}");
     let forecast = &list(dir.path())[0]["space"]["forecast"];
     assert_eq!(forecast["objects"], 60);

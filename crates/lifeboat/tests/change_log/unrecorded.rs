@@ -64,7 +64,7 @@ fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
     wait_until("the catch-up", || {
         let newest = get(&following, &[]);
         newest
-            .contains("there have been no writes since")
+            .contains("the change log will resume with the next write")
             .then_some(())
     });
     let output = restore(&following, ["--to", &in_gap]);
@@ -74,11 +74,11 @@ fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
     following.wait_until_current();
     let newest = get(&following, &[]);
     assert!(
-        newest.contains("the change log is missing changes"),
+        newest.contains("were not recorded around the requested time"),
         "{newest}"
     );
     let earlier = get(&following, &["--at", &in_gap]);
-    assert!(earlier.contains("the last known state before"), "{earlier}");
+    assert!(earlier.contains("the closest earlier state"), "{earlier}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! How the server's watch behaves towards etcd, and how it recovers when it cannot keep up.
 
 use crate::node::{Agent, fill_with_noise, http_get, lifeboat, names, text, told, wait_until};
-use crate::{ONE_BACKUP, logged, reach};
+use crate::{MAY_BE_MISSING, ONE_BACKUP, logged, reach};
 use backup_store::change_log::ChangeLog;
 use backup_store::repository::Repository;
 use serde_json::Value;
@@ -47,7 +47,7 @@ impl Following {
         let (_, revision) = self.server.client().member_id_and_revision();
         wait_until("the newest changes", || {
             let output = lifeboat(&log_command(&self.repository));
-            let is_known = !told(&output).contains("not available yet");
+            let is_known = !told(&output).contains(MAY_BE_MISSING);
             (is_known && logged(&self.repository)? >= revision).then_some(())
         });
     }
@@ -260,7 +260,7 @@ fn a_member_without_a_quorum_is_not_reported_as_up_to_date() {
     );
     let is_known = || {
         let output = lifeboat(&log_command(&repository));
-        (output.status.success() && !told(&output).contains("not available yet")).then_some(())
+        (output.status.success() && !told(&output).contains(MAY_BE_MISSING)).then_some(())
     };
     wait_until("the newest changes", is_known);
     members[1].crash();
