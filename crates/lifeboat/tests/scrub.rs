@@ -134,10 +134,10 @@ fn damaged_backups_no_longer_count_until_a_later_one_has_what_they_lack() {
     wait_until("that both are damaged", || {
         (damaged(&repository).len() == 2).then_some(())
     });
-    let log = agent.wait_for("no longer counts as a valid backup");
+    let log = agent.wait_for("has been marked invalid");
     assert!(!log.contains("repaired from"), "{log}");
     let problem = damaged(&repository).remove(0);
-    assert!(problem.ends_with("; corrupt blocks: 1"), "{problem}");
+    assert!(problem.ends_with("(total corrupt blocks: 1)"), "{problem}");
     wait_until("the metric", || {
         let metrics = agent.get("/metrics").1;
         let both = "etcd_lifeboat_unreadable_backups 2";

@@ -194,7 +194,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     wait_until("that it makes no backups", || {
         let log = sidecar.log();
         let times = log
-            .matches("not taking backups: this node has not received Backup/default")
+            .matches("not taking backups: waiting to receive Backup/default")
             .count();
         (times == 2).then_some(())
     });
@@ -285,7 +285,7 @@ fn the_credential_of_a_node_is_good_for_that_node_alone_and_for_nothing_else() {
     assert!(renewed.status.success(), "{}", told(&renewed));
     let stolen = token_for(&other.name);
     assert!(
-        told(&stolen).contains("only its own node's token"),
+        told(&stolen).contains("only request tokens bound to its own node"),
         "{}",
         told(&stolen)
     );
@@ -307,7 +307,7 @@ fn the_credential_of_a_node_is_good_for_that_node_alone_and_for_nothing_else() {
     assert!(written.status.success(), "{}", told(&written));
     let forged = report(&other.name);
     assert!(
-        told(&forged).contains("only its own node's NodeBackup"),
+        told(&forged).contains("only modify the NodeBackup for its own node"),
         "{}",
         told(&forged)
     );

@@ -147,10 +147,13 @@ fn an_upgrade_and_a_downgrade_under_running_backups_lose_none_and_double_none() 
         let places = "Job asked-before-R-node-1 on node-1, Job asked-before-R-node-2 on node-2, Job asked-before-R-node-3 on node-3"
             .replace('R', &round.to_string());
         // Either operator can complete the request, and older versions word the message differently.
-        let completed_by = message
-            .strip_prefix("backup taken and verified by ")
-            .or_else(|| message.strip_prefix("a proven backup was made by "));
-        assert_eq!(completed_by, Some(places.as_str()), "{message}");
+        let current_places = places.replace(" on ", " on node ");
+        let expected = [
+            format!("backup completed and verified ({current_places})"),
+            format!("backup taken and verified by {places}"),
+            format!("a proven backup was made by {places}"),
+        ];
+        assert!(expected.contains(&message), "{message}");
         let copies = on_volumes();
         if image == IMAGE {
             wait_until("more copies on each volume", || {
@@ -287,7 +290,7 @@ fn what_an_older_version_has_left_is_taken_over_and_what_is_anothers_is_left_alo
     let backup = get(&cluster, &["backup", "default"]).unwrap();
     assert_eq!(backup["spec"]["etcd"]["timeZone"], "Europe/Berlin");
     // A request could not be answered: its kind is somebody else's, and stays as it is. That is said.
-    operator.wait_for("field status.conditions is missing");
+    operator.wait_for("status.conditions field is missing");
     wait_until("the condition", || {
         let (holds, ..) = condition(&cluster, &["backup", "default"], "ApiNotSupported")?;
         holds.then_some(())

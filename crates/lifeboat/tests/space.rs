@@ -130,7 +130,7 @@ fn an_etcd_that_is_full_of_old_versions_takes_writes_again(
         "1 member",
         "NOSPACE",
         "24.00 MiB",
-        "disarm the NOSPACE alarm",
+        "clear the NOSPACE alarm",
         "space --free",
     ] {
         assert!(shown.contains(told), "{told}: {shown}");
@@ -246,7 +246,7 @@ fn objects_that_do_not_fit_are_named_and_nobody_waits_for_a_defragmentation() {
     let output = free(&server, dir.path());
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
-    assert!(log.contains("etcd is full of live data"), "{log}");
+    assert!(log.contains("compaction cannot free enough space"), "{log}");
     assert!(log.contains("configmaps"), "{log}");
     assert!(!log.contains("  defragmenting "), "{log}");
     assert!(!takes_writes(&server));
@@ -349,7 +349,7 @@ fn a_leader_that_is_lost_in_the_middle_is_named_and_the_next_run_ends_the_work()
     let command = space(&servers[here.unwrap()], dir.path(), &FREE);
     let at = servers.iter().position(|server| server.endpoint == lost);
     let lost = &mut servers[at.unwrap()];
-    let is_line = |line: &str| line.contains("compacting");
+    let is_line = |line: &str| line.contains("compacting up to");
     let (was_running, log) = interrupted(command, is_line, |_| lost.crash());
     assert!(was_running && log.contains("exit status: 1"), "{log}");
     assert!(!log.contains("cleared the NOSPACE alarm"), "{log}");
@@ -468,7 +468,10 @@ fn backups_of_another_etcd_are_left_alone() {
     let output = free(&server, dir.path());
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
-    assert!(log.contains("belongs to another cluster"), "{log}");
+    assert!(
+        log.contains("contains a backup of a different cluster"),
+        "{log}"
+    );
     assert_eq!(names(&backups, "backup").len(), 1);
 }
 
@@ -483,7 +486,7 @@ fn an_etcd_with_users_is_asked_as_one_of_them() {
     server.client().enable_auth("secret");
     let output = free(&server, dir.path());
     assert!(
-        told(&output).contains("specify --user"),
+        told(&output).contains("specify a user with --user"),
         "{}",
         told(&output)
     );
@@ -548,7 +551,7 @@ fn a_program_that_fills_etcd_again_is_noticed() {
         |line| line.contains("is accepting writes again"),
         |_| fill_up(&server, KEYS),
     );
-    assert!(log.contains("etcd is full again"), "{log}");
+    assert!(log.contains("exceeded its quota again"), "{log}");
     assert!(log.contains("exit status: 1"), "{log}");
 }
 

@@ -233,7 +233,7 @@ fn a_person_lets_a_full_etcd_take_writes_again_from_their_own_machine() {
     assert_eq!(output.status.code(), Some(1), "{shown}");
     let first = shown.lines().next().unwrap();
     assert!(
-        first.starts_with("Cluster ") && first.contains("https://127.0.0.1:"),
+        first.starts_with("Target cluster: https://127.0.0.1:"),
         "{shown}"
     );
     for told in ["etcd is full", "3 members", "kubectl lifeboat space --free"] {
@@ -288,7 +288,7 @@ fn reports_that_do_not_fit_are_deleted_by_those_who_may_and_come_back() {
     let output = kubectl_lifeboat(&cluster, &DELETE);
     let log = told(&output);
     assert!(
-        log.contains(&format!("then delete {count} objects")),
+        log.contains(&format!("and delete {count} objects")),
         "{log}"
     );
     assert!(log.contains("pass --yes"), "{log}");

@@ -333,7 +333,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     assert!(
         machines
             .refused(1, "latest --without m2,m3")
-            .contains("its cluster has quorum")
+            .contains("the cluster has quorum")
     );
     let after = machines.ok(1, "find /etc -type f -exec sha256sum {} + | sort");
     assert_eq!(before, after, "nothing was changed");
@@ -345,14 +345,17 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     // The old member only starts again if a person says that nothing was restored where nobody answers.
     machines.ok(1, "etcd-lifeboat cluster-restore --yes --stand-down");
     let said = machines.refused(1, "--rollback");
-    assert!(said.contains("list every unresponsive member"), "{said}");
+    assert!(
+        said.contains("no response from") && said.contains("--rollback --without "),
+        "{said}"
+    );
     machines.ok(
         1,
         "etcd-lifeboat cluster-restore --yes --rollback --without m2,m3",
     );
     assert_eq!(machines.situation(1), "quorum-lost");
     let said = machines.refused(1, "--from-this-disk --without m2");
-    assert!(said.contains("could come back: m3"), "{said}");
+    assert!(said.contains("could come back online: m3"), "{said}");
     // Its power fails while nothing is in the place of the member.
     let said = machines.run(
         1,
@@ -386,7 +389,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         assert!(
             machines
                 .refused(number, "--rollback")
-                .contains("has been restored: its ID")
+                .contains("has been restored and has a new cluster ID")
         );
         machines.killed_again_and_again(number, "--join");
         assert!(machines.has(number, "after-the-restore"));
@@ -443,7 +446,10 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         assert!(machines.has(number, "end"));
     }
     let said = machines.refused(2, "--rollback --force");
-    assert!(said.contains("joined the restored cluster"), "{said}");
+    assert!(
+        said.contains("already joined the restored cluster"),
+        "{said}"
+    );
 
     // All begin together from one backup.
     machines.ok(
@@ -460,7 +466,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         peers()
     );
     let said = machines.refused(1, &format!("latest --members {} --without m9", peers()));
-    assert!(said.contains("not one of the other members"), "{said}");
+    assert!(said.contains("--without m9: no such peer"), "{said}");
     let plan = machines.ok(1, &format!("{together} --plan"));
     assert!(
         plan.contains("to be restored from the same backup"),
@@ -480,10 +486,13 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     machines.ok(1, "etcd-lifeboat cluster-restore --yes --rollback");
     assert_eq!(machines.situation(1), "stood-down");
     let said = machines.refused(1, "--rollback");
-    assert!(said.contains("must not start again"), "{said}");
+    assert!(said.contains("with its previous data is unsafe"), "{said}");
     let flags = machines.ok(1, "grep -o -e '--members .*' /root/given-up");
     let said = machines.refused(1, &format!("latest {}", flags.trim()));
-    assert!(said.contains("must not re-enter it"), "{said}");
+    assert!(
+        said.contains("has already been active in cluster"),
+        "{said}"
+    );
 
     std::thread::scope(|scope| {
         let machines = &machines;
@@ -571,7 +580,10 @@ fn a_cluster_goes_back_to_a_moment_after_its_only_backup() {
         1,
         &format!("etcd-lifeboat cluster-restore {restore} --plan"),
     );
-    assert!(plan.contains("1 change up to "), "{plan}");
+    assert!(
+        plan.contains("1 change between the recovery point and "),
+        "{plan}"
+    );
     assert!(
         plan.contains("unwanted") && !plan.contains("  wanted"),
         "{plan}"

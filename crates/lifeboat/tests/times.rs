@@ -150,7 +150,7 @@ fn a_server_keeps_what_latest_and_a_time_need() {
     let listed = told(&lifeboat(&[&["list"][..], &backups].concat()));
     assert!(
         listed.contains("Recovery window: ")
-            && listed.contains("any point within it with `cluster-restore latest --at TIME`"),
+            && listed.contains("point in this window, run `cluster-restore latest --at TIME`"),
         "{listed}"
     );
     let time = before.to_string();
@@ -182,7 +182,7 @@ fn a_server_keeps_what_latest_and_a_time_need() {
     let (_, told) = far("2100-01-01T00:00:00Z");
     assert!(told.contains(&format!("--at-revision {last}")), "{told}");
     let (_, told) = far("2001-01-01T00:00:00Z");
-    assert!(told.contains("the earliest recovery point is"), "{told}");
+    assert!(told.contains("use the earliest recovery point"), "{told}");
     assert_eq!(far("yesterday evening").0, 2);
 }
 

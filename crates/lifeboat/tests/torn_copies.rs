@@ -70,7 +70,7 @@ fn a_database_without_a_sha256_is_intact_but_never_called_proven() {
         "{report}"
     );
     assert!(
-        report.contains("if it came from a stopped member"),
+        report.contains("if it was copied from a stopped member"),
         "{report}"
     );
     let report = json_of(&lifeboat(&[&verify[..], &["--output", "json"]].concat()));
@@ -83,16 +83,16 @@ fn a_database_without_a_sha256_is_intact_but_never_called_proven() {
     assert_eq!(output.status.code(), Some(1));
     assert!(
         told(&output)
-            .contains("to restore the database of a stopped member, use --skip-hash-check"),
+            .contains("To restore the database of a stopped member, use --skip-hash-check"),
         "{}",
         told(&output)
     );
     let output = lifeboat(&[&restore[..], &["--skip-hash-check"]].concat());
     assert!(output.status.success(), "{}", told(&output));
     let report = told(&output);
-    assert!(report.contains("completeness not verified"), "{report}");
+    assert!(report.contains("possibly incomplete"), "{report}");
     assert!(
-        report.contains("if it came from a stopped member"),
+        report.contains("if it was copied from a stopped member"),
         "{report}"
     );
     assert!(!report.contains(", verified ("), "{report}");

@@ -159,7 +159,7 @@ fn a_token_that_does_not_fit_the_backup_is_found_while_the_right_one_can_be_look
     // What the next release removes is unknown, and that is not fine.
     let output = lifeboat(&["upgrade-check", "--to=1.99", "--backup-path", &backups]);
     assert!(
-        told(&output).contains("removals in Kubernetes 1.99"),
+        told(&output).contains("features removed in Kubernetes 1.99"),
         "{}",
         told(&output)
     );

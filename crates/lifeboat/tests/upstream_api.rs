@@ -84,7 +84,7 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
         "{message}"
     );
     assert!(
-        message.contains("field spec.pvcName is missing"),
+        message.contains("spec.pvcName field is missing"),
         "{message}"
     );
     wait_until("that the default is well", || {
@@ -109,7 +109,7 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
     assert_eq!(events(&cluster, "ApiNotSupported"), 1);
     let log = operator.log();
     let lines = log.lines().filter(|line| {
-        line.contains("field spec.pvcName is missing") && line.contains("are ignored")
+        line.contains("spec.pvcName field is missing") && line.contains("ignore all other Backup")
     });
     assert_eq!(lines.count(), 1, "{log}");
     assert!(
@@ -129,7 +129,7 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
         told(&asked)
     );
     assert!(
-        told(&asked).contains("2 of 2 nodes have a new verified backup"),
+        told(&asked).contains("backup completed and verified on 2/2 nodes"),
         "{}",
         told(&asked)
     );
@@ -144,7 +144,7 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
         &cluster,
         &["request-backup", "--node", &cluster.nodes()[0].name],
     );
-    assert!(told(&one).contains("1 of 1 nodes"), "{}", told(&one));
+    assert!(told(&one).contains("1/1 nodes"), "{}", told(&one));
     let none = person(&cluster, &["request-backup", "--pvc-name", "x"]);
     assert_eq!(none.status.code(), Some(1));
     assert!(told(&none).contains("omit --pvc-name"), "{}", told(&none));

@@ -218,7 +218,7 @@ fn a_backup_from_an_earlier_alarm_is_not_enough() {
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
     assert!(
-        log.contains("cannot take a backup, so nothing was changed"),
+        log.contains("cannot take a backup: ") && log.contains("; no changes were made to etcd"),
         "{log}"
     );
     assert!(!takes_writes(&server));
@@ -240,5 +240,5 @@ fn another_alarm_in_the_last_minute_is_told_as_what_it_is() {
         |_| server.client().raise_corrupt(id),
     );
     assert!(log.contains("has a CORRUPT alarm"), "{log}");
-    assert!(!log.contains("etcd is full again"), "{log}");
+    assert!(!log.contains("exceeded its quota again"), "{log}");
 }

@@ -260,7 +260,7 @@ fn on_rke2_members_that_restart_are_waited_for_and_exposed_metrics_are_used() {
         {
             let server = &mut cluster.nodes[index].server;
             server.start_again(&server.binaries.clone());
-        } else if line.contains("compacting") && !std::mem::replace(&mut has_crashed, true) {
+        } else if line.contains("compacting up to") && !std::mem::replace(&mut has_crashed, true) {
             cluster.nodes[0].server.crash();
             down = Some(0);
         }
@@ -296,7 +296,7 @@ fn on_k0s_space_is_freed_on_one_controller_after_another() {
             log.contains(&format!("defragmenting {}", name(node))),
             "{log}"
         );
-        let has_next = index < 2 && log.contains("Run the same command on its node next");
+        let has_next = index < 2 && log.contains("space --free` on that member's node");
         assert!(output.status.success() || has_next, "{log}");
     }
     cluster.assert_accepts_writes();
