@@ -312,7 +312,11 @@ fn a_restore_of_the_cluster_finds_the_copy_that_its_plan_has_brought_but_takes_n
     // There is no etcd to restore on this machine.
     let first = plan();
     assert!(stage.path("root").join(&name).exists(), "{first}");
-    for refusal in ["already exists", "already been downloaded"] {
+    for refusal in [
+        "already exists",
+        "already contains",
+        "already been downloaded",
+    ] {
         assert!(!first.contains(refusal), "{first}");
     }
     assert_eq!(plan(), first);
@@ -322,7 +326,8 @@ fn a_restore_of_the_cluster_finds_the_copy_that_its_plan_has_brought_but_takes_n
     let node = record(&stage.path("root"), &name)["node"].to_string();
     std::fs::write(&path, json.replace(&node, "\"another\"")).unwrap();
     let other = plan();
-    assert!(other.contains("already exists"), "{other}");
+    let refusal = "already contains a different backup";
+    assert!(other.contains(refusal), "{other}");
 }
 
 #[test]
@@ -454,7 +459,11 @@ fn what_the_store_has_lost_is_sent_again_and_what_it_has_damaged_is_named() {
     changed[whole.len() / 2] ^= 1;
     std::fs::write(&pack, &changed).unwrap();
     let (_, output) = stage.fetch("latest", &[]);
-    assert!(told(&output).contains("SHA-256 is"), "{}", told(&output));
+    assert!(
+        told(&output).contains("expected SHA-256"),
+        "{}",
+        told(&output)
+    );
     std::fs::write(&pack, &whole[..whole.len() - 1]).unwrap();
     assert!(!stage.fetch("latest", &[]).1.status.success());
     stage.change(0..1);
@@ -492,7 +501,7 @@ fn a_person_proves_that_the_key_works_and_that_copies_are_whole_without_a_disk()
     bytes[middle] ^= 1;
     std::fs::write(&pack, bytes).unwrap();
     let (is_whole, said) = verify(&["--key", &private, "--all"]);
-    assert!(!is_whole && said.contains("SHA-256 is"), "{said}");
+    assert!(!is_whole && said.contains("expected SHA-256"), "{said}");
 }
 
 #[test]
@@ -589,7 +598,11 @@ fn a_copy_under_another_name_or_of_another_node_is_refused() {
             .success()
     );
     let other = stage.fetch("latest", &["--signer", &"0".repeat(64)]).1;
-    assert!(told(&other).contains("was signed by"), "{}", told(&other));
+    assert!(
+        told(&other).contains("unexpected signer"),
+        "{}",
+        told(&other)
+    );
     // Somebody passes off a copy as that of another day.
     let name = old.file_name().unwrap().to_str().unwrap();
     let other_day = format!("2025{}", &name[4..]);
@@ -597,7 +610,7 @@ fn a_copy_under_another_name_or_of_another_node_is_refused() {
     let (backup, _) = other_day.split_once("-r").unwrap();
     let replayed = stage.fetch(backup, &[]).1;
     assert!(
-        told(&replayed).contains("to a different name"),
+        told(&replayed).contains("has been renamed or copied"),
         "{}",
         told(&replayed)
     );

@@ -70,7 +70,11 @@ fn probe_says_if_a_directory_is_on_the_disk_of_the_system() {
         let url = format!("file://{}", text(dir.path()));
         let said = told(&lifeboat(&["offsite", "probe", &url]));
         let is_of_system = device(dir.path()) == device(Path::new("/"));
-        assert_eq!(said.contains("mount that first"), is_of_system, "{said}");
+        assert_eq!(
+            said.contains("check that it is mounted"),
+            is_of_system,
+            "{said}"
+        );
     }
 }
 
@@ -94,7 +98,10 @@ fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
     probe.env("AWS_ENDPOINT_URL", format!("http://{}", line.address));
     let said = told(&probe.output().unwrap());
     assert!(said.contains("can hide backups"), "{said}");
-    assert!(said.contains("did not try to change"), "{said}");
+    assert!(
+        said.contains("does not test whether these credentials can change"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -111,7 +118,7 @@ fn prune_says_that_a_bucket_with_versions_keeps_what_it_removes() {
         let said = told(&prune.envs(store.settings()).output().unwrap());
         assert!(said.contains("deleted 1 object "), "{said}");
         assert_eq!(
-            said.contains("noncurrent versions"),
+            said.contains("deleted objects continue to use space"),
             bucket == BUCKET,
             "{said}"
         );
@@ -141,10 +148,10 @@ fn list_says_that_it_does_not_know_whether_a_copy_comes_back_and_knows_an_empty_
     let found = find.arg(stage.path("store")).args(["-name", "*.needs"]);
     let needs = String::from_utf8(found.output().unwrap().stdout).unwrap();
     let needs = needs.trim();
-    assert!(!list().contains("cannot tell"), "{}", list());
+    assert!(!list().contains("cannot determine"), "{}", list());
     // As with credentials that cannot read.
     std::fs::remove_file(needs).unwrap();
-    assert!(list().contains("cannot tell"), "{}", list());
+    assert!(list().contains("cannot determine"), "{}", list());
     // As after a `cp` that was interrupted.
     let manifest = needs.strip_suffix(".needs").unwrap();
     std::fs::remove_file(manifest).unwrap();
@@ -289,10 +296,10 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
         said.contains(&format!("uploaded {before} instead")),
         "{said}"
     );
-    let corrupt = format!("{last}, the last backup of a previous cluster, is corrupt");
+    let corrupt = format!("before the etcd reset or restore ({last}) is corrupt");
     assert!(said.contains(&corrupt), "{said}");
     // Each try would send objects that stay for 13 months.
-    assert!(!stage.copy().contains("previous cluster"));
+    assert!(!stage.copy().contains("before the etcd reset or restore"));
     assert_eq!(stage.fetch(&before).0, before);
     // A server can repair it later.
     std::fs::write(&snapshot, whole).unwrap();
@@ -324,12 +331,7 @@ fn who_wants_the_latest_copy_learns_that_the_manifest_of_a_later_one_is_gone() {
     assert!(!stage.fetch(&first).1.contains(&second));
     // Another node can have come further.
     of_node_b(&stage, None, "2099-01-01_000000-r9.age.needs");
-    assert!(
-        stage
-            .fetch("latest")
-            .1
-            .contains("b started uploading a later backup")
-    );
+    assert!(stage.fetch("latest").1.contains("a newer backup from b, "));
 }
 
 #[test]

@@ -42,11 +42,11 @@ fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year(
         said.contains("cluster created 3 May 2026, 31 keys"),
         "{said}"
     );
-    assert!(said.contains("To use the other one"), "{said}");
+    assert!(said.contains("To use the other backup"), "{said}");
     let (url, key) = (stage.url(), stage.at("private"));
     let restore = ["restore", &url, "--offsite-key", &key, "--data-dir"];
     let restored = stage.run(&[&restore[..], &[&stage.at("restored")]].concat());
-    assert!(told(&restored).contains("To use the other one"));
+    assert!(told(&restored).contains("To use the other backup"));
 
     // The copy of the next hour stays for two days.
     for pause in [HOUR, 2 * DAY, 2 * DAY, 2 * DAY] {
@@ -94,7 +94,7 @@ fn a_failure_with_the_copy_of_a_lost_cluster_is_a_warning_and_the_next_run_makes
             continue;
         }
         // The last step that fails is one after the copy exists.
-        if !told(&output).contains("warning: cannot upload the last backup of a previous") {
+        if !told(&output).contains("warning: cannot upload the last backup taken before") {
             break;
         }
         warnings += 1;
@@ -123,7 +123,7 @@ fn a_backup_server_keeps_the_last_copy_of_a_lost_cluster_too() {
     let agent = stage
         .clock
         .start(&stage.server, &backups, stage.dir.path(), &flags);
-    let log = agent.wait_for("uploaded a previous cluster's last backup");
+    let log = agent.wait_for("uploaded the last backup taken before the etcd reset or restore");
     assert!(log.contains(&last), "{log}");
     assert_eq!(stage.fetch(&last).0, last);
 }
@@ -244,11 +244,9 @@ fn a_clock_that_was_wrong_for_a_while_does_not_make_the_latest_copy_an_old_one()
     let listed = told(&stage.run(&["offsite", "list", &stage.url()]));
     let mut lines = listed.lines();
     let line = lines.find(|line| line.starts_with(&ahead)).unwrap();
-    let came = stage
-        .clock
-        .now()
-        .strftime("clock was wrong, uploaded at %Y-%m-%d %H:%M");
-    assert!(line.contains(&came.to_string()), "{listed}");
+    let came = stage.clock.now().strftime("uploaded at %Y-%m-%d %H:%M");
+    let (_, rest) = line.split_once(&came.to_string()).expect(&listed);
+    assert!(rest.contains("(the node's clock was wrong)"), "{listed}");
 }
 
 #[test]
@@ -274,19 +272,19 @@ fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() 
         stage.write(1);
         let before = std::mem::replace(&mut newest, stage.back_up());
         let said = stage.copy();
-        let warning = format!("node name and cluster ID (its newest backup is {before})");
+        let warning = format!("node name and cluster ID (newest backup: {before})");
         assert!(said.contains(&warning), "{said}");
     }
     let (fetched, said) = stage.fetch("latest");
     assert_eq!(fetched, newest);
-    assert!(said.contains("To use the other one"), "{said}");
+    assert!(said.contains("To use the other backup"), "{said}");
     assert!(said.contains("cluster created 12 June 2026"), "{said}");
     assert!(said.contains("cluster created 3 May 2026"), "{said}");
     // The same holds for any time before.
     let time = stage.clock.now() - jiff::SignedDuration::from_hours(12);
     let (fetched, said) = stage.fetch_with(&["latest", "--not-after", &time.to_string()]);
     assert!(
-        fetched < newest && said.contains("To use the other one"),
+        fetched < newest && said.contains("To use the other backup"),
         "{said}"
     );
 }
@@ -363,7 +361,10 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
         stage.copy();
         let (fetched, said) = stage.fetch("latest");
         assert_eq!(fetched, newest, "{said}");
-        assert!(said.contains("several successive clusters"), "{said}");
+        assert!(
+            said.contains("backups with different cluster IDs"),
+            "{said}"
+        );
     }
     // On a new machine, only the copies show where the first restore has begun.
     let seen = stage.server.client().member_id_and_revision().1;
@@ -390,7 +391,7 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
     // What was there before knows nothing of it.
     let there = stage.at("backups");
     let again = stage.output_of(node::command(&[&fetch[..], &[&there]].concat()));
-    let wanted = format!("clients have seen revision {seen}");
+    let wanted = format!("the cluster reached revision {seen}");
     assert!(told(&again).contains(&wanted), "{}", told(&again));
 }
 
@@ -543,7 +544,7 @@ fn the_copy_of_a_later_cluster_does_not_have_what_a_member_without_a_quorum_has_
     back_up(&stage, "b");
     let (_, said) = stage.fetch(&alone);
     assert!(said.contains("a had no quorum"), "{said}");
-    assert!(!said.contains("contains more data"), "{said}");
+    assert!(!said.contains("has more recent data"), "{said}");
 }
 
 #[test]
@@ -557,7 +558,7 @@ fn the_last_copy_of_a_lost_cluster_is_sent_again_each_time_that_the_store_loses_
         assert!(said.contains(&format!("{SENT} {last}")), "{said}");
         assert!(!stage.copy().contains(SENT));
         let listed = told(&stage.run(&["offsite", "list", &stage.url()]));
-        assert!(!listed.contains("cannot tell"), "{listed}");
+        assert!(!listed.contains("cannot determine"), "{listed}");
         assert_eq!(stage.fetch(&last).0, last);
         let mut find = Command::new("find");
         let packs = ["-path", "*/data/*", "-type", "f", "-delete"];

@@ -312,7 +312,7 @@ fn nobody_gets_the_copy_of_a_member_without_a_quorum_unwarned() {
     ]);
     assert!(said.contains("cut-off had no quorum"), "{said}");
     assert!(
-        said.contains(&format!("{well} from well contains more data")),
+        said.contains(&format!("{well} from well has more recent data")),
         "{said}"
     );
 }

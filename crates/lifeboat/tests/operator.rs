@@ -465,12 +465,12 @@ fn beside_upstreams_own_operator_nothing_is_double() {
     wait_until("that to be told", || {
         hosted
             .log()
-            .contains("the operator takes no backups")
+            .contains("backups are disabled: this cluster's control plane")
             .then_some(())
     });
     std::thread::sleep(Duration::from_secs(2));
     assert!(get(&cluster, &set).is_none() && get(&cluster, &[own, "default"]).is_none());
-    fails(&["status"], "externally hosted control plane");
+    fails(&["status"], "control plane is hosted externally");
 }
 
 #[test]
@@ -514,7 +514,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     let ended = wait_until("the second one's end", || second.child.try_wait().unwrap());
     assert_eq!(ended.code(), Some(1));
     assert!(
-        second.log().contains("not renewed for 10 s"),
+        second.log().contains("renewal failed for 10s"),
         "{}",
         second.log()
     );

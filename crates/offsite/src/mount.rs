@@ -76,7 +76,7 @@ mod tests {
         // Something was mounted there.
         std::fs::write(&note, place.path().as_os_str().as_bytes()).unwrap();
         let error = check(&*store, state.path()).unwrap_err().to_string();
-        assert!(error.contains("is not mounted"), "{error}");
+        assert!(error.contains("is no longer mounted"), "{error}");
         // Something else is mounted now, deeper than before.
         std::fs::write(&note, "/").unwrap();
         check(&*store, state.path()).unwrap();

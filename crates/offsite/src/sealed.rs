@@ -387,7 +387,7 @@ mod tests {
         assert!(refused(format!("{public}x")).contains("line 1"));
         assert!(refused("ssh-ed25519 AAAA me@host".into()).contains("offsite keygen"));
         let error = Identities::read(file(public).path()).err().unwrap();
-        assert!(error.to_string().contains("contains the private key"));
+        assert!(error.to_string().contains("requires the private key"));
         let locked = Identities::read(file("age-encryption.org/v1\n-> scrypt x").path());
         assert!(
             locked

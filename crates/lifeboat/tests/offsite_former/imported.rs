@@ -164,7 +164,7 @@ fn an_imported_backup_is_not_the_newest_one_of_the_server_and_displaces_no_local
     let mut agent = stage
         .clock
         .start(&stage.server, &backups, stage.dir.path(), &flags);
-    let log = agent.wait_for("backups taken elsewhere");
+    let log = agent.wait_for("found backups that were not taken by this node");
     assert!(log.contains(&production), "{log}");
     let keys = wait_until("the metrics", || {
         let (_, metrics) = agent.get("/metrics");

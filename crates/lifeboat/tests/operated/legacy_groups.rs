@@ -225,7 +225,7 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
     });
     let planned = succeeds(person(&cluster, &["move-resources", "--dry-run"]));
     for words in [
-        format!("the CRD {LEGACY} and its objects are retained"),
+        format!("the CRD {LEGACY} and its objects will not be deleted"),
         format!("CRD {LEGACY_REQUESTS} will be deleted"),
     ] {
         assert!(planned.contains(&words), "{planned}");

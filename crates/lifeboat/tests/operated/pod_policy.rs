@@ -29,7 +29,7 @@ fn refused_changes() -> Vec<(&'static str, &'static str, Value, &'static str)> {
     let container = json!({"name": "more", "image": IMAGE});
     let exec = json!({"exec": {"command": ["/etcd-lifeboat", "send-backup"]}});
     let claim = json!({"name": "more", "persistentVolumeClaim": {"claimName": "claim"}});
-    let (flags, variables) = ("must use only the flags", "environment variables other than");
+    let (flags, variables) = ("any flags other than", "may set only these environment variables");
     let (unprivileged, volumes) = ("must be unprivileged", "may mount only the node's etcd directories");
     let (paths, claims) = ("at its standard mountPath", "may claim only a new, empty volume");
     vec![
@@ -107,8 +107,8 @@ fn refused_changes() -> Vec<(&'static str, &'static str, Value, &'static str)> {
         (VOLUMES, "/volumeClaimTemplates/0/spec/dataSource", json!({"kind": "PersistentVolumeClaim", "name": "a"}), claims),
         (VOLUMES, "/volumeClaimTemplates/0/metadata/annotations", json!({"nfs.example/path": "a"}), claims),
         // Mounts. The first one of a backup server is /etc/kubernetes.
-        (SERVERS, "C/volumeMounts/0/subPath", json!("pki"), "without subPath"),
-        (SERVERS, "C/volumeMounts/0/subPathExpr", json!("$(NODE_NAME)"), "without subPath"),
+        (SERVERS, "C/volumeMounts/0/subPath", json!("pki"), "must not use subPath"),
+        (SERVERS, "C/volumeMounts/0/subPathExpr", json!("$(NODE_NAME)"), "must not use subPath"),
         (SERVERS, "C/volumeMounts/0/mountPath", json!("/etcd-lifeboat"), paths),
         (SERVERS, "C/volumeMounts/0/readOnly", json!(false), "read-only"),
         (SERVERS, "P/volumes/0/hostPath/path", json!("/var/lib/kubelet"), paths),
@@ -192,7 +192,8 @@ fn the_operators_token_can_create_the_operators_pods_and_no_others() {
     let (dry_run, patch) = (PatchParams::default().dry_run(), Patch::Merge(webhook));
     let patching = crds.patch("offsitetargets.lifeboat.etcd.io", &dry_run, &patch);
     let refused = cluster.block_on(patching).unwrap_err().to_string();
-    assert!(refused.contains("must not have a conversion"), "{refused}");
+    let expected = "not allowed to configure a CRD conversion webhook";
+    assert!(refused.contains(expected), "{refused}");
 }
 
 /// Lets an operator create every kind of workload, for every node layout, and returns them.

@@ -178,13 +178,13 @@ mod tests {
                 Protocol::S3,
                 "AWS_REGION",
                 "eu west",
-                "AWS_REGION is \"eu west\"",
+                "invalid AWS_REGION \"eu west\"",
             ),
             (
                 Protocol::Azure,
                 "AZURE_STORAGE_ACCOUNT",
                 "a/b",
-                "only contain letters",
+                "only letters, digits",
             ),
             (
                 Protocol::S3,
@@ -200,7 +200,8 @@ mod tests {
             ),
         ] {
             let problem = check(protocol, name, value).unwrap_err();
-            let is_right = problem.contains(expected) && problem.starts_with(name);
+            let is_named = problem.trim_start_matches("invalid ").starts_with(name);
+            let is_right = problem.contains(expected) && is_named;
             assert!(is_right && !problem.contains("gehe"), "{problem}");
         }
     }

@@ -180,7 +180,7 @@ fn a_store_whose_clock_is_an_hour_off_gets_no_copy() {
     settings.push(("AWS_ENDPOINT_URL", format!("http://{}", line.address)));
     let store = open(&settings);
     let error = node.copy(BACKUPS[0], &*store).unwrap_err().to_string();
-    assert!(error.contains("correct the clock"), "{error}");
+    assert!(error.contains("Synchronize the node's clock"), "{error}");
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn a_bucket_in_another_region_is_named_with_the_setting_for_it() {
         let store = open(&settings);
         for error in [store.list("a").err(), store.put("a", "b".into()).err()] {
             let error = error.unwrap().to_string();
-            let expected = "the bucket is in region eu-central-1; set AWS_REGION accordingly";
+            let expected = "the bucket is in region eu-central-1; set AWS_REGION to that region";
             assert!(error.contains(expected), "{status}: {error}");
         }
     }
