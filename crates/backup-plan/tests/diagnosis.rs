@@ -66,7 +66,11 @@ fn an_old_cluster_that_goes_on_beside_the_restored_one_is_named_on_each_node() {
         ..facts()
     });
     assert_eq!(advice.situation, Situation::TwoClusters);
-    assert!(advice.text.contains("node2, node3 in the other"));
+    assert!(
+        advice
+            .text
+            .contains("the other cluster includes node2, node3.")
+    );
     assert!(advice.next.first().unwrap().contains("--stand-down"));
 }
 
@@ -89,7 +93,11 @@ fn with_a_quorum_nothing_is_restored() {
         ..facts()
     });
     assert_eq!(advice.situation, Situation::DataLost);
-    assert!(advice.text.contains("started empty"), "{}", advice.text);
+    assert!(
+        advice.text.contains("started with an empty database"),
+        "{}",
+        advice.text
+    );
     let advice = advise(&NodeFacts {
         member: MemberState::Quorum {
             learner: false,
@@ -154,7 +162,11 @@ fn without_a_quorum_the_best_option_is_proposed_with_all_that_must_be_stood_down
         member: MemberState::NoQuorum { revision: 1 },
         ..facts()
     });
-    assert!(advice.text.contains("requires 2 of 3"), "{}", advice.text);
+    assert!(
+        advice.text.contains("2 of 3 members are required"),
+        "{}",
+        advice.text
+    );
     // A backup that its metadata calls verified is of no use if a restore would refuse it.
     let mut damaged = facts();
     damaged.options[0].verdict = Verdict::Rejected("it is corrupt".into());
@@ -185,7 +197,7 @@ fn a_corrupt_alarm_is_disarmed_after_the_diverged_member_is_replaced() {
     // The named member is never replaced without a comparison.
     for next in [next("0", None), next("4242", Some("node2"))] {
         assert_eq!(next[0], "etcdctl endpoint hashkv --cluster");
-        assert!(next[1].ends_with("majority's: etcd-lifeboat cluster-restore --stand-down"));
+        assert!(next[1].ends_with("majority: etcd-lifeboat cluster-restore --stand-down"));
         assert_eq!(
             next[2..],
             [
@@ -258,10 +270,10 @@ fn a_member_that_had_started_empty_is_not_taken_for_the_data_of_the_cluster() {
         ..facts()
     };
     let text = advise(&stood_down(3)).text;
-    assert!(text.contains("at revision 3 at most"), "{text}");
+    assert!(text.contains("no newer than revision 3,"), "{text}");
     assert!(text.contains("is at revision 100"), "{text}");
     let text = advise(&stood_down(100)).text;
-    assert!(!text.contains("at most"), "{text}");
+    assert!(!text.contains("no newer than"), "{text}");
 }
 
 #[test]

@@ -356,7 +356,7 @@ mod tests {
             panic!("it is stale");
         };
         assert!(
-            why.contains("2026-11-22T02:01:00Z") && why.contains("is stuck"),
+            why.contains("2026-11-22T02:01:00Z") && why.contains("may be stuck"),
             "{why}"
         );
         status.last_attempt = Some(Attempt {

@@ -224,16 +224,16 @@ mod tests {
                 "spec.etcd.timeZone",
             ),
             ("a", json!({"timeZone": "Berlin"}), "Europe/Berlin"),
-            ("default", json!({"pvcName": "claim"}), "remove pvcName"),
+            ("default", json!({"pvcName": "claim"}), "Remove pvcName"),
             (
                 "a",
                 json!({"retentionPolicy": {"retentionType": "RetentionNumber", "retentionSize": {}}}),
-                "is only allowed with retentionType RetentionSize",
+                "can only be set when retentionType is RetentionSize",
             ),
             (
                 "a",
                 json!({"retentionPolicy": {"retentionType": "RetentionSize", "retentionNumber": {}}}),
-                "is only allowed with retentionType RetentionNumber",
+                "can only be set when retentionType is RetentionNumber",
             ),
             (
                 "a",
@@ -252,10 +252,6 @@ mod tests {
             "a",
             json!({"retentionPolicy": {"retentionType": "RetentionAge", "retentionAge": {}}, "more": 1}),
         );
-        assert!(
-            result
-                .unwrap_err()
-                .contains("not supported by this version")
-        );
+        assert!(result.unwrap_err().contains("this version supports only"));
     }
 }

@@ -333,7 +333,7 @@ fn free_lists_that_lie_are_told() {
         (vec![4, 4], 1, "appears twice in the free list"),
         (vec![4], 2, "page 5, offset 20480: page is unreachable"),
         (vec![3, 4], 1, "in use but is also listed as free"),
-        (vec![2, 4], 1, "page stores the free list"),
+        (vec![2, 4], 1, "free list page is itself listed as free"),
         (vec![4, 99], 1, "below the high-water mark"),
     ] {
         let found = structure_errors(&list(ids, unused));

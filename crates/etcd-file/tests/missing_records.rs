@@ -99,7 +99,7 @@ fn a_record_that_is_missing_above_the_compacted_revision_is_an_error() {
         store.records.remove(&revision(removed, 0)).unwrap();
         let found = missing(&store.database());
         assert_eq!(found.contains("are missing between"), is_error, "{found}");
-        let names_it = found.contains("compacted only up to revision 12:");
+        let names_it = found.contains("compacted only up to revision 12.");
         assert_eq!(names_it, is_error, "{found}");
     }
 }
@@ -142,7 +142,7 @@ fn a_change_of_a_key_whose_value_before_is_missing_is_an_error_even_if_that_was_
         store.records.remove(&revision(3, 0)).unwrap();
         missing(&store.database())
     };
-    let told = "revision 5 modifies an existing key whose previous record is missing";
+    let told = "revision 5 updates a key that has no earlier record";
     let found = changed(&|store| store.put(b"b", b"2"));
     assert!(found.contains(told), "{found}");
     let found = changed(&|store| store.delete(b"b"));

@@ -322,7 +322,7 @@ fn a_key_attached_to_a_lease_that_does_not_exist_is_a_warning() {
     assert_eq!(
         warnings,
         [
-            "bucket \"lease\": keys attached to a nonexistent lease will never expire (found 1, for example on lease 1234)"
+            "bucket \"lease\": some keys will never expire because their lease does not exist (count: 1, example lease: 1234)"
         ]
     );
 }
@@ -352,7 +352,7 @@ fn what_etcd_needs_and_is_not_there_is_told() {
     );
     assert!(
         checked_tree(&|tree| set(tree, "members", "ab", r#"{"id":172}"#))
-            .contains("member ab: the entry has a different ID (ac)")
+            .contains("member ab: stored ID ac does not match the key")
     );
     assert!(checked_tree(&|tree| set(tree, "members", "ab", "{")).contains("invalid JSON"));
     assert!(

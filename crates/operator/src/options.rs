@@ -116,7 +116,7 @@ mod tests {
         );
         let problem = chosen("freshnes").err().unwrap_or_default();
         assert!(
-            problem.contains("expected * (all) or any of default-backup"),
+            problem.contains(r#"expected "*" (all) or one of default-backup"#),
             "{problem}"
         );
     }

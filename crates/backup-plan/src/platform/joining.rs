@@ -317,7 +317,10 @@ mod tests {
         // Nothing that only looks like it.
         let one_line = "[Service]\nExecStart=/usr/bin/etcd --initial-cluster m1=https://10.0.0.1:2380 --name m1\n";
         let error = changed(&[(UNIT, one_line)]).unwrap_err().to_string();
-        assert!(error.contains("in a form that can be edited"), "{error}");
+        assert!(
+            error.contains("cannot edit the service automatically"),
+            "{error}"
+        );
         let error =
             service_that_joins(&Files(BTreeMap::new()), "m1=x\nETCD_DATA_DIR=/").unwrap_err();
         assert!(error.to_string().contains("etcd.service"));

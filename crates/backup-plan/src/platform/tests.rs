@@ -469,7 +469,7 @@ fn a_service_without_an_authority_is_checked_by_its_own_certificate_and_that_is_
         let unit = ("/etc/systemd/system/etcd.service", unit.as_str());
         let found = find(&Tree::of(&[unit, (own, "")])).unwrap();
         assert_eq!(found.cacert.as_deref(), Some(own));
-        let said = format!("only the certificate in {own} is trusted");
+        let said = format!("trusting only the certificate in {own}");
         assert!(
             found.missing.iter().any(|one| one.contains(&said)),
             "{:?}",

@@ -313,14 +313,16 @@ mod tests {
         all[1].verified = false;
         assert!(of(&all).contains("is a1, at revision 100. a2 is more recent but is not verified"));
         let emptied = candidates(&[("a1", "c", 1000), ("b2", "c", 5)]);
-        assert!(
-            of(&emptied)
-                .contains("b2 is more recent but is at revision 5, so either etcd was reset")
-        );
+        assert!(of(&emptied).contains(
+            "b2 is more recent but is from a different cluster or was taken after an etcd reset \
+             or restore (revision 5)"
+        ));
         let mut behind = candidates(&[("a1", "c", 1000), ("a2", "c", 990)]);
         behind[1].member_id = "2".into();
         set_lives(&mut behind, &|_, _| Past::Same);
-        assert!(of(&behind).contains("a2 is more recent but only reaches revision 990"));
+        assert!(
+            of(&behind).contains("a2 is more recent but contains data only up to revision 990")
+        );
     }
 
     #[test]

@@ -273,7 +273,12 @@ mod tests {
         );
         let began_again = compare(&with_uid("a", 10), &with_uid("b", 90));
         assert!(began_again.refusals.is_empty(), "{began_again:?}");
-        assert!(began_again.warnings.concat().contains("started empty"));
+        assert!(
+            began_again
+                .warnings
+                .concat()
+                .contains("started with an empty database")
+        );
         assert_eq!(
             compare(&with_uid("a", 100), &with_uid("a", 90)),
             Misfits::default()
@@ -348,7 +353,7 @@ mod tests {
         );
         refused(
             &|backup| backup.api_server_tag = Some("v1.36.9".into()),
-            "is version 1.37, but the backup was taken with 1.36",
+            "is version 1.37, but the backup was taken with version 1.36",
         );
         refused(
             &|backup| backup.encryption = encrypted(&["new"]),
@@ -370,7 +375,7 @@ mod tests {
         for text in [
             "\"old\"",
             "sa.pub",
-            "cannot determine the API server version",
+            "cannot compare this node's API server version",
             "does not include the cluster CA certificate",
         ] {
             assert!(found.warnings.concat().contains(text), "{text}: {found:?}");

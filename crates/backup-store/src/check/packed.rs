@@ -476,10 +476,10 @@ mod tests {
             ),
             (encrypted, "is encrypted; extract it first with `unzip`"),
             (b"<?xml version=".to_vec(), "a server error message"),
-            (as_text.into_bytes(), "corrupted by a text conversion"),
-            (lines, "for example by `kubectl exec -t`"),
+            (as_text.into_bytes(), "corrupted by a text-mode transfer"),
+            (lines, "such as `kubectl exec -t`"),
             (tar(&[&plain, &database(8)]), "more than one snapshot"),
-            (gzip(b"nothing"), "does not contain an etcd snapshot"),
+            (gzip(b"nothing"), "no etcd snapshot found"),
             (gzip(&plain)[..5000].to_vec(), "cannot be extracted"),
             (zstd(&plain)[..50].to_vec(), "cannot be extracted"),
         ] {

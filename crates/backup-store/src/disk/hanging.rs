@@ -232,7 +232,7 @@ mod tests {
         // As `run` does after its time limit.
         let message = disk.hangs(&working, HANGS_AFTER).to_string();
         assert!(
-            message.contains("no progress for 30 s while writing a file"),
+            message.contains("no progress for 30s while writing a file"),
             "{message}"
         );
         let refused = disk.run("another write", || ()).await.unwrap_err();

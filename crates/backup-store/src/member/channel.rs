@@ -246,7 +246,7 @@ mod tests {
         assert!(
             url("a:1,b:1", false)
                 .unwrap_err()
-                .contains("expected a single endpoint")
+                .contains("only one endpoint is allowed")
         );
         assert!(
             url("unix://x", false)

@@ -178,7 +178,7 @@ mod tests {
             (Vec::new(), "revision is 0 bytes"),
             (key(7, 2, b"")[..16].to_vec(), "revision is 16 bytes"),
             (key(7, 2, b"tt"), "revision is 19 bytes"),
-            (key(7, 2, b"x"), "tombstone marker of a revision is 0x78"),
+            (key(7, 2, b"x"), "revision tombstone marker is 0x78"),
             (key(-7, 2, b""), "revision -7/2 is negative"),
             (key(7, -2, b""), "revision 7/-2 is negative"),
             ([0; 17].to_vec(), "revision separator (byte 8) is 0x00"),

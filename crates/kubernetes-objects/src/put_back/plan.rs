@@ -448,9 +448,13 @@ mod tests {
             Action::LeaveOut(reason) => Some(reason.as_str()),
             _ => None,
         });
-        let says = "PVCs data-db-0, log-db-0 would have no data";
+        let says = "PVCs data-db-0, log-db-0 would be empty";
         assert!(reasons.clone().any(|reason| reason.contains(says)));
-        assert!(reasons.clone().any(|reason| reason.contains("waiting for")));
+        assert!(
+            reasons
+                .clone()
+                .any(|reason| reason.contains("must be restored first"))
+        );
         // A person has brought the data back.
         let with_data = live(&[claim(), past[4].clone()]);
         let with_data = plan(past.clone(), &with_data, &Wishes::default());

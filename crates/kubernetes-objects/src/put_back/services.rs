@@ -99,14 +99,14 @@ mod tests {
         assert_eq!(other["spec"]["ports"][1], json!({"port": 443}));
         assert_eq!(
             says,
-            "nodePort 30443 is already in use; a new one is assigned"
+            "nodePort 30443 is already in use; a new port will be allocated"
         );
         let live = service([31080, 31443]);
         let (other, says) = without_taken(&old, &fields, Some(&live)).unwrap();
         assert_eq!(other, service([30080, 31443]));
         assert_eq!(
             says,
-            "nodePort 30443 is already in use; the Service keeps 31443"
+            "nodePort 30443 is already in use; keeping the current port (31443)"
         );
         let fields = ["spec.clusterIPs[0]".to_string()];
         let (other, _) = without_taken(&old, &fields, None).unwrap();

@@ -408,13 +408,16 @@ mod tests {
         let going = deleted(claim("pv"));
         let fate_now = fate(Some(&going), &[volume("pv", "Delete", "a")], &[]);
         let (reason, endangered) = waits(&fate_now);
-        assert!(reason.contains("when the last pod stops"), "{reason}");
+        assert!(
+            reason.contains("when the last pod using it stops"),
+            "{reason}"
+        );
         let command =
             r#"kubectl patch pv pv -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"#;
         assert!(reason.contains(command), "{reason}");
         assert_eq!(endangered, Some("pv"));
         let kept = fate(Some(&going), &[volume("pv", "Retain", "a")], &[]);
-        assert!(waits(&kept).0.contains("its disk is retained"));
+        assert!(waits(&kept).0.contains("its data will be retained"));
     }
 
     #[test]
@@ -446,7 +449,7 @@ mod tests {
         assert!(
             waits(&taken)
                 .0
-                .contains("the disk of volume pv now belongs to volume new")
+                .contains("volume pv has been replaced by volume new, which uses the same disk")
         );
         let free = fate(None, &[volume("new", "Retain", "b")], &past);
         assert!(matches!(free, Volume::Back { .. }), "{free:?}");
@@ -467,7 +470,11 @@ mod tests {
         assert!(note.contains("kubectl patch pv pv"), "{note}");
         let going = fate(None, &[deleted(volume("pv", "Delete", "a"))], &[]);
         assert_eq!(waits(&going).1, Some("pv"));
-        assert!(waits(&fate(None, &[], &[])).0.contains("cannot tell yet"));
+        assert!(
+            waits(&fate(None, &[], &[]))
+                .0
+                .contains("cannot yet determine")
+        );
         let past = [claim("pv"), volume("pv", "Delete", "a")];
         let in_question = volumes_in_question(&past, &BTreeMap::new());
         assert_eq!(in_question, BTreeSet::from(["pv".to_string()]));

@@ -269,7 +269,7 @@ mod tests {
         );
         let error = kube::Error::Api(refused.with_code(400).boxed());
         let why = why_refused("etcd-lifeboat", &error);
-        assert!(why.contains("upgrade to Kubernetes 1.31"), "{why}");
+        assert!(why.contains("Upgrade to Kubernetes 1.31"), "{why}");
     }
 
     #[test]

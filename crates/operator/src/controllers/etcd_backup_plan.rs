@@ -314,8 +314,14 @@ mod tests {
             panic!("the outcome is written");
         };
         assert_eq!(*outcome, Outcome::Failed);
-        assert!(message.starts_with("2 of 3 nodes have"), "{message}");
-        assert!(message.contains("on n3: the disk is full"), "{message}");
+        assert!(
+            message.starts_with("backup succeeded on 2/3 nodes"),
+            "{message}"
+        );
+        assert!(
+            message.contains("on node n3: the disk is full"),
+            "{message}"
+        );
     }
 
     #[test]

@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(found, NodeState::Failed("full".into()));
         let (is_bad, _, message) = sum_up(2, &["a".into()], &BTreeMap::new());
         assert!(
-            !is_bad && message == "waiting for the volumes of these nodes: a",
+            !is_bad && message == "waiting for backup volumes on a",
             "{message}"
         );
     }

@@ -229,7 +229,7 @@ mod tests {
             (
                 "/metadata/namespace",
                 json!("openshift-etcd"),
-                "use the DaemonSet",
+                "Use the default DaemonSet",
             ),
             ("/spec/hostNetwork", json!(false), "spec.hostNetwork"),
             ("/spec/containers", json!(7), "no containers"),

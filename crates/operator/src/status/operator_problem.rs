@@ -133,7 +133,7 @@ mod tests {
                 None,
                 installed(),
                 vec![],
-                "no replica has ever held its lease",
+                "no replica has acquired the leader lease yet",
             ),
             (None, None, vec![], "the operator is not installed"),
             (ago(70), Some(refused), own(), "exceeded quota: q; increase"),

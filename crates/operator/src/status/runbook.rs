@@ -233,8 +233,8 @@ mod tests {
         now[2].version = "v2".into();
         let expected = [
             "e was added",
-            "the address of b changed",
-            "the Kubernetes version of c changed",
+            "b has a new address",
+            "c is running a different Kubernetes version",
             "a was removed",
         ];
         assert_eq!(changes(&before, &now), expected);

@@ -88,6 +88,6 @@ mod tests {
         }
         assert_eq!(std::fs::read(folder.join("etcd.yaml")).unwrap(), b"one");
         let error = manifests.stop("other.yaml").unwrap_err().to_string();
-        assert!(error.contains("does not exist"), "{error}");
+        assert!(error.contains("not found at either"), "{error}");
     }
 }

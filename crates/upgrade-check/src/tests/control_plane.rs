@@ -41,7 +41,7 @@ fn what_a_release_removes_that_the_table_does_not_know_is_unknown_and_not_fine()
     cluster.to = Some("1.99");
     let answer = cluster.answer();
     assert!(!answer.is_free() && !answer.is_known);
-    assert!(answer.not_checked[0].contains("removals in Kubernetes 1.99"));
+    assert!(answer.not_checked[0].contains("features removed in Kubernetes 1.99"));
 }
 
 #[test]
@@ -384,7 +384,7 @@ fn a_worker_that_is_behind_the_control_plane_still_has_old_cgroups_before_it() {
         panic!("{findings:#?}");
     };
     // The kubelet of node-1 has started with them, so its own file allows it.
-    assert!(of_its_file.contains("kubeadm overwrites that file"));
+    assert!(of_its_file.contains("The upgrade overwrites that file"));
     assert!(
         of_kubeadm.starts_with("Node node-1 uses")
             && of_kubeadm.contains("kubeadm preflight checks will fail")
@@ -408,7 +408,7 @@ fn certificates_that_end_soon_are_found_and_what_is_left_over_is_not() {
     cluster.files.insert(file.into(), CERTIFICATE.into());
     let finding = cluster.finding();
     assert!(
-        !finding.blocks && finding.problem.contains("expire on 2027-01-05"),
+        !finding.blocks && finding.problem.contains("expires on 2027-01-05"),
         "{finding:?}"
     );
     cluster.facts.now = super::cluster::time("2027-01-06T00:00:00Z");

@@ -115,11 +115,9 @@ fn custom_resources_in_a_version_that_their_crd_has_lost_are_counted() {
         (&*finding.check, finding.blocks),
         ("old-custom-versions", false)
     );
-    assert!(
-        finding
-            .problem
-            .starts_with("1 of 2 widgets.example.com in etcd is stored as v1beta1: shop/old")
-    );
+    assert!(finding.problem.starts_with(
+        "1 widgets.example.com object is stored as v1beta1: shop/old (total across all versions: 2)"
+    ));
     // The second part would hide objects that the first one could not write.
     assert!(
         finding.commands.len() == 2
@@ -216,12 +214,12 @@ fn programs_that_still_write_a_version_that_ends_are_named() {
         !finding.blocks
             && finding
                 .problem
-                .starts_with("Client helm writes ServiceCIDR objects")
+                .starts_with("Client helm uses the deprecated networking.k8s.io/v1beta1 API to write ServiceCIDR objects")
     );
     assert!(
         finding
             .problem
-            .contains("most recently on 2026-12-20: more."),
+            .contains("(last write: 2026-12-20). Affected objects: more."),
         "{finding:?}"
     );
 }

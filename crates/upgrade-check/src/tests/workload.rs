@@ -40,7 +40,7 @@ fn a_webhook_that_keeps_the_next_api_server_from_starting_is_found_with_its_plac
     assert!(
         finding.blocks
             && finding.problem.contains(
-                "ops/hook does not exist. An upgraded API server updates the built-in RBAC roles"
+                "ops/hook does not exist. An upgraded API server will be unable to update the built-in RBAC roles"
             ),
         "{finding:?}"
     );
@@ -104,7 +104,7 @@ fn a_deleted_claim_that_only_its_pod_holds_is_named_before_the_pod_moves() {
         finding.blocks
             && finding
                 .problem
-                .starts_with("PersistentVolumeClaim shop/data was deleted")
+                .starts_with("PersistentVolumeClaim shop/data is marked for deletion")
     );
 }
 

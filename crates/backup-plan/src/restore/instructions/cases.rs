@@ -273,11 +273,13 @@ mod tests {
     fn wrong_data_is_replaced_after_all_control_planes_were_stopped() {
         for count in [1, 3] {
             let cases = cases(Platform::Kubeadm, 34, &nodes(count));
-            let wrong = cases.iter().find(|case| case.title.contains("data is bad"));
+            let wrong = cases
+                .iter()
+                .find(|case| case.title.contains("whole cluster must be rolled back"));
             let steps = &wrong.unwrap().steps;
             assert_eq!(steps[1].commands, [ours::stand_down()]);
             assert!(
-                steps[1].text.ends_with("and then node1. On each node:")
+                steps[1].text.ends_with("and finishing with node1:")
                     || steps[1].text == "Fence node1:"
             );
         }

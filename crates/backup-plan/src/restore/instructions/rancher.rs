@@ -200,7 +200,7 @@ mod tests {
                 "mv /var/lib/rancher/rke2/server/db /var/lib/rancher/rke2/server/db.$(date +%s) && systemctl start rke2-server",
             ]
         );
-        assert!(steps[0].text.contains("along with every other pod"));
+        assert!(steps[0].text.contains("kills etcd and every other pod"));
         // The script looks for the pods in the data directory.
         server.data_dir = "/data/rke2".into();
         let steps = restore(&server, Source::Disk, "node1", "the others");
@@ -231,13 +231,13 @@ mod tests {
             ["unset K3S_URL; /usr/local/bin/k3s server --flannel-backend=none --cluster-reset"]
         );
         assert!(
-            steps[1]
-                .text
-                .contains("remove `server` from /etc/rancher/k3s/config.yaml"),
+            steps[1].text.contains(
+                "`server` is set, so first remove that setting from /etc/rancher/k3s/config.yaml"
+            ),
             "{}",
             steps[1].text
         );
-        assert!(steps[2].text.contains("Add `server` back"));
+        assert!(steps[2].text.contains("add the `server` setting back"));
         assert!(steps[3].commands[1].contains("https://RESTORED-SERVER-ADDRESS:6443"));
     }
 }

@@ -336,7 +336,7 @@ mod tests {
         );
         let error = own_endpoint("203.0.113.1:1,203.0.113.2:1").unwrap_err();
         assert!(
-            error.contains("specify only the endpoint of this node's member"),
+            error.contains("specify only the local member's endpoint"),
             "{error}"
         );
         assert!(own_endpoint(" , ").is_err());
