@@ -182,7 +182,10 @@ fn three_nodes_keep_proven_backups_from_day_one_through_changes_and_faults() {
     nodes.step("and has backups");
 
     // A node with a wrong clock.
-    for (seconds, problem) in [(7200, None), (-7200, Some("cannot reach the API server"))] {
+    for (seconds, problem) in [
+        (7200, None),
+        (-7200, Some("unable to reach the API server")),
+    ] {
         let before = nodes.kept("node3");
         if !run_with_wrong_clock(&nodes, "node3", seconds) {
             break;

@@ -327,7 +327,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     }
     // With a quorum nothing is restored, and nothing joins.
     let said = refused(&nodes, "node1", "latest --without node2,node3");
-    assert!(said.contains("its cluster has quorum"), "{said}");
+    assert!(said.contains("the cluster has quorum"), "{said}");
     assert!(refused(&nodes, "node1", "--join").contains("is healthy and has quorum"));
     assert!(refused(&nodes, "node1", "--rollback").contains("nothing to roll back"));
 
@@ -343,7 +343,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     nodes.fault(Fault::Stop, "node/node2");
     nodes.fault(Fault::Stop, "node/node3");
     let said = refused(&nodes, "node1", "latest --without node2");
-    assert!(said.contains("could come back: node3"), "{said}");
+    assert!(said.contains("could come back online: node3"), "{said}");
     let found = diagnosis(&nodes, "node1");
     assert_eq!(found["situation"], "quorum-lost", "{found}");
     assert!(
@@ -374,7 +374,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     assert_eq!(processes(nodes.node("node1"), "etcd"), Some(0));
     assert_eq!(situation(&nodes, "node1"), "stood-down");
     let said = refused(&nodes, "node1", "latest");
-    assert!(said.contains("enough to form a quorum"), "{said}");
+    assert!(said.contains("can form a quorum without this"), "{said}");
 
     person(&nodes, "node1", "plan");
     audit(&nodes, "node1");
@@ -428,7 +428,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     for node in ["node2", "node3"] {
         person(&nodes, node, "stand-down");
         let said = refused(&nodes, node, "--rollback");
-        assert!(said.contains("has been restored: its ID"), "{said}");
+        assert!(said.contains("restored and has a new cluster ID"), "{said}");
         person(&nodes, node, "join");
         nodes.step(&format!("{node} has joined"));
         person(&nodes, node, "continue-there");
@@ -493,7 +493,7 @@ fn a_cluster_whose_three_members_lost_all_data_is_back_in_minutes() {
     }
     step("each node has the program");
     let said = told(&run(nodes.node("node1"), &block("diagnose")));
-    assert!(said.contains("started empty"), "{said}");
+    assert!(said.contains("started with an empty database"), "{said}");
     step("the case is known");
     for node in all {
         person(&nodes, node, "stand-down");
@@ -544,7 +544,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
     // Nothing starts anything again meanwhile. What runs is ended by signals.
     nodes.fault(Fault::Stop, "kubelet/node1");
     let said = refused(&nodes, "node1", "latest");
-    assert!(said.contains("its cluster has quorum"), "{said}");
+    assert!(said.contains("the cluster has quorum"), "{said}");
     let node = nodes.node("node1");
     person(&nodes, "node1", "stand-down");
     person(&nodes, "node1", "rollback");
@@ -562,7 +562,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         let output = run(node, &command);
         let said = told(&output);
         assert_eq!(output.status.code(), Some(code), "step {steps}: {said}");
-        is_moved |= said.contains("moving the old member aside");
+        is_moved |= said.contains("moving the existing etcd data aside");
         // An undo that is killed is finished by the next one.
         let rollback = "etcd-lifeboat cluster-restore --yes --rollback";
         let killed = format!(
@@ -576,7 +576,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         };
         let answer = told(&undone);
         // The manifest of etcd is back, so it may have served, and the old member must not start again.
-        if ["is fenced", "must not start again"]
+        if ["is now fenced", "with its previous data is unsafe"]
             .iter()
             .any(|told| answer.contains(told))
         {

@@ -176,12 +176,12 @@ fn a_rebuilt_cluster_never_removes_the_only_backup_of_the_lost_one() {
     server.start_again(&binaries);
     let said = back_up(&server, b"rebuilt", 9);
     assert!(
-        said.contains("does not follow from the previous backup"),
+        said.contains("is inconsistent with the previous backup"),
         "{said}"
     );
     for _ in 0..3 {
         let said = back_up(&server, b"rebuilt", 3);
-        assert!(!said.contains("does not follow from"), "{said}");
+        assert!(!said.contains("is inconsistent with"), "{said}");
     }
     let kept = names(&repository, "backup");
     assert_eq!(kept.len(), 3);
@@ -295,7 +295,7 @@ fn what_is_not_ours_is_listed_as_foreign_and_never_touched() {
     assert_eq!(removed.len(), 1);
     assert_eq!(
         pruned["reasons"][removed[0].as_str().unwrap()],
-        "1 newer backup retained"
+        "exceeds the retention count (1 newer backup retained)"
     );
     assert_eq!(names(&repository, "foreign"), foreign);
     assert_eq!(names(&repository, "unreadable"), unreadable);
@@ -325,7 +325,7 @@ fn a_directory_that_others_can_read_keeps_its_mode_and_is_told() {
     std::fs::write(open.join("somebody-elses"), "").unwrap();
     let output = backup_once(&server, &open, &[]);
     assert!(
-        output.status.success() && told(&output).contains("has mode 0755"),
+        output.status.success() && told(&output).contains("permissions 0755 on"),
         "{}",
         told(&output)
     );

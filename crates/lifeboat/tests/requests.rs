@@ -182,7 +182,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
     for name in ["five-b", "five-c", "five-d", "five-e"] {
         let message = wait_for(&cluster, name, "BackupSkipped");
         assert!(
-            message.contains("EtcdBackup five-a is running"),
+            message.contains("EtcdBackup five-a is already running"),
             "{message}"
         );
     }
@@ -192,7 +192,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
     cluster.apply(&request("broken", ""));
     let message = wait_for(&cluster, "broken", "BackupFailed");
     assert!(
-        message.starts_with("2 of 3 nodes have a new backup. Job broken-node-2 on node-2: "),
+        message.starts_with("backup succeeded on 2/3 nodes. Job broken-node-2 on node node-2: "),
         "{message}"
     );
     assert!(message.contains("exit code 1: error: "), "{message}");
@@ -380,7 +380,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
     });
     assert_eq!(reason, "LastBackupFailed", "{message}");
     assert!(
-        message.contains("on node-1: ") && message.contains("error: "),
+        message.contains("on node node-1: ") && message.contains("error: "),
         "{message}"
     );
     std::fs::rename(&aside, &gone).unwrap();
@@ -433,7 +433,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
         ("{timeZone: [UTC]}", "must be of type string"),
         ("{pvcName: [claim]}", "must be of type string"),
         ("[]", "must be of type object"),
-        ("{schedule: '*/5 */0 * * *'}", "the hour (the second field) is not valid"),
+        ("{schedule: '*/5 */0 * * *'}", "invalid hour (second field)"),
         ("{schedule: '61 * * * *'}", "use numbers from 0 to 59"),
         ("{schedule: '* 24 * * *'}", "use numbers from 0 to 23"),
         ("{schedule: '* * 32 * *'}", "use numbers from 1 to 31"),
@@ -516,11 +516,11 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
         ("{pvcName: no-such-claim}", "create it, or remove pvcName"),
         (
             "{retentionPolicy: {retentionType: RetentionNumber, retentionSize: {maxSizeOfBackupsGb: 4}}}",
-            "remove it, or change retentionType",
+            "remove the field or change retentionType",
         ),
         (
             "{retentionPolicy: {retentionType: RetentionSize, retentionNumber: {maxNumberOfBackups: 4}}}",
-            "remove it, or change retentionType",
+            "remove the field or change retentionType",
         ),
     ];
     for (number, (etcd, _)) in invalid.iter().enumerate() {
@@ -529,7 +529,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
         ));
     }
     for (name, etcd, told_by) in [
-        ("default", "{pvcName: claim}", "choose a different name"),
+        ("default", "{pvcName: claim}", "use a different Backup name"),
         ("on-demand", "{}", "choose a different name"),
     ] {
         cluster.apply(&format!(

@@ -309,7 +309,7 @@ fn three_members_from_one_snapshot_are_one_cluster_and_another_restore_is_not() 
     for (snapshot, more) in [(&later, &again[..]), (&snapshot, &again[..2])] {
         let flags = [text(snapshot), "--data-dir", text(&data_dir)];
         let said = refused(&[&flags[..], more].concat()).1;
-        assert!(said.contains("differ from what the first node"), "{said}");
+        assert!(said.contains("the restore ID does not match"), "{said}");
         assert!(!data_dir.exists());
     }
     // On another node `auto` could decide otherwise.
@@ -378,7 +378,7 @@ fn a_restore_of_a_backup_is_proven_by_its_blocks_and_never_lets_revisions_fall()
     assert!(
         refused(&flags)
             .1
-            .contains("etcd is running on data directory")
+            .contains("etcd is still using data directory")
     );
     server.crash();
     let plan = restored(&flags);

@@ -51,7 +51,7 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
     let two = "default=http://localhost:2380,b=http://localhost:2380";
     for (source, more, code, problem) in [
         (text(&flipped), vec![], 1, "is corrupt: SHA-256 mismatch"),
-        (text(&cut), vec![], 1, "after the last full sector"),
+        (text(&cut), vec![], 1, "invalid SHA-256 trailer"),
         (text(&raw), vec![], 1, "--skip-hash-check"),
         (
             text(&missing),
@@ -97,7 +97,7 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
             snapshot,
             vec!["--etcd-version=3.5"],
             1,
-            "cannot start from it",
+            "cannot start from a snapshot",
         ),
         (snapshot, vec!["--etcd-version=2"], 2, "expected a version"),
         (
@@ -119,7 +119,7 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
     let running = db.ancestors().nth(3).unwrap();
     let (_, message) = refused(&[snapshot, "--data-dir", text(running)]);
     assert!(
-        message.contains("etcd is running on data directory"),
+        message.contains("etcd is still using data directory"),
         "{message}"
     );
 

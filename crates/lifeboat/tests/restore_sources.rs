@@ -143,7 +143,10 @@ fn latest_is_the_same_backup_for_every_command_and_never_that_of_an_etcd_that_be
             "{said}"
         );
         assert!(
-            said.contains(&format!("{last} is more recent but is at revision 1")),
+            said.contains(&format!(
+                "{last} is more recent but is from a different cluster or was taken after an \
+                 etcd reset or restore (revision 1)"
+            )),
             "{said}"
         );
         let result = String::from_utf8(output.stdout).unwrap();
@@ -257,7 +260,7 @@ fn a_restore_says_whether_a_sha_256_is_missing_or_was_not_compared() {
     let wrong = says(&bytes);
     assert!(wrong.contains("the SHA-256 check was skipped"), "{wrong}");
     let missing = says(&bytes[..bytes.len() - 32]);
-    assert!(missing.contains("it has no SHA-256"), "{missing}");
+    assert!(missing.contains("the file has no SHA-256"), "{missing}");
 }
 
 /// Clones need no pause of etcd: this is how a backup without a stream is made.
@@ -425,7 +428,7 @@ fn members_that_are_restored_with_one_token_begin_at_one_revision() {
         let result: serde_json::Value = serde_json::from_slice(&restored.stdout).unwrap();
         // With other backups on its node, a member would get another revision.
         let advice = format!(
-            "pass `--bump-to-revision {}` for all the others",
+            "pass `--bump-to-revision {}` when restoring the others",
             result["revision"]
         );
         assert!(told(&restored).contains(&advice), "{}", told(&restored));

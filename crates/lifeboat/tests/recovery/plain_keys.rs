@@ -76,7 +76,7 @@ fn keys_are_read_at_any_revision_and_written_back_after_a_plan() {
     assert_eq!(machine.run(&format!("{restore} /gateway/")).0, Some(1));
     let (code, said) = machine.run(&format!("{restore} / --yes"));
     assert!(
-        code == Some(1) && said.contains("belongs to Kubernetes"),
+        code == Some(1) && said.contains("this is a Kubernetes key"),
         "{said}"
     );
     assert_eq!(values(), json!(["changed", "new"]));
@@ -154,7 +154,7 @@ fn every_uncompacted_revision_of_a_snapshot_can_be_restored(
     let plan = ["restore", text(&snapshot), "--plan", "--to-revision", "39"];
     let refused = lifeboat(&[&plan[..], &["--backup-path", text(server.dir())]].concat());
     assert!(
-        told(&refused).contains("the oldest revision in this snapshot is 40"),
+        told(&refused).contains("The oldest revision in this snapshot is 40"),
         "{}",
         told(&refused)
     );

@@ -185,7 +185,10 @@ fn the_plan_says_that_the_wal_of_a_lost_database_had_later_changes() {
     workload.write(30, &mut Random(2));
     machine.ok(&format!("systemctl stop etcd && rm {DB}"));
     let plan = machine.ok(&format!("{NEWEST} --plan"));
-    assert!(plan.contains("suggest changes up to revision 5"), "{plan}");
+    assert!(
+        plan.contains("suggest that there were changes up to revision 5"),
+        "{plan}"
+    );
     let (code, said) =
         machine.run("etcd-lifeboat restore --newest --replaces /var/lib/ectd --plan");
     assert!(
@@ -327,7 +330,7 @@ fn restore_warns_if_the_other_members_still_have_a_quorum() {
     ));
     wait_until("a warning about a second cluster", || {
         let said = machine.ok(restore);
-        said.contains("still have quorum (m2, m3)").then_some(())
+        said.contains("(m2, m3) still have quorum").then_some(())
     });
     // With a quorum, the answer is still to join.
     assert_eq!(
