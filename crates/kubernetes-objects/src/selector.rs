@@ -24,7 +24,8 @@ enum Test {
 /// The text is not a selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a valid label selector; use app=web, app!=web, app, !app or \"app in (web, api)\""
+    "{0:?} is not a valid label selector; use a form such as app=web, app!=web, app, !app or \
+     \"app in (web, api)\""
 )]
 pub struct NotASelector(String);
 

@@ -90,8 +90,8 @@ impl<'v> Volumes<'v> {
             return match is_in_danger(new) {
                 true => Volume::Waits {
                     reason: format!(
-                        "the PVC is being deleted, and the data on volume {new} will be \
-                         lost when the last pod using it stops. To keep the data, set the \
+                        "the PVC is being deleted, and the data on volume {new} will be lost \
+                         when the last pod using it stops. To keep the data, set the volume's \
                          reclaim policy to Retain now ({}). {again}",
                         keep(new)
                     ),
@@ -116,7 +116,8 @@ impl<'v> Volumes<'v> {
             } if is_in_danger(name) => (
                 Some(name.into()),
                 format!(
-                    "Set its reclaim policy to Retain now ({}). To recover the data, stop",
+                    "Set that volume's reclaim policy to Retain now so that the data is not \
+                     deleted ({}). To recover the data, stop",
                     keep(name)
                 ),
             ),
@@ -124,7 +125,7 @@ impl<'v> Volumes<'v> {
             _ => return Volume::Own,
         };
         let lost = match is_in_danger(new) {
-            true => format!(", which also destroys the data on volume {new}"),
+            true => format!(", which also destroys any data on its new volume, {new}"),
             false => String::new(),
         };
         let delete = ShellCommand::new("kubectl delete pvc")
@@ -132,9 +133,9 @@ impl<'v> Volumes<'v> {
             .option("-n", text(claim, "/metadata/namespace"));
         Volume::Waits {
             reason: format!(
-                "the PVC was recreated, but the original data is still on volume {name}. \
-                 {first} the workloads that use the PVC. Delete the new PVC \
-                 ({delete}){lost}. Then run this command again"
+                "the PVC was recreated, but the original data is still on volume {name}. {first} \
+                 the workloads that use the PVC and delete the new PVC ({delete}){lost}. Then \
+                 run this command again"
             ),
             endangered,
         }
@@ -176,9 +177,10 @@ impl<'v> Volumes<'v> {
         let holder = disk::holder(volume, self.live.values().copied(), &then)?;
         Some(Volume::Waits {
             reason: format!(
-                "volume {name} has been replaced by volume {holder}, which uses the same \
-                 disk. Create a PVC with spec.volumeName set to {holder}, or add --include \
-                 PersistentVolumeClaim to start with an empty volume"
+                "volume {name} has been replaced by volume {holder}, which uses the same disk. \
+                 To use the data on that disk, create a PVC with spec.volumeName set to \
+                 {holder}. To start with an empty volume instead, add --include \
+                 PersistentVolumeClaim"
             ),
             endangered: None,
         })
@@ -189,10 +191,10 @@ impl<'v> Volumes<'v> {
         let Some(volume) = self.past.get(name) else {
             return Volume::Waits {
                 reason: format!(
-                    "cannot yet determine whether the data on volume {name} was retained. \
-                     If the volume was deleted recently, run `kubectl lifeboat backup`, \
-                     wait a minute and try again. To start with an empty volume instead, \
-                     add --include PersistentVolumeClaim"
+                    "cannot yet determine whether the data on volume {name} was retained. If the \
+                     volume was deleted recently, run `kubectl lifeboat backup` to record its \
+                     final state, then try again in a minute. To start with an empty volume \
+                     instead, add --include PersistentVolumeClaim"
                 ),
                 endangered: None,
             };
@@ -259,8 +261,8 @@ fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
         (true, false) => (
             Some(json!({"spec": {"claimRef": free, "persistentVolumeReclaimPolicy": "Retain"}})),
             format!(
-                "volume {name} still exists, but its underlying disk is about to be \
-                 deleted. To keep it, run this now: {}",
+                "volume {name} still exists, but its underlying disk is about to be deleted. To \
+                 avoid losing the data, run this now: {}",
                 keep(name)
             ),
         ),

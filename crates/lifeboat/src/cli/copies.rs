@@ -200,9 +200,8 @@ impl WantedCopy<'_> {
         }
         if clusters.len() > 1 {
             output::note(&format!(
-                "{store} contains backups with different cluster IDs because the cluster \
-                 was restored or rebuilt: {}. To select a cluster, use `offsite fetch \
-                 --cluster ID`",
+                "the cluster was restored or rebuilt, so {store} contains backups with several \
+                 cluster IDs: {}. To select one, use `offsite fetch --cluster ID`",
                 described(&clusters)
             ));
         }
@@ -299,9 +298,9 @@ impl WantedCopy<'_> {
             .filter(|copy| copy.key.holder == newest.key.holder && copy.made <= newest.made);
         earlier.find(|copy| copy.revision <= most).ok_or_else(|| {
             anyhow::anyhow!(
-                "cannot use {}: this backup and all earlier ones from the same member are \
-                 newer than revision {most}. Run `{}` to find another backup, and specify \
-                 it as URL#NAME",
+                "cannot use {}: it was taken after the requested revision ({most}), as were all \
+                 earlier backups from the same member. Run `{}` to find another backup, and \
+                 specify it as URL#NAME",
                 newest.backup,
                 ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
             )
@@ -364,10 +363,11 @@ impl WantedCopy<'_> {
             );
             if let (Some(seen), Err(FetchError::Brought { place })) = (seen, &fetched) {
                 output::note(&format!(
-                    "warning: other off-site backups show that the cluster reached revision \
-                     {seen}. Check that the restore plan does not start etcd at a lower \
-                     revision. If it does, move {} out of the way and download the backup \
-                     again",
+                    "warning: this backup was downloaded earlier, so its revision bump may be \
+                     too small: other off-site backups show that the cluster reached revision \
+                     {seen}. If the restore plan starts etcd below that revision, watch clients \
+                     can miss changes. In that case, move {} out of the way and download the \
+                     backup again",
                     place.display()
                 ));
             }

@@ -59,9 +59,10 @@ pub(crate) fn related(
     if let Some(error) = failure.or(clusters.err()) {
         output::note(&format!(
             "warning: cannot list the other off-site backups: {error}\nIf the cluster was \
-             restored after this backup was taken, the revision bump may be too small.\nTo \
-             retry, move the downloaded backup out of the way and download it again. \
-             Alternatively, set the revision manually with `restore --bump-to-revision`."
+             restored after this backup was taken, the revision bump may be too small and watch \
+             clients could miss changes.\nTo retry, move the downloaded backup out of the way \
+             and download it again. Alternatively, set the revision manually with `restore \
+             --bump-to-revision`."
         ));
     }
     all
@@ -78,8 +79,9 @@ pub(crate) fn of_other_node(
     let newer = newer_than(chosen, &all)?;
     let (node, other) = (&chosen.key.holder.node, &newer.copy.key.holder.node);
     Some(format!(
-        "warning: {other} has a newer off-site backup, {}. The data from {node} has not \
-         changed since backup {}. To use the newer backup, pass `{}`",
+        "warning: node {other} has a newer off-site backup, {}. The data from {node} has not \
+         changed since backup {} and may be out of date. To use the newer backup, select its \
+         node with `{}` or URL#NODE",
         newer.copy.backup,
         newer.unchanged_since.backup,
         ShellCommand::fragment().option("--node", other)
@@ -137,12 +139,13 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
     let life = brought.record.life.as_ref();
     let advice = match life.and_then(|since| with_more(copy, &all, since)) {
         Some(more) => format!(
-            "Backup {} from {} has more recent data (revision {}). To use it, specify only \
-             the backup name, without a node",
+            "Backup {} from {} has more recent data (revision {}). To use it, specify it by name \
+             and omit the node",
             more.backup, more.key.holder.node, more.revision
         ),
         None => format!(
-            "If the other members kept running, use `{}` to find their backups",
+            "If the other members kept running, their backups may be more recent; run `{}` to \
+             find them",
             ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
         ),
     };

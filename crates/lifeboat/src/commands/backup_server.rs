@@ -159,10 +159,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         follow::give_way_if_memory_runs_out();
     }
     if let Err(problem) = sandbox::write_only_below(&args.backup_path) {
-        tracing::warn!(
-            "cannot restrict writes to the backup directory: {problem}; continuing without \
-             this restriction"
-        );
+        tracing::warn!("cannot enable the filesystem sandbox: {problem}; continuing without it");
     }
     let runtime = runtime()?;
     let serving = AssertUnwindSafe(|| {
@@ -300,8 +297,8 @@ impl Args {
         if let Some(name) = &self.follow_backup {
             if !is_origin(name) {
                 return Err(format!(
-                    "--follow-backup {name:?} is not a valid Backup name: use a name such \
-                     as \"default\""
+                    "--follow-backup {name:?} is not a valid name for a Backup resource: use a \
+                     name such as \"default\""
                 ));
             }
             self.node.check()?;

@@ -72,8 +72,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     }
     if !is_origin(&args.origin) {
         output::error(&format!(
-            "--origin {:?} is not a valid Backup name: use only lowercase letters, digits, \
-             hyphens and dots",
+            "--origin {:?} is invalid: must be a valid Kubernetes object name (lowercase \
+             letters, digits, hyphens and dots)",
             args.origin
         ));
         return Ok(exit_code::USAGE);
@@ -89,8 +89,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let repository = Repository::create(&args.backup_dir)?;
     if let Err(problem) = sandbox::write_only_below(&args.backup_dir) {
         output::note(&format!(
-            "warning: cannot restrict writes to the backup directory: {problem}; continuing \
-             without this restriction"
+            "warning: cannot enable the filesystem sandbox: {problem}; continuing without it"
         ));
     }
     let runtime = runtime()?;

@@ -166,7 +166,7 @@ pub(crate) fn tables(summary: &Summary) -> String {
     if summary.not_shown > 0 {
         text += &format!(
             "\n{} not shown; use --output json to list all changes. Events and leases are \
-             included in the totals but not listed individually.\n",
+             included in the totals but not listed above.\n",
             counted(summary.not_shown, "more change")
         );
     }

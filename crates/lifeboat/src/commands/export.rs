@@ -129,7 +129,7 @@ async fn export(args: &Args, backup: &BackupOnNode, bar: &Bar) -> anyhow::Result
     }
     output::print(&for_people(&name, &report));
     output::error(
-        "the backup stored on the node is corrupt (this is not a transfer error). The \
+        "the backup stored on the node is corrupt, so downloading it again will not help. The \
          download was removed; try another backup",
     );
     Ok(exit_code::FAILED)
@@ -180,8 +180,8 @@ impl Expected {
                 .map(|entry| output::one_line(&entry.name))
                 .collect();
             bail!(
-                "cannot validate the download: NodeBackup/{node} does not list {what} \
-                 (listed backups: {}). Pass --unlisted to skip this check",
+                "NodeBackup/{node} does not list {what} (listed backups: {}), so the download \
+                 cannot be checked against it. Pass --unlisted to download without this check",
                 if listed.is_empty() {
                     "none".into()
                 } else {
@@ -191,9 +191,9 @@ impl Expected {
         };
         let Some(sha256) = entry.sha256.clone() else {
             bail!(
-                "cannot validate the download: NodeBackup/{node} has no SHA-256 for {} \
-                 because the backup server is too old. Upgrade the server, or pass \
-                 --unlisted to skip this check",
+                "NodeBackup/{node} has no SHA-256 for {} to check the download against, because \
+                 the backup server is too old. Upgrade the server, or pass --unlisted to \
+                 download without this check",
                 entry.name
             );
         };

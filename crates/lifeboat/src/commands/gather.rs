@@ -455,7 +455,8 @@ async fn logs(
                     api_error_message(&error)
                 )),
                 Err(_) => gathered.problems.push(format!(
-                    "cannot read the logs of pod {name}: the node is not responding"
+                    "cannot read the logs of pod {name}: the request timed out; the node may be \
+                     down"
                 )),
             }
         }

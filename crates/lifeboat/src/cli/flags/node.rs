@@ -198,8 +198,8 @@ impl NodeArgs {
             // One that is elsewhere is backed up where its members are.
             let Some(endpoint) = etcd.endpoints.iter().find(|endpoint| is_here(endpoint)) else {
                 not_backed_up.push(format!(
-                    "etcd instance {} is not backed up because none of its members runs on \
-                     this node (endpoints in {}: {})",
+                    "etcd instance {} is not backed up on this node because none of its members \
+                     runs here (endpoints in {}: {})",
                     etcd.name,
                     etcd.found_in,
                     etcd.endpoints.join(", ")
@@ -237,7 +237,7 @@ impl NodeArgs {
         main.archive_missing.extend(replaced.map(|path| {
             format!(
                 "{path}: the file was replaced after this pod started, so the archive contains \
-             the old version; restart the pod"
+                 the old file; restart the pod to pick up the new one"
             )
         }));
         main.encryption = found.encryption;

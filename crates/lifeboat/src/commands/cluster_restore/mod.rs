@@ -355,8 +355,8 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
         } => {
             let learner = if *learner { " (learner)" } else { "" };
             format!(
-                "etcd data up to revision {revision}{learner}; the WAL ends at term {last_term}, \
-                 index {last_index}; unapplied entries: {unapplied_entries}"
+                "etcd data up to revision {revision}{learner}; last WAL entry: term {last_term}, \
+                 index {last_index}; unapplied WAL entries: {unapplied_entries}"
             )
         }
         DiskState::Damaged { problem } => format!("unreadable: {}", output::one_line(problem)),
