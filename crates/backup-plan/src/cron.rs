@@ -93,7 +93,8 @@ impl Schedule {
         };
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
             return Err(error(
-                "time zones are not supported in the schedule; set the time zone separately".into(),
+                "a TZ= or CRON_TZ= prefix is not supported; set the time zone with --timezone or \
+                 the timeZone field instead".into(),
             ));
         }
         if let Some(period) = text.strip_prefix("@every ") {
@@ -208,8 +209,8 @@ pub fn unexpected(schedule: &str) -> Option<String> {
     let is_every = |field: &str| matches!(field, "*" | "?" | "*/1");
     if is_every(minute) && !is_every(hour) {
         return Some(format!(
-            "{schedule:?} runs every minute during the specified hours; to run only on the \
-             hour, set the minute field to 0, as in 0 {hour}"
+            "{schedule:?} runs every minute during the specified hours; to run only on the hour, \
+             set the minute field to 0 (\"0 {hour} ...\")"
         ));
     }
     if !is_every(day_of_month) && !is_every(day_of_week) {
@@ -228,8 +229,8 @@ pub fn unexpected(schedule: &str) -> Option<String> {
                 .map(|at| at.to_string())
                 .collect();
             return Some(format!(
-                "{schedule:?} runs at uneven intervals because the step restarts every \
-                 {above} (it fires at {}); for a fixed interval, use @every {step}{unit}",
+                "{schedule:?} does not run every {step}{unit}: the step restarts every {above} \
+                 and matches only {}; for a fixed interval, use @every {step}{unit}",
                 at.join(", ")
             ));
         }

@@ -217,8 +217,8 @@ pub(super) fn read(files: &dyn NodeFiles, path: &str) -> Result<Option<String>, 
 pub(super) fn not_visible(what: &str, dir: &str) -> String {
     let flag = ShellCommand::fragment().option("--node-directory=", dir);
     format!(
-        "{what} does not exist or is not visible to this process; to mount it into the \
-         backup pods, reinstall with {flag}"
+        "{what} does not exist or is not visible to this process; to mount it into the backup \
+         pods, reinstall the operator with {flag}"
     )
 }
 

@@ -47,8 +47,8 @@ pub fn service_that_joins(
     let none = || PlatformError::Incomplete {
         path: format!("{unit}.service"),
         problem: format!(
-            "cannot edit the service automatically: none of its files sets {CLUSTER} in a \
-             supported format"
+            "cannot configure etcd to rejoin the cluster: no unit, environment or configuration \
+             file sets {CLUSTER} in a supported format"
         ),
     };
     let service = Service::of_unit(files, unit)?.ok_or_else(none)?;

@@ -118,8 +118,8 @@ impl ClusterConfiguration {
 /// kubeadm always writes the kubelet's configuration. If it is not there, this process does not see it.
 fn kubelet_missing(files: &dyn NodeFiles) -> Option<String> {
     let [config, ..] = KUBELET;
-    let problem = "the file does not exist or is not visible to this process, so the kubelet's \
-     configuration and certificates are not archived";
+    let problem = "the file does not exist or is not visible to this process, so the backup does \
+     not include the kubelet's configuration and certificates";
     (!files.exists(config)).then(|| format!("{config}: {problem}"))
 }
 

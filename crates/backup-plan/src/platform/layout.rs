@@ -92,7 +92,7 @@ const ENTRIES: [Entry; 9] = [
         name: "static-pod",
         mounts: &[KUBERNETES, KUBELET, DATA],
         owner: Owner::ByConfiguration,
-        read_capability_for: "kubeadm when etcd's data is owned by a non-root user (kubespray, or the \
+        read_capability_for: "kubeadm (when installed by kubespray or using the \
          RootlessControlPlane feature gate)",
         backups_kind: CREATED,
     },

@@ -18,7 +18,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         // Assuming a plain etcd instead would hide that MicroShift must be started.
         return if files.exists(&format!("{CONFIG_DIR}/config.yaml.default")) {
             Err(PlatformError::NoEtcd(format!(
-                "MicroShift is installed but has never been started ({data_dir} is missing)"
+                "MicroShift is installed but does not appear to have been started ({data_dir} is \
+                 missing)"
             )))
         } else {
             Ok(None)

@@ -104,8 +104,7 @@ fn endpoint_beside_data(
     let path = format!("{}/config.yaml", data_dir.trim_end_matches('/'));
     let Some(text) = read(files, &path)? else {
         return Err(PlatformError::incomplete(&path)(
-            "file not found; etcd on this node is managed by Pacemaker, which has not \
-             started it yet"
+            "file not found; Pacemaker manages etcd on this node and may not have started it yet"
                 .into(),
         ));
     };

@@ -174,8 +174,8 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
         let larger = match larger.name == best.name {
             true => String::new(),
             false => format!(
-                ". {} has more keys ({} versus {}), but it belongs to a different cluster \
-                 or predates an etcd reset or restore",
+                ". {} has more keys ({} versus {}), but it belongs to a different cluster or was \
+                 taken before etcd was reset or restored",
                 larger.name, larger.keys, best.keys
             ),
         };
@@ -190,7 +190,8 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
         format!("contains data only up to revision {}", last.revision)
     } else {
         format!(
-            "is from a different cluster or was taken after an etcd reset or restore (revision {})",
+            "is at revision {}, and either belongs to a different cluster or was taken after \
+             etcd was reset or restored",
             last.revision
         )
     };

@@ -9,8 +9,9 @@ const UNKNOWN_MEMBER: &str = "0";
 pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
     facts.corrupt_alarms.first()?;
     let mut text = String::from(
-        "etcd has quorum, but a CORRUPT alarm is active and all writes are rejected. \
-         Backups taken while the alarm is active cannot be restored.",
+        "etcd has quorum, but a CORRUPT alarm is active and all writes are rejected. Backups \
+         taken while the alarm is active may be corrupt and can be restored only with \
+         --allow-corrupt-alarm.",
     );
     let has_left = |one: &&CorruptAlarm| one.member.is_none() && one.member_id != UNKNOWN_MEMBER;
     let (left, current): (Vec<_>, Vec<_>) = facts.corrupt_alarms.iter().partition(has_left);
@@ -62,7 +63,8 @@ fn how_to_replace(facts: &NodeFacts, alarms: &[&CorruptAlarm]) -> String {
         ),
     };
     text += " Compare the hashes of all members, and replace only those that disagree with the \
-     majority. A replacement member receives its data from the leader.";
+     majority. A replacement copies its data from the leader, so replacing a healthy member \
+     could spread the corruption.";
     let working = names(facts, PeerState::Quorum).len() + 1;
     let members = facts.peers.len() + 1;
     if working - 1 <= members / 2 {

@@ -65,16 +65,17 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             && let Some(backup) = &facts.backup
         {
             text += &format!(
-                " etcd has been restored to an earlier state: its current data is older \
-                 than this cluster's backup {}.",
+                " etcd appears to have been restored to an earlier state: its revision is lower \
+                 than that of backup {}, which is from the same cluster.",
                 backup.name
             );
         }
         text += " If Kubernetes objects were deleted or changed by mistake, you can restore them \
-         individually; run `kubectl lifeboat restore namespace/NAME` on your workstation \
-         for a preview. Roll back the whole cluster only if the damage is cluster-wide. To \
-         roll back, take a backup of the current state, fence every node with --stand-down \
-         (this node last), and then restore an older backup on this node.";
+         individually; run `kubectl lifeboat restore namespace/NAME` on your workstation for a \
+         preview. Rolling back the whole cluster discards every change made since the backup, \
+         so do it only if the damage is cluster-wide. To roll back, take a backup of the \
+         current state, fence every node with --stand-down (this node last), and then restore \
+         an older backup on this node.";
         return Advice {
             situation: Situation::Healthy,
             text,
@@ -97,10 +98,10 @@ pub fn advise(facts: &NodeFacts) -> Advice {
         return Advice {
             situation: Situation::MemberLost,
             text: format!(
-                "The cluster has quorum (reported by {}), but the etcd member on this node \
-                 is unhealthy. Do not restore a backup: doing so would create a second \
-                 cluster. Repair etcd on this node, or rejoin the cluster with an empty \
-                 data directory.",
+                "The cluster has quorum (reported by {}), but the etcd member on this node is \
+                 unhealthy. Do not restore a backup: doing so would create a second cluster. \
+                 Repair etcd on this node, or use --join to rejoin the cluster and resync its \
+                 data from the other members.",
                 with_quorum.join(", ")
             ),
             next: vec![ours::join()],
@@ -138,12 +139,13 @@ fn two_clusters(facts: &NodeFacts) -> Option<Advice> {
     (!others.is_empty()).then(|| Advice {
         situation: Situation::TwoClusters,
         text: format!(
-            "Split brain detected: two separate etcd clusters are running, and their data \
-             is diverging. This node's cluster is at revision {revision}; the other cluster \
-             includes {others}. Decide which cluster to keep (after a recent restore, keep \
-             the restored one). Immediately fence every node outside that cluster with \
-             --stand-down, then rejoin those nodes. If you moved the other nodes to a \
-             separate cluster on purpose, no action is needed."
+            "Split brain detected: two separate etcd clusters are running, and their data is \
+             diverging. This node's cluster is at revision {revision}; the other cluster \
+             includes {others}. Decide which cluster to keep (after a recent restore, keep the \
+             restored one). Immediately fence every node outside that cluster with \
+             --stand-down, then rejoin those nodes. Changes made only in the discarded cluster \
+             will be lost. If you moved the other nodes to a separate cluster on purpose, no \
+             action is needed."
         ),
         next: vec![
             format!(
@@ -173,11 +175,11 @@ fn began_again(facts: &NodeFacts) -> Option<Advice> {
     Some(Advice {
         situation: Situation::DataLost,
         text: format!(
-            "etcd on this node is at revision {revision}, but a verified backup is at \
-             revision {}. Revisions never decrease, so the data directory was probably \
-             wiped and etcd started with an empty database. Fence this node with \
-             --stand-down immediately; otherwise, controllers may delete resources that are \
-             no longer recorded in etcd.",
+            "etcd on this node is at revision {revision}, but a verified backup is at revision \
+             {}. Revisions never decrease, so the data directory was probably wiped and etcd \
+             started with an empty database. Fence this node with --stand-down immediately; \
+             otherwise, Kubernetes may treat running pods and other resources as orphaned and \
+             delete them.",
             backup.revision
         ),
         next,

@@ -15,9 +15,10 @@ pub(super) fn go_on(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
     let undo = undo(facts, unfinished);
     let if_restored = match (unfinished.operation, unfinished.way_back) {
         (Operation::Restore | Operation::RestoreFromDisk, WayBack::OldMember) => {
-            " If another node has been restored in the meantime, do not continue. Instead, \
-             run `etcd-lifeboat cluster-restore --stand-down` on this node, followed by \
-             `etcd-lifeboat cluster-restore --join`."
+            " If another node has been restored in the meantime, do not resume or roll back \
+             here, because that could create a second cluster. Instead, run `etcd-lifeboat \
+             cluster-restore --stand-down` on this node, followed by `etcd-lifeboat \
+             cluster-restore --join`."
         }
         _ => "",
     };
@@ -40,10 +41,10 @@ pub(super) fn go_on(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
             match unfinished.way_back {
                 WayBack::Closed => text += " The operation can no longer be rolled back.",
                 WayBack::GiveUp => {
-                    text += " etcd has already been started, so this node's previous data can no \
-                     longer be reinstated. If etcd cannot serve the restored data, abandon \
-                     the restore with --rollback. This leaves the node fenced and ready for \
-                     another restore.";
+                    text += " etcd has already been started with the restored data, so this node \
+                     cannot return to its previous data. If etcd cannot serve the restored \
+                     data, abandon the restore with --rollback, which leaves the node fenced \
+                     and ready for another restore.";
                     next.push(undo);
                 }
                 WayBack::Forget | WayBack::OldMember | WayBack::StandDown => next.push(undo),
@@ -79,10 +80,10 @@ pub fn older_than_backup(facts: &NodeFacts) -> Option<String> {
     };
     (*revision < backup.revision).then(|| {
         format!(
-            "etcd probably started with an empty database: this node's previous data is no \
-             newer than revision {revision}, but backup {} is at revision {}. Restore the \
-             backup instead of rolling back; otherwise, controllers may delete resources \
-             that are no longer recorded in etcd. ",
+            "This node's previous data (revision {revision} at most) is older than backup {} \
+             (revision {}), so etcd was probably wiped. Restore the backup instead of using \
+             --rollback; otherwise, Kubernetes may treat running pods and other resources as \
+             orphaned and delete them. ",
             backup.name, backup.revision
         )
     })
@@ -94,9 +95,9 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
     let (mut text, go_on) = match unfinished.next {
         Step::Continue if answers => (
             String::from(
-                "etcd and the API server are running. The controller manager and scheduler \
-                 on this node are still stopped. Inspect the cluster, then start them with \
-                 --continue.",
+                "etcd and the API server have been started. The controller manager and scheduler \
+                 on this node are still stopped so that you can inspect the cluster before \
+                 starting them with --continue.",
             ),
             "--continue",
         ),
@@ -146,9 +147,9 @@ fn is_stood_down(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
         text += " No reachable member has quorum. Restore etcd on one node first (this one or \
          another), then rejoin the remaining nodes.";
         if suspects_data(facts) {
-            text += " The cluster still had quorum when this node was fenced. If you are recovering \
-             from an unwanted change, choose a backup taken before that change, because the \
-             latest backup and the previous data directory both include it.";
+            text += " The cluster still had quorum when this node was fenced, so you may be \
+             undoing an unwanted change. If so, choose a backup taken before that change; the \
+             latest backup and this node's previous data probably include it.";
             next.push("etcd-lifeboat list".into());
             next.extend(next_without_quorum(facts, "BACKUP-NAME"));
         } else if let Some(best) = best(&facts.options) {

@@ -37,7 +37,7 @@ pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
     if !unreachable.is_empty() {
         text += &format!(
             " Cannot reach {}, which may be down or may still be running behind a network \
-             partition.",
+             partition. Restoring while other members are running could create a second cluster.",
             unreachable.join(", ")
         );
     }
@@ -54,8 +54,8 @@ pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
         best.source
     );
     if !facts.peers.is_empty() {
-        text += " To compare recovery points, run `etcd-lifeboat cluster-restore` on each of the \
-         other nodes, then restore on the node with the highest revision.";
+        text += " The other nodes may have more recent data, so run `etcd-lifeboat \
+         cluster-restore` on each of them, then restore on the node with the highest revision.";
         if let Some(term) = best.raft_term {
             text += &format!(
                 " If the nodes report different Raft terms, choose the node with the \
