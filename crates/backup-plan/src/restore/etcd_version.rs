@@ -28,8 +28,8 @@ pub enum VersionProblem {
     )]
     Unknown { found: String },
     #[error(
-        "the snapshot is from etcd {found:?}, which this release does not support; use a \
-         newer etcd-lifeboat"
+        "the snapshot is from etcd {found:?}, which this version of etcd-lifeboat does not \
+         support; upgrade etcd-lifeboat"
     )]
     UnknownData { found: String },
     #[error(

@@ -73,8 +73,8 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
                  extract the backup's control-plane archive first"
             )),
             (Sign::Is(_), _) => misfits.warnings.push(format!(
-                "cannot verify that the backup belongs to this cluster: it does not include \
-                 the {what} CA certificate"
+                "cannot verify that the backup belongs to this cluster: the backup does not \
+                 include the {what} CA certificate"
             )),
         }
     }
@@ -83,8 +83,8 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
         && one.trim_ascii() != other.trim_ascii()
     {
         misfits.warnings.push(
-            "this node's service account key (sa.pub) differs from the one in the backup; \
-             tokens signed with the original key will be rejected"
+            "this node's service account key (sa.pub) differs from the one in the backup; pods \
+             with tokens signed by the backed-up key will fail to authenticate to the API server"
                 .into(),
         );
     }
@@ -92,23 +92,22 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
         (Some(one), Some(other)) if one != other => {
             misfits.refusals.push(match node.version_file {
                 Some(file) => format!(
-                    "this node's data was written by version {one}, but the backup was \
-                     taken with version {other}. Install the version that matches the \
-                     backup and extract {file} from the backup's control-plane archive, \
-                     then try again"
+                    "this node's data was written by MicroShift {one}, but the backup was taken \
+                     on MicroShift {other}. Install MicroShift {other}, extract {file} from the \
+                     backup's control-plane archive, and try again"
                 ),
                 None => format!(
-                    "this node's API server is version {one}, but the backup was taken with \
-                     version {other}. Reinstall the matching version first; the backup's \
-                     control-plane archive contains the original manifests"
+                    "this node runs Kubernetes {one}, but the backup was taken on Kubernetes \
+                     {other}. Reinstall Kubernetes {other} first; the backup's control-plane \
+                     archive contains the original manifests"
                 ),
             })
         }
         (Some(_), Some(_)) => {}
         _ if !node.has_api_server => {}
         _ => misfits.warnings.push(
-            "cannot compare this node's API server version with the backup's; check \
-             manually that the minor versions match"
+            "cannot determine whether this node runs the same Kubernetes minor version as the \
+             backed-up cluster; check this before you continue"
                 .into(),
         ),
     }
@@ -131,13 +130,14 @@ fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits
     let began_again = node.revision < backup.revision;
     match began_again {
         true => misfits.warnings.push(format!(
-            "{differs}; etcd on this node probably started with an empty database"
+            "{differs}; either this node's etcd was wiped (most likely) or the backup is from a \
+             different cluster"
         )),
         false => misfits.refusals.push(format!(
-            "the backup appears to be from a different cluster: {differs}. If the backup is \
-             correct and this node's etcd was wiped or restored from the wrong backup, \
-             fence the node with --stand-down. Then move the node's previous data out of \
-             the etcd data directory and retry"
+            "the backup appears to be from a different cluster: {differs}. If this is the right \
+             backup and this node's etcd was wiped or restored from the wrong one, fence the \
+             node with --stand-down, move its previous data out of the etcd data directory so \
+             that the UIDs are not compared, and try again"
         )),
     }
 }
@@ -172,14 +172,14 @@ pub fn above_quota(db_bytes: u64, flag: Option<&str>) -> Quota {
     let sizes = format!("the database is {db_bytes} bytes and this node's quota is {quota} bytes");
     if db_bytes >= quota {
         return Quota::Above(format!(
-            "etcd would reject all writes after the restore: {sizes}. Increase \
+            "etcd would reject all writes after the restore: {sizes}. Increase etcd's \
              --quota-backend-bytes first"
         ));
     }
     if crate::space::is_nearly_full(db_bytes, quota) {
         Quota::NearlyFull(format!(
-            "etcd will be close to its quota: {sizes}. Increase --quota-backend-bytes, or \
-             defragment etcd soon after the restore"
+            "etcd will be close to its quota and may soon reject writes: {sizes}. Increase \
+             etcd's --quota-backend-bytes, or defragment etcd soon after the restore"
         ))
     } else {
         Quota::Fits
@@ -198,9 +198,9 @@ pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
         return None;
     };
     Some(format!(
-        "the database is {db_bytes} bytes, and {reason}. etcd rejects all writes once it \
-         exceeds its quota, so start it with a larger one (for example, {}) and run \
-         `etcdctl defrag` soon afterward",
+        "the database is {db_bytes} bytes, and {reason}. etcd rejects all writes once the \
+         database exceeds the quota, so start etcd with a larger quota (for example, {}), then \
+         run `etcdctl defrag` to reclaim space",
         ShellCommand::fragment().option(
             "--quota-backend-bytes=",
             db_bytes.saturating_mul(2).max(4 * DEFAULT_QUOTA_BYTES)

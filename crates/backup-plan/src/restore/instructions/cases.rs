@@ -127,11 +127,12 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
     let new_machines = match platform {
         _ if is_single => "",
         Platform::Kubeadm => {
-            " Instead of rejoining the other nodes, replace them with new machines, as described in the last section."
+            " Instead of rejoining the other nodes, replace them as described under “A destroyed \
+             node must be replaced with a new machine”."
         }
         _ => {
-            " Instead of rejoining the other nodes, replace them with new machines that are \
-             installed the same way as the originals."
+            " Instead of rejoining the other nodes, replace them with new machines set up the \
+             same way as the originals."
         }
     };
     cases.push(Case {
@@ -208,9 +209,9 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
                 steps.push(rancher::rejoin(server, lost));
                 let token = format!("{}/server/token", server.data_dir);
                 steps.push(Instruction {
-                    text: "To replace the server with a new machine instead, install the machine \
-                     as an additional server, using the address and token of a healthy \
-                     server. To print the token:"
+                    text: "To replace the server with a new machine instead, join that machine \
+                     to the cluster as an additional server, using the address and token of a \
+                     healthy server. To print the token:"
                         .into(),
                     commands: vec![ShellCommand::new("cat").arg(token).into()],
                 });
@@ -229,9 +230,9 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
         }
         (None, Platform::Kops) => kops::restore(&[]),
         _ => vec![Instruction::new(
-            "Create a snapshot with the following command, then restore it with the \
-             platform's own tools, as described in the platform's documentation. The \
-             revision bump makes clients refresh their caches:",
+            "Export the latest backup as an etcd snapshot, then restore it with the platform's \
+             own tools, as described in the platform's documentation. The command bumps the \
+             revision so that clients discard their stale caches:",
             &["etcd-lifeboat restore latest --bump-revision auto --to-snapshot /root"],
         )],
     };

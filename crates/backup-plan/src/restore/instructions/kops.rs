@@ -70,17 +70,17 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
             ],
         ),
         Instruction::new(
-            "If the Service lists stale addresses, delete the API server leases; running \
-             API servers recreate theirs immediately. Run the following on a control-plane \
-             node, using an etcdctl that matches the etcd version:",
+            "If the Service lists stale addresses, delete the API servers' lease keys from etcd; \
+             running API servers recreate theirs immediately. Run the following on a \
+             control-plane node, using an etcdctl that matches the etcd version:",
             &[
                 "etcdctl --endpoints=https://127.0.0.1:4001 --cacert=/srv/kubernetes/kube-apiserver/etcd-ca.crt --cert=/srv/kubernetes/kube-apiserver/etcd-client.crt --key=/srv/kubernetes/kube-apiserver/etcd-client.key del --prefix /registry/masterleases/",
             ],
         ),
         Instruction::new(
-            "On the machine with your kops credentials, start a rolling update. This \
-             replaces every node and deletes the etcd-lifeboat backups stored on them, so \
-             save any that you need first:",
+            "On the machine with your kops credentials, start a rolling update so that the nodes \
+             match the restored state. This replaces every node and deletes the etcd-lifeboat \
+             backups stored on them, so first save any backups that you need:",
             &["kops rolling-update cluster --force --yes"],
         ),
     ]

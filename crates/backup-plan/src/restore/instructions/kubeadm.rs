@@ -19,8 +19,8 @@ pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
     vec![
         Instruction {
             text: format!(
-                "On {working} or another healthy control-plane node, remove {node} and its \
-                 etcd member. `kubeadm join` fails if the cluster has an unreachable member:"
+                "On {working} or another healthy control-plane node, remove {node} and its etcd \
+                 member. Otherwise, the unreachable member will cause `kubeadm join` to fail:"
             ),
             commands: vec![
                 "export KUBECONFIG=/etc/kubernetes/admin.conf".into(),
@@ -39,9 +39,9 @@ pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
             ],
         },
         Instruction {
-            text: "On the new machine, install the same versions of kubelet, kubeadm and \
-             containerd, then run the printed command (`kubeadm join … --control-plane \
-             --certificate-key …`)."
+            text: "On the new machine, install the same kubelet, kubeadm and container runtime \
+             versions as on the other nodes, then run the printed command (`kubeadm join … \
+             --control-plane --certificate-key …`)."
                 .into(),
             commands: Vec::new(),
         },

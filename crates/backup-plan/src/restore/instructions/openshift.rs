@@ -114,8 +114,8 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
         &[&kubeconfig, "oc get nodes"],
     ));
     steps.push(Instruction::new(
-        "If any nodes remain NotReady, move the kubelet certificates aside and restart the \
-         kubelet on each of those nodes. Then list the certificate signing requests, and \
+        "On any node that remains NotReady, move the kubelet certificates aside and restart the \
+         kubelet so that it requests new ones. Then list the certificate signing requests, and \
          review each one before approving it:",
         &[
             "mkdir -p /root/kubelet-pki && mv /var/lib/kubelet/pki/*.pem /root/kubelet-pki/ && systemctl restart kubelet",
@@ -128,7 +128,8 @@ pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Ins
 }
 
 fn stop_others(scripts: Scripts) -> Instruction {
-    let place = "As root on every other control-plane node, stop etcd:";
+    let place = "As root, stop etcd on every control-plane node except the one where you will \
+     run the restore:";
     if scripts.stops_and_keeps {
         return Instruction::new(place, &[&scripts.run("disable-etcd.sh").to_string()]);
     }
@@ -168,15 +169,15 @@ fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
         ));
     } else {
         steps.push(Instruction::new(
-            "Disable the etcd quorum guard, wait for the cluster to stabilize (this can \
-             take 15 minutes), then re-enable the guard:",
+            "Disable the etcd quorum guard so that it does not block the rollout, wait for the \
+             cluster to stabilize (this can take 15 minutes), then re-enable the guard:",
             &[&off, wait, &guard("null")],
         ));
     }
     if scripts.stops_and_keeps {
         steps.push(Instruction::new(
-            "If etcd does not recover on all nodes while you are waiting, force a \
-             redeployment from another terminal:",
+            "If the wait stalls because etcd is still down on some nodes, force a redeployment \
+             from another terminal:",
             &[&patch("etcd")],
         ));
         return steps;

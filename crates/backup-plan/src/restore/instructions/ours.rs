@@ -72,7 +72,7 @@ pub fn get_program(platform: Platform, image: &str) -> Option<Instruction> {
         .literal("/usr/local/bin/");
     Some(Instruction {
         text: "If `etcd-lifeboat` is not installed on the node, extract it from the container \
-         image. If the shell still cannot find it, use the full path, \
+         image. If `/usr/local/bin` is not in your PATH, run the binary as \
          `/usr/local/bin/etcd-lifeboat`:"
             .into(),
         commands: vec![
@@ -93,9 +93,9 @@ pub fn stop(text: String) -> Instruction {
 }
 
 /// Two of three old members are a quorum of the old cluster.
-pub const ONE_AT_A_TIME: &str = "Power on the failed machines one at a time, and immediately fence each one with \
- --stand-down. Otherwise, they could regain quorum among themselves and form a second \
- cluster with the old data. ";
+pub const ONE_AT_A_TIME: &str = "If any of the other nodes are powered off, start them one at a \
+ time and immediately fence each one with --stand-down. Otherwise, they could regain quorum \
+ among themselves and form a second cluster with the old data. ";
 
 /// Shows the cluster, on a control-plane node. root has no kubeconfig there.
 #[must_use]
@@ -116,8 +116,9 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
     let mut steps = vec![
         Instruction {
             text: format!(
-                "On {first}, inspect the cluster. If a running machine does not appear in \
-                 the node list, power it off:"
+                "On {first}, inspect the cluster. Power off any running node that is not listed, \
+                 because it joined after the backup was taken and its pods may still be using \
+                 volumes:"
             ),
             commands: look(platform),
         },
@@ -145,8 +146,8 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
         &["systemctl restart kubelet"],
     ));
     steps.push(Instruction::new(
-        "Restart operators, CSI drivers and autoscalers, because their caches predate the \
-         restore. Run the following for each of their namespaces:",
+        "Restart operators, CSI drivers and autoscalers to clear their stale caches. Run the \
+         following for each namespace that they run in:",
         &["kubectl -n NAMESPACE rollout restart deployment,daemonset"],
     ));
     steps
