@@ -318,20 +318,20 @@ pub fn forgotten(candidates: &[Candidate], name: &str) -> Result<Vec<Removal>, N
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotForgotten {
     #[error(
-        "backup not found; run `etcd-lifeboat list` to see which backups predate an etcd \
-         reset or restore"
+        "backup not found; --forget expects a backup taken before etcd was reset or restored. Run \
+         `etcd-lifeboat list` to find one"
     )]
     Unknown,
     #[error(
-        "cannot use --forget on a backup of the current cluster; the retention policy \
-         removes these backups automatically"
+        "cannot use --forget on a backup of the current cluster, which the retention policy \
+         manages; the flag only removes backups taken before etcd was reset or restored"
     )]
     Running,
     #[error("this backup is on hold; release it first with `etcd-lifeboat hold --release NAME`")]
     Held,
     #[error(
-        "cannot read this backup to determine which cluster it belongs to; delete its \
-         directory manually"
+        "this backup is unreadable, so --forget cannot tell which cluster it belongs to; if you \
+         no longer need it, delete its directory manually"
     )]
     Unreadable,
 }
@@ -440,8 +440,8 @@ fn first_that_free(
         let together_bytes = freed_by(names.get(..number).unwrap_or(&names));
         let reason = match lost.contains(candidate) {
             true => {
-                "not enough free disk space (this was the last backup taken before an etcd \
-                 reset or restore)"
+                "not enough free disk space (this was the last backup taken before etcd was reset \
+                 or restored)"
             }
             false => "not enough free disk space",
         };

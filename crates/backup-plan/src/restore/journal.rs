@@ -262,7 +262,7 @@ pub enum JournalError {
     Json(#[from] serde_json::Error),
     #[error(
         "expected format version {VERSION}, found {found}; use the etcd-lifeboat release that \
-     wrote it"
+         wrote this file"
     )]
     Version { found: u32 },
     #[error("invalid value {found:?} for {what}")]

@@ -10,20 +10,20 @@ const ADVICE: [(&str, &str); 19] = [
     ("kyverno.io/clusterbackgroundscanreports", KYVERNO),
     (
         "aquasecurity.github.io/",
-        "delete these Trivy reports (they are regenerated) and disable any report types you \
-         do not use",
+        "delete these reports (Trivy will regenerate them) and disable any report types you do \
+         not use",
     ),
     (
         "cert-manager.io/certificaterequests",
-        "delete completed CertificateRequests; if two Certificates share a Secret, delete \
-         one of the Certificates",
+        "delete completed CertificateRequests, and check for Certificates that share a Secret, \
+         which causes a reissuance loop",
     ),
     ("events", EVENTS),
     ("events.k8s.io/", EVENTS),
     (
         "argoproj.io/workflows",
-        "delete succeeded workflows (this also deletes their history and remaining \
-         volumes), and set a ttlStrategy",
+        "delete successful workflows (this also deletes their history and any remaining volumes), \
+         and set ttlStrategy to clean them up automatically",
     ),
     (
         "secrets",
@@ -41,7 +41,10 @@ const ADVICE: [(&str, &str); 19] = [
     ("pods", LATER),
     ("namespaces", LATER),
     ("persistentvolumeclaims", LATER),
-    ("persistentvolumes", "do not delete these"),
+    (
+        "persistentvolumes",
+        "do not delete these; deleting a PersistentVolume can destroy its data",
+    ),
     (
         "apiextensions.k8s.io/",
         "do not delete these; deleting a CRD deletes all of its custom resources",

@@ -19,8 +19,8 @@ pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Optio
     let quota = space.quota_bytes?;
     let nearly_full = is_nearly_full(bytes, quota).then(|| {
         format!(
-            "etcd is nearly full: it is using {} of its {} quota and will reject all writes \
-             when it reaches the limit. Run `etcd-lifeboat space`",
+            "etcd is nearly full: it is using {} of its {} quota and will reject all writes when \
+             it reaches the limit. Run `etcd-lifeboat space` for next steps",
             size(bytes),
             size(quota)
         )

@@ -33,15 +33,16 @@ pub enum Obstacle {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(
-        "cannot check for snapshots in progress, which would stall the member during \
-         defragmentation. Either the member's metrics are unavailable, or it runs etcd \
-         3.6.0 to 3.6.5, which does not report all snapshots. Upgrade etcd, or defragment \
-         manually with `etcd-lifeboat space --free`"
+        "cannot tell whether a snapshot is in progress, and defragmenting during one would stall \
+         the member. Either the member's metrics are unavailable, or it runs etcd 3.6.0 to \
+         3.6.5, whose metrics omit some snapshots. Enable metrics or upgrade etcd as needed, or \
+         defragment manually with `etcd-lifeboat space --free`"
     )]
     Unmonitored,
     #[error(
-        "cannot check the health of the other members, because they accept only local \
-         client connections. Run `etcd-lifeboat space --free` on each node, one at a time"
+        "cannot check the health of the other members, because they accept client connections \
+         only on localhost. To defragment manually, run `etcd-lifeboat space --free` on each \
+         node, one at a time"
     )]
     LoopbackOnly,
     #[error(
@@ -51,13 +52,14 @@ pub enum Obstacle {
     )]
     TooLong { longest_s: u64 },
     #[error(
-        "defragmentation needs {} of free space plus a safety margin, but the etcd data \
-         disk is too full or cannot be checked. Free up space on that disk", size(*.needed_bytes)
+        "defragmentation needs {} free on the etcd data disk, plus a safety margin, but either \
+         the disk is too full or its free space cannot be determined. Check the disk and free \
+         up space if needed", size(*.needed_bytes)
     )]
     LittleRoom { needed_bytes: u64 },
     #[error(
-        "etcd {version} can corrupt its data if a member receives a snapshot during \
-         defragmentation. Upgrade etcd to the latest patch release"
+        "etcd {version} can corrupt its data if a member receives a snapshot from the leader \
+         during defragmentation. Upgrade etcd to the latest patch release"
     )]
     OldVersion { version: String },
 }

@@ -26,11 +26,12 @@ pub enum Refusal {
     )]
     NoQuorum,
     #[error(
-        "member {member} has a CORRUPT alarm because its data has diverged from the rest of \
-         the cluster. Remove the member, then rejoin it with an empty data directory"
+        "member {member} has a CORRUPT alarm: etcd has detected corrupt or inconsistent data. Run \
+         `etcd-lifeboat cluster-restore` for a diagnosis and recovery steps"
     )]
     Corrupt { member: String },
-    #[error("member {member} is not responding: {problem}. Start it or remove it from the cluster")]
+    #[error("member {member} is not responding: {problem}. Start it or, if it is permanently \
+        lost, remove it from the cluster")]
     Away { member: String, problem: String },
     #[error(
         "member {member} is not running: {problem}. The member is probably restarting, so \
@@ -42,7 +43,7 @@ pub enum Refusal {
     )]
     Stopped { member: String, problem: String },
     #[error(
-        "member {member} has a NOSPACE alarm but accepts only local client connections. To \
+        "member {member} has a NOSPACE alarm but accepts client connections only on localhost. To \
          clear the alarm, run `etcd-lifeboat space --free` on that member's node"
     )]
     AlarmElsewhere { member: String },
@@ -67,15 +68,15 @@ pub enum Refusal {
     #[error("member {member} is being defragmented; wait for that to finish")]
     Defragments { member: String },
     #[error(
-        "member {member} runs etcd {version}, which can lose data in a crash or reject \
-         deletions when full. Upgrade all members to the latest patch release first; etcd \
-         can be restarted even when it is full"
+        "member {member} runs etcd {version}, which has known bugs: it can lose data if it \
+         crashes during defragmentation, or reject deletions when full. Upgrade all members to \
+         the latest patch release first; you can upgrade even while etcd is full"
     )]
     OldVersion { member: String, version: String },
     #[error(
-        "OpenShift defragments etcd automatically; check the etcd operator with `oc get \
-         clusteroperator etcd`. etcd-lifeboat will defragment only if etcd is rejecting \
-         writes or the DefragControllerDisabled condition on etcd/cluster is True"
+        "OpenShift defragments etcd automatically, so etcd-lifeboat does so only if etcd is \
+         rejecting writes or the DefragControllerDisabled condition on etcd/cluster is True. To \
+         check the etcd operator, run `oc get clusteroperator etcd`"
     )]
     OpenShift,
     #[error(
@@ -104,8 +105,8 @@ pub enum Refusal {
         needed_bytes: u64,
     },
     #[error(
-        "member {member} could be unresponsive for {longest_s}s, which exceeds the \
-         {allowed_s}s limit. If your applications can tolerate that pause, pass {}", ShellCommand::fragment().option("--max-pause", .longest_s)
+        "member {member} could be unresponsive for {longest_s}s during defragmentation, which \
+         exceeds the {allowed_s}s limit. If your applications can tolerate that pause, pass {}", ShellCommand::fragment().option("--max-pause", .longest_s)
     )]
     TooLong {
         member: String,
@@ -113,9 +114,9 @@ pub enum Refusal {
         allowed_s: u64,
     },
     #[error(
-        "compaction cannot free enough space: etcd holds {} of live data, and member \
-         {member} has a quota of {}. Delete unneeded objects (deletions work even when etcd \
-         is full) and try again, or increase the quota on all members", size(*.live_bytes), size(*.quota_bytes)
+        "compaction cannot free enough space: etcd holds {} of live data, which is at least 90% \
+         of the {} quota on member {member}. Delete unneeded objects (deletions work even when \
+         etcd is full) and try again, or increase the quota on all members", size(*.live_bytes), size(*.quota_bytes)
     )]
     LiveData {
         member: String,
@@ -123,9 +124,9 @@ pub enum Refusal {
         quota_bytes: u64,
     },
     #[error(
-        "cannot clear the NOSPACE alarm: member {member} still uses {} of its {} quota \
-         after defragmentation. Delete objects that you do not need (deletions work even \
-         when etcd is full) and try again, or increase the quota on all members", size(*.size_bytes), size(*.quota_bytes)
+        "cannot clear the NOSPACE alarm: member {member} still uses {} of its {} quota after \
+         defragmentation, and usage must be below 90%. Delete unneeded objects (deletions work \
+         even when etcd is full) and try again, or increase the quota on all members", size(*.size_bytes), size(*.quota_bytes)
     )]
     StillFull {
         member: String,

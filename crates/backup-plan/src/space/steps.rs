@@ -137,8 +137,8 @@ impl Step {
             Step::Compact => "compact old revisions (they remain available in the backup)".into(),
             Step::MoveLeader { member, .. } => {
                 format!(
-                    "transfer leadership to {member}, so that clients of the other members \
-                     keep their leases"
+                    "transfer leadership to {member}, so that leases do not expire while the \
+                     current leader is being defragmented"
                 )
             }
             Step::Defragment {

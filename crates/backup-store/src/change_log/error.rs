@@ -25,7 +25,7 @@ pub enum ChangeLogError {
     Segment { name: String, source: SegmentError },
     #[error(transparent)]
     Database(#[from] EdgeError),
-    #[error("the change log is too far behind etcd to resume the watch")]
+    #[error("a new snapshot is needed to resume recording changes")]
     NeedsSnapshot,
     #[error("the watch has fallen behind etcd")]
     FellBehind,
@@ -33,7 +33,7 @@ pub enum ChangeLogError {
     Paused,
     #[error(transparent)]
     Discontinuity(#[from] Discontinuity),
-    #[error("the member has not caught up with the change log yet")]
+    #[error("the member is lagging: its data is older than the latest entry in the change log")]
     MemberBehind,
     #[error("the member cannot reach a quorum and may be missing recent changes")]
     NoQuorum,

@@ -27,8 +27,8 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     if let Source::Backup(backup) = source {
         steps.push(Instruction {
             text: format!(
-                "On {first}, create a snapshot with a revision bump, so that clients \
-                 refresh their caches after the restore:"
+                "On {first}, convert the backup to a snapshot file with a revision bump, so that \
+                 Kubernetes clients refresh their caches after the restore:"
             ),
             commands: vec![
                 ShellCommand::new("raised=$(etcd-lifeboat restore")
@@ -49,7 +49,7 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     let put_back = if server.joins_by.is_empty() {
         ""
     } else {
-        " (add the `server` setting back only after the other servers have rejoined)"
+        ". Do not add the `server` setting back until the other servers have rejoined"
     };
     steps.push(Instruction {
         text: format!(
@@ -76,8 +76,8 @@ pub fn replace(server: &Server) -> Vec<Instruction> {
     };
     vec![
         Instruction::new(
-            "Check this server's logs and try restarting the service. If that does not fix \
-             the problem, delete the failed node by running the following on a healthy \
+            "Check this server's logs and try restarting the service. If that does not fix the \
+             problem, remove this node from the cluster by running the following on a healthy \
              server:",
             &[&ShellCommand::new(kubectl)
                 .literal("delete node FAILED-NODE-NAME")
@@ -103,7 +103,7 @@ fn stop(server: &Server) -> Instruction {
         .options("RKE2_DATA_DIR=", data_dir)
         .literal("rke2-killall.sh");
     Instruction::new(
-        "On every server, stop the service and run rke2-killall.sh. Stopping the service \
+        "On every server, stop the service and run rke2-killall.sh. Stopping the service alone \
          leaves etcd running; the script kills etcd and every other pod on the server:",
         &[&stop, &kill_all.to_string()],
     )
@@ -120,7 +120,8 @@ fn before_reset(server: &Server) -> String {
     };
     if server.has_own_variables {
         text += &format!(
-            ". Before running the command, export the Environment= variables defined in {}.service",
+            ". The command runs outside systemd, so before running it, export the Environment= \
+             variables defined in {}.service",
             server.unit
         );
     }
@@ -152,9 +153,9 @@ pub fn rejoin(server: &Server, others: &str) -> Instruction {
         .suffix(".$(date +%s)");
     Instruction {
         text: format!(
-            "To rejoin the cluster, run the following on {others}. The commands add a \
-             `server` setting that points to a healthy server. Without this setting, which \
-             is often absent on the first server, the node would start a new, empty cluster:"
+            "To rejoin the cluster, run the following on {others}. The commands move the old etcd \
+             data aside and add a `server` setting that points to a healthy server. Without \
+             that setting, the node would start a new, empty cluster instead of rejoining:"
         ),
         commands: vec![
             ShellCommand::new("mkdir -p").arg(parts).into(),
