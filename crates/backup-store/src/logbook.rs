@@ -99,8 +99,9 @@ impl Logbook {
                 let is_new = !IS_REPORTED.swap(true, Ordering::Relaxed);
                 is_new.then(|| {
                     format!(
-                        "cannot write the logbook: {problem}. Other operations are not \
-                     affected, but this event will be missing from forecasts and reports"
+                        "cannot write to the logbook: {problem}. Backups are not affected, but \
+                         until this is fixed, new events will be missing from database growth \
+                         forecasts and logbook reports"
                     )
                 })
             }

@@ -30,8 +30,8 @@ impl fmt::Display for ChangeLogEvent {
         match self {
             ChangeLogEvent::SetAside { segment, problem } => write!(
                 f,
-                "skipping change log segment {segment}: {problem}. Will retry in 1h; check \
-                 the backup disk"
+                "skipping change log segment {segment}: {problem}. Its changes may be unavailable \
+                 for point-in-time recovery. Will retry in 1h; check the backup disk"
             ),
             ChangeLogEvent::Readable { segment } => write!(
                 f,
@@ -39,22 +39,23 @@ impl fmt::Display for ChangeLogEvent {
             ),
             ChangeLogEvent::Lost { segment, problem } => write!(
                 f,
-                "removed change log segment {segment} because it is still unusable: \
-                 {problem}. Check the backup disk"
+                "removed change log segment {segment} because it is still unusable: {problem}. \
+                 Point-in-time recovery may no longer be possible for the period it covered; \
+                 check the backup disk"
             ),
             ChangeLogEvent::Shortened { since, max_bytes } => write!(
                 f,
-                "removed change log entries older than {since}: the change log is limited \
-                 to {} on this disk. To retain seven days of changes, free up space or use \
-                 a larger disk",
+                "removed change log entries older than {since} to stay within the {} limit for \
+                 this disk, which shortens the point-in-time recovery window. To retain seven \
+                 days of changes, free up space or use a larger disk",
                 mib(*max_bytes)
             ),
             ChangeLogEvent::LeasesUnknown { count, problem } => write!(
                 f,
-                "cannot record the TTL of {} in the change log: {problem}. After a \
-                 point-in-time restore, the affected keys will expire in one minute unless \
-                 their lease is in a backup. If this persists, check the health of the etcd \
-                 leader",
+                "cannot record the TTL of {} in the change log: {problem}. After a point-in-time \
+                 restore, keys attached to an unrecorded lease will expire in one minute, \
+                 unless the restored backup contains that lease. If this persists, check the \
+                 health of the etcd leader",
                 counted(count, "new lease")
             ),
         }

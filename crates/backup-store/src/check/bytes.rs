@@ -49,13 +49,14 @@ pub(super) fn check_trailer(
     let data_bytes = match trailer {
         Trailer::Present { data_bytes } => data_bytes,
         Trailer::Absent if is_optional => {
-            let detail = "cannot verify that the file is complete: no SHA-256 trailer. Use \
-                          this file only if it was copied from a stopped member";
+            let detail = "cannot verify that the file is complete: it has no SHA-256 trailer. \
+                This is normal for a database file copied from a stopped member, but a snapshot \
+                without a trailer is truncated";
             return Check::new(TRAILER, None, detail, start);
         }
         Trailer::Absent => {
-            let detail = "no SHA-256 trailer: the file is truncated or is not a snapshot. To \
-                 verify the database of a stopped member, use --level content";
+            let detail = "no SHA-256 trailer: the file is truncated or is not a snapshot. If it \
+                is a database file from a stopped member, use --level content";
             return Check::new(TRAILER, Some(false), detail, start);
         }
         Trailer::Misplaced { odd_bytes } => {

@@ -22,21 +22,22 @@ pub(crate) async fn ask(member: &MemberClient, summary: &Summary) -> Result<Hash
         Ok(HashKvAnswer::Hash(theirs)) => theirs,
         Ok(HashKvAnswer::Compacted) => {
             return Err(format!(
-                "the member has compacted its history past revision {revision}; use a newer \
-                 snapshot"
+                "the member has already compacted the snapshot's revision ({revision}); only a \
+                 newer snapshot can be compared"
             ));
         }
         Ok(HashKvAnswer::Future) => {
             return Err(format!(
-                "the member has not reached revision {revision}: it is lagging or belongs \
-                 to a different cluster"
+                "the member has not reached the snapshot's revision ({revision}); it may be \
+                 lagging or belong to a different cluster"
             ));
         }
         Err(error) => return Err(error.to_string()),
     };
     if theirs.compact_revision < summary.compact_revision {
         return Err(format!(
-            "compact revision mismatch: {} on the member, {} in the snapshot; use a newer snapshot",
+            "the hashes are not comparable because the compact revisions differ ({} on the \
+             member, {} in the snapshot); try again with a new snapshot",
             theirs.compact_revision, summary.compact_revision
         ));
     }

@@ -60,7 +60,8 @@ pub enum VerifyError {
     Open(#[from] OpenError),
     #[error("cannot list {path}: {source}")]
     List { path: PathBuf, source: io::Error },
-    #[error("no snapshot_*.db file found in {path}; specify a backup or a snapshot file")]
+    #[error("no snapshot_*.db file found in {path}; specify a snapshot file or the directory of a \
+        single backup")]
     NoSnapshot { path: PathBuf },
     #[error("{path} contains more than one snapshot; specify one of: {}", .names.join(", "))]
     SeveralSnapshots {
@@ -247,8 +248,8 @@ impl Verification {
             }
             if let Some(first) = self.checks.first_mut() {
                 first.errors.push(
-                    "the file changed while it was being read and may be in use by a \
-                     running member; verify a snapshot or a copy-on-write clone instead"
+                    "the file changed while it was being read and may be in use by a running \
+                     member; verify a snapshot or a copy-on-write clone of the file instead"
                         .into(),
                 );
             }
@@ -330,7 +331,8 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
         // Only this program writes block hashes.
         let has_hashes = dir.join(blocks::FILE).exists();
         let detail =
-            format!("{RECORD_FILE} is missing, so the backup's other files cannot be verified");
+            format!("{RECORD_FILE} is missing, so only the snapshot can be verified, not the \
+                backup's other files");
         return (
             has_hashes.then(|| Check::new(FILES, None, detail, start)),
             None,
@@ -428,8 +430,8 @@ fn compare_with_record(recorded: &SnapshotRecord, found: &SnapshotRecord, check:
     }
 }
 
-const NO_KEYS: &str = "the snapshot contains no keys; note that snapshots do not include data stored through \
-     the legacy etcd v2 API";
+const NO_KEYS: &str = "the snapshot contains no keys; if your applications use the legacy etcd v2 \
+    API, their data is not included in snapshots";
 
 fn check_database(
     data: &Part<'_>,

@@ -42,7 +42,7 @@ pub enum MemberError {
     /// A server whose disk fails in the middle of a snapshot sends empty pieces forever.
     #[error(
         "{endpoint} stopped sending data with {remaining_bytes} bytes remaining: the member \
-         cannot read its own database"
+         probably cannot read its own database; check its disk and logs"
     )]
     EmptyPieces {
         endpoint: String,

@@ -58,8 +58,8 @@ fn wrong(problem: String) -> io::Error {
 fn instead(text: &str, expected: &str) -> String {
     let has = |label: &str| text.contains(&format!("{label}-----"));
     let found = if has("ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        "the key is password-protected, which etcd clients do not support; remove the \
-         password with `openssl pkey -in FILE -out NEWFILE`"
+        "the file contains a password-protected key, which etcd clients do not support; remove \
+         the password with `openssl pkey -in FILE -out NEWFILE`"
     } else if text.trim().is_empty() {
         "the file is empty"
     } else if has("CERTIFICATE REQUEST") {

@@ -32,9 +32,9 @@ pub enum PastError {
     #[error(transparent)]
     Timeline(#[from] TimelineError),
     #[error(
-        "no history is available for {at}: etcd has since been reset or restored, and no \
-         earlier backup remains on this disk. Try another node, or use --from to read an \
-         off-site backup"
+        "no history is available for {at}: etcd has since been reset or restored, and this disk \
+         no longer has a backup that covers that time. Try another node, or use --from to read \
+         an off-site backup"
     )]
     NoBackup { at: Timestamp },
     #[error("no history is available: {} has no verified backup; run `etcd-lifeboat list` for \

@@ -119,7 +119,7 @@ impl Repository {
         let mode = std::fs::metadata(&self.root).ok()?.permissions().mode() & 0o777;
         (mode & 0o077 != 0).then(|| {
             format!(
-                "permissions {mode:04o} on {} are too open: other users can read the \
+                "permissions {mode:04o} on {} are too open: other users may be able to read the \
                  backups, which contain the cluster's private keys. Run `chmod 0700` on the \
                  directory",
                 self.root.display()

@@ -46,7 +46,8 @@ impl Latest {
 
 /// Which data people are asked for.
 pub const QUESTION: &str =
-    "etcd was reset or restored between these backups. Which one do you want to use?";
+    "etcd was reset or restored between these backups, so they may contain very different data. \
+     Which one do you want to use?";
 
 /// A backup as people tell it from those of another life of the cluster.
 #[must_use]
@@ -68,8 +69,8 @@ pub fn described(record: &Record) -> String {
 pub enum ChoiceError {
     #[error(transparent)]
     Repository(#[from] RepositoryError),
-    #[error("{name:?} is not a file or the name of a backup in {}; run `etcd-lifeboat list` to see \
-     the available backups", .root.display())]
+    #[error("{name:?} is neither an existing path nor the name of a backup in {}; run \
+        `etcd-lifeboat list` to see the available backups", .root.display())]
     Unknown { name: OsString, root: PathBuf },
     #[error("no verified backup in {}; run `etcd-lifeboat list` for details", .root.display())]
     None { root: PathBuf },

@@ -273,7 +273,8 @@ fn belongs_to(
             data_dir,
             db,
             format!(
-                "the WAL belongs to member {id:x}, which is not listed as a member in {}",
+                "the WAL does not match the database: it belongs to member {id:x}, which is not \
+                 in the member list in {}",
                 db.display()
             ),
         ))

@@ -32,8 +32,8 @@ pub enum RestoreError {
     #[error(transparent)]
     Revision(#[from] RevisionProblem),
     #[error(
-        "{path} has no SHA-256 trailer: the file is truncated or is not a snapshot. To \
-         restore the database of a stopped member, use --skip-hash-check"
+        "{path} has no SHA-256 trailer: the file is truncated or is not a snapshot. If it is a \
+         database file from a stopped member, use --skip-hash-check"
     )]
     NoTrailer { path: PathBuf },
     #[error("{path} is corrupt: {problem}; use another backup")]
@@ -98,16 +98,17 @@ pub enum RestoreError {
     )]
     AutoWithId,
     #[error(
-        "the restore ID does not match {path} or the requested revisions, so this member \
-         would be unable to join the cluster. Use the same snapshot as the first node, with \
-         the flags printed on that node. Off-site backups are not identical to local ones, \
-         and change logs can differ between nodes. If you use --at-revision, save the \
-         recovery point with `restore --to-snapshot` and restore that file on every node"
+        "the restore ID does not match {path} or the requested revisions, so this member would be \
+         unable to join the cluster. Use the same snapshot as on the first node, with the flags \
+         printed there. Do not mix off-site and local backups, because their snapshot files \
+         differ. Change logs can also differ between nodes, so if you use --at-revision, save \
+         the recovery point once with `restore --to-snapshot` and restore that file on every \
+         node"
     )]
     NotAsOnFirstNode { path: PathBuf },
     #[error(
-        "{path} changed while it was being read; restore from a snapshot or a copy-on-write \
-         clone of the member's database instead"
+        "{path} changed while it was being read and may be in use by a running member; restore \
+         from a snapshot or a copy-on-write clone of the file instead"
     )]
     Changed { path: PathBuf },
     #[error(transparent)]
@@ -121,8 +122,8 @@ pub enum RestoreError {
         nearest: String,
     },
     #[error(
-        "revision {revision} is ambiguous: it occurred at both {older} and {newer} because \
-         etcd was restored in between. Use --at to specify a time instead"
+        "revision {revision} is ambiguous: etcd reached it at {older}, was reset or restored, and \
+         reached it again at {newer}. Use --at to specify a time instead"
     )]
     AmbiguousRevision {
         revision: i64,
