@@ -45,7 +45,7 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
         .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
     let removed = match old {
         true => {
-            " The node's existing member will be removed from the cluster; this cannot be \
+            " This node's existing etcd member will be removed from the cluster; this cannot be \
              undone."
         }
         false => "",
@@ -137,8 +137,8 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
         && !own_urls.iter().all(|url| is_loopback(&url))
     {
         bail!(
-            "cannot join: member {} advertises peer URL {}, which is unreachable from other \
-             nodes; no changes were made. Update its peer URL first:\n  {}",
+            "cannot join: member {} advertises a loopback peer URL ({}), which other nodes \
+             cannot reach; no changes were made. Update its peer URL first:\n  {}",
             peer.name,
             peer.peer_urls.join(", "),
             ShellCommand::new("etcdctl member update")
@@ -164,8 +164,9 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     let needed = others.len() / 2 + 1;
     if healthy.len() < needed {
         bail!(
-            "cannot join: only {} of {} other members responded (quorum requires {needed}); \
-             no changes were made",
+            "cannot join: too few of the other members are healthy ({} of {}; quorum requires \
+             {needed}); no changes were made. Bring the unhealthy members back online and try \
+             again",
             healthy.len(),
             others.len()
         );
@@ -259,11 +260,11 @@ pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -
         (Operation::StandDown, _) => {
             log(node, &journal, false, console);
             console.print(
-                "This node is now fenced.\nNext, restore one control-plane node (this one \
-                 or another). To get the restore command, run:\n  etcd-lifeboat \
-                 cluster-restore\nIf you restore a different node, wait until etcd is \
-                 serving on it, then rejoin this node:\n  etcd-lifeboat cluster-restore \
-                 --join\n",
+                "This node is now fenced. Its control plane will remain stopped, even after a \
+                 reboot.\nNext, restore one control-plane node (this one or another). To get \
+                 the restore command, run:\n  etcd-lifeboat cluster-restore\nIf you restore a \
+                 different node, wait until etcd is serving on it, then rejoin this node:\n  \
+                 etcd-lifeboat cluster-restore --join\n",
             );
             Ok(())
         }
@@ -323,11 +324,13 @@ fn finish(work: &mut Work<'_>) -> Result<()> {
     let aside = work.dirs();
     let mut text = match waits_for_person(&work.journal) {
         true => String::from(
-            "Done: all control-plane components on this node have been started. If you have \
-             not restarted the kubelet yet, run: systemctl restart kubelet\n",
+            "Done: all control-plane components on this node have been started. If you have not \
+             already done so, restart the kubelet to clear its cached state: systemctl restart \
+             kubelet\n",
         ),
         false => format!(
-            "Done: etcd on {} is serving. API servers that use it have already reconnected.\n{}",
+            "Done: etcd on {} is serving. API servers that use it will reconnect \
+             automatically.\n{}",
             work.node.name(),
             text_for_others(work.node, &work.journal)
         ),

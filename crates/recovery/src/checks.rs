@@ -63,8 +63,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     for url in node.peer_urls() {
         if !is_here(&url) && !has_own_member(node) {
             bail!(
-                "{} sets the peer URL of member {} to {url}, which is not an address of \
-                 this node and does not match the data directory. Check whether the \
+                "{} sets the peer URL of member {} to {url}, which is neither an address of \
+                 this node nor the peer URL recorded in the data directory. Check whether the \
                  configuration was copied from another node",
                 etcd.started_by.name(),
                 node.name()
@@ -184,10 +184,10 @@ pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
     if let MemberState::Quorum { .. } = survey.facts.member {
         bail!(
             "cannot restore: etcd is running on this node and the cluster has quorum; no \
-             changes were made.\nTo revert the cluster to an earlier state:\n  1. Take a \
-             backup with `etcd-lifeboat backup`.\n  2. Run `etcd-lifeboat cluster-restore \
-             --stand-down` on every control-plane node, ending with this one.\n  3. Retry \
-             the restore."
+             changes were made.\nTo revert the cluster to an earlier state:\n  1. Back up the \
+             current state with `etcd-lifeboat backup`.\n  2. Run `etcd-lifeboat \
+             cluster-restore --stand-down` on every control-plane node, ending with this \
+             one.\n  3. Retry the restore."
         );
     }
     if let MemberState::Unknown { problem } = &survey.facts.member {
@@ -264,8 +264,9 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
         };
         bail!(
             "the following members are not responding but could come back online: \
-             {}.{danger}\nMake sure that each one is permanently gone or has been fenced \
-             with `etcd-lifeboat cluster-restore --stand-down`. Then retry with {}",
+             {}.{danger}\nTo avoid split brain, make sure that each one is permanently gone or \
+             has been fenced with `etcd-lifeboat cluster-restore --stand-down`. Then confirm \
+             this by retrying with {}",
             missing.join(", "),
             ShellCommand::fragment().option("--without", known.join(","))
         );
@@ -296,11 +297,11 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
     }
     if has_begun || is_known {
         bail!(
-            "cannot restore: this node has already been active in cluster {id}, and \
-             restoring it again would discard writes it has acknowledged; no changes were \
-             made.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore --join\nIf \
-             no other member is healthy, repeat the restore on all nodes, omitting \
-             --restore-id on the first node."
+            "cannot restore: this node has already run as a member of the restored cluster \
+             ({id}), and restoring it again would discard writes it has acknowledged; no \
+             changes were made.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore \
+             --join\nIf no other member is healthy, create a new cluster by repeating the \
+             restore on all nodes, omitting --restore-id on the first node."
         );
     }
     Ok(())
@@ -415,12 +416,14 @@ pub(crate) async fn check_backup(
     if let Some(old) = &survey.old {
         if let Some(target) = &old.facts.downgrade {
             warnings.push(format!(
-                "a downgrade to etcd {target} was in progress on this node and did not finish"
+                "a downgrade to etcd {target} was in progress on this node; it will not resume \
+                 after the restore"
             ));
         }
         if old.facts.has_no_space {
             warnings.push(
-                "this node's existing database reached its quota and has an active NOSPACE alarm"
+                "this node's existing database exceeded its quota (NOSPACE alarm); the restored \
+                 database may fill up too unless you fix the cause"
                     .into(),
             );
         }

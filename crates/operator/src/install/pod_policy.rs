@@ -171,7 +171,8 @@ impl PodPolicy<'_> {
                 &format!(
                     "variables.args.filter(arg, !(arg in {exact_flags} || (!arg.contains('$') && {prefixes}.exists(flag, arg.startsWith(flag))))).size() == 1"
                 ),
-                "must not use variable references or any flags other than those set by the operator",
+                "must not have unsupported flags or environment variable references in its \
+                 arguments",
             ),
             rule(
                 &format!(
@@ -237,8 +238,8 @@ impl PodPolicy<'_> {
                 &format!(
                     "variables.volumes.all(volume, ({is_host_path}) || ({is_secret}) || ({is_claim}))"
                 ),
-                "may mount only the node's etcd directories, its own Secrets and, in a Job, \
-                 a PersistentVolumeClaim",
+                "may mount only approved host paths, its own Secrets and, in a Job, a \
+                 PersistentVolumeClaim",
             ),
             rule(
                 &format!(
@@ -324,8 +325,8 @@ fn privilege_rules() -> Vec<Value> {
                 )
             ),
             &format!(
-                "must be unprivileged, use a read-only root filesystem, and add no \
-                 capability other than {READ_CAPABILITY}"
+                "must be unprivileged, use a read-only root filesystem, drop all capabilities, \
+                 and add back none except {READ_CAPABILITY}"
             ),
         ),
         rule(

@@ -203,8 +203,8 @@ fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
     );
     // For whoever reads the manifests before they are applied.
     let capabilities = format!(
-        "Backup server pods drop all capabilities. They add {READ_CAPABILITY} only on \
-         platforms where a non-root user owns the etcd files: {}.",
+        "Backup server pods run with no capabilities, except for {READ_CAPABILITY} on platforms \
+         where it is needed to read etcd files owned by a non-root user: {}.",
         NodeLayout::read_capability_for()
     );
     if let Some(metadata) = policy.get_mut("metadata").and_then(Value::as_object_mut) {

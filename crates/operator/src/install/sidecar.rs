@@ -134,7 +134,7 @@ pub fn with_sidecar(mut manifest: Value, image: &str) -> Result<Value, NotSuppor
     if text("/metadata/namespace") == Some("openshift-etcd") {
         return refused(
             "this manifest is managed by OpenShift's etcd operator, which would remove the \
-             sidecar. Use the default DaemonSet deployment instead",
+             sidecar. Use the default installation (a DaemonSet) instead",
         );
     }
     let host_network = manifest.pointer("/spec/hostNetwork");

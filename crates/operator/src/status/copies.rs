@@ -40,7 +40,8 @@ pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String>
     let newest = copies.other_server.as_ref()?;
     Some(format!(
         "{node}: another backup server is uploading to {} under this node's identity (most \
-         recent upload: {newest}). Make sure that each cluster uses its own bucket or prefix",
+         recent upload: {newest}). The two servers' backups could be mixed up during a restore; \
+         give each cluster its own bucket or prefix",
         copies.url
     ))
 }
@@ -66,8 +67,8 @@ pub(crate) fn untried_key<'c>(
         None => "yet".into(),
     };
     Some(format!(
-        "decryption of the off-site backups in {url} has not been tested {since}; run `{}` \
-         on the machine that has the private key",
+        "decryption of the off-site backups in {url} has not been tested {since}; to confirm \
+         that your private key can decrypt them, run `{}` on the machine that has the key",
         ShellCommand::new("etcd-lifeboat offsite verify")
             .arg(url)
             .flag("--offsite-key FILE")

@@ -44,8 +44,8 @@ impl Operator {
         let effect = if self.is_new() {
             "Scheduled backups will not start until the operator is running"
         } else {
-            "The nodes are still taking backups, but changes to Backup resources are not \
-             being applied"
+            "Backup servers that are already running will continue to take backups, but changes \
+             to Backup resources will not be applied until the operator recovers"
         };
         Some(format!("the operator is unavailable: {why}. {effect}"))
     }

@@ -26,11 +26,12 @@ pub(crate) fn blocked<'n>(
     let findings: BTreeSet<_> = of_newest.flat_map(|one| &one.blocked_by).collect();
     let number = match findings.len() {
         0 => return None,
-        1 => "1 finding blocks".into(),
-        number => format!("{number} findings block"),
+        1 => "1 finding".into(),
+        number => format!("{number} findings"),
     };
     Some(format!(
-        "{number} the upgrade to Kubernetes {to}; run `kubectl lifeboat upgrade-check` for details"
+        "{number} would block an upgrade to Kubernetes {to}; run `kubectl lifeboat \
+         upgrade-check` for details"
     ))
 }
 
