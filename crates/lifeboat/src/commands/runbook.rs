@@ -73,9 +73,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .unwrap_or_else(|_| Err("the API server is not responding".into()));
         if let Err(problem) = remembered {
             output::error(&format!(
-                "the runbook was generated, but its metadata could not be saved in the \
-                 cluster: {problem}. `status` will not be able to detect when the runbook \
-                 is out of date"
+                "the runbook was generated, but its metadata could not be saved in the cluster: \
+                 {problem}. `kubectl lifeboat status` will not be able to detect when the \
+                 runbook is out of date"
             ));
         }
         Ok(exit_code::DONE)

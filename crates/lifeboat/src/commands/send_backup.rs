@@ -36,8 +36,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     skipped.retain(|entry| entry.is_secondary && args.name.is_none());
     if let Some(imported) = describe_imported(&skipped) {
         output::note(&format!(
-            "skipped backups that were not taken on this node: {imported}; to send one of \
-             them, specify its name"
+            "ignoring backups that were not taken on this node: {imported}; to send one of them, \
+             specify its name"
         ));
     }
     send(&repository, args.name.as_deref(), out.lock())?;

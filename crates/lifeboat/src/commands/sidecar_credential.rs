@@ -66,9 +66,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         .store_credential(&credential)
         .with_context(|| format!("cannot write {}", path.display()))?;
     output::print(&format!(
-        "{}: token for node {}, valid until {}; the backup server renews it automatically\n",
-        path.display(),
+        "saved a token for node {} to {} (valid until {}); the backup server will renew it \
+         automatically\n",
         args.node_name,
+        path.display(),
         credential.expires_at()
     ));
     Ok(exit_code::DONE)

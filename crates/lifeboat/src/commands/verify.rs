@@ -35,7 +35,7 @@ Examples:
   etcd-lifeboat verify snapshot.db --against https://127.0.0.1:2379 \\
       --cacert ca.crt --cert client.crt --key client.key
 
-Exit codes: 0 verified, 1 corrupt or not verified, 2 usage error.")]
+Exit codes: 0 verified, 1 corrupt or could not be verified, 2 usage error.")]
 pub(crate) struct Args {
     /// Backup name, `latest`, a backup's directory, a snapshot file, or an off-site backup URL
     #[arg(value_name = "SNAPSHOT")]

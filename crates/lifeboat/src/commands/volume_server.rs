@@ -105,8 +105,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     logging::start(args.log_format);
     if let Err(problem) = sandbox::write_only_below(&args.volume_path) {
         tracing::warn!(
-            "cannot restrict writes to the volume directory: {problem}; continuing without \
-             this restriction"
+            "cannot enable the filesystem sandbox: {problem}; continuing without it, so this \
+             process can write outside the volume directory"
         );
     }
     let runtime = runtime()?;
@@ -261,7 +261,7 @@ fn volume_status(volume: &Path) -> VolumeStatus {
         let damage = entry.record()?.damage.as_ref()?;
         let name = &entry.name;
         Some(format!(
-            "backup {name} on the volume is corrupt and has been marked unverified: \
+            "backup {name} on the volume is corrupt and no longer counts as a verified backup: \
              {damage}; check the underlying disk"
         ))
     });

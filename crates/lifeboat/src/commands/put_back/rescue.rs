@@ -85,7 +85,8 @@ pub(super) async fn keep_disks(
         }
         match api.patch(&volume, &patch).await {
             Ok(_) => output::note(&format!(
-                "patched PersistentVolume {name} to retain its data, which was about to be deleted"
+                "patched PersistentVolume {name} to prevent its data from being deleted along \
+                 with the namespace"
             )),
             Err(error) => output::error(&format!(
                 "cannot patch PersistentVolume {name} to retain its data: {}. The \

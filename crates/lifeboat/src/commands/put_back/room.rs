@@ -27,9 +27,9 @@ pub(super) async fn too_large(nodes: &NodesArgs, client: &Client, plan: &Plan) -
     })?;
     (bytes > room).then(|| {
         format!(
-            "warning: these objects need {}, but etcd has only {} available and will reject \
-             all writes once it is full. Restore fewer objects, or free up space first with \
-             `kubectl lifeboat space`",
+            "warning: restoring these objects requires about {}, but etcd has only {} available \
+             and will reject all writes once it is full. Restore fewer objects, or free up space \
+             first with `kubectl lifeboat space`",
             output::bytes(bytes),
             output::bytes(room)
         )

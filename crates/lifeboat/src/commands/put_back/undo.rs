@@ -216,8 +216,8 @@ async fn look(
             }),
             _ => back.refused.push((
                 id,
-                "the previous state is not in the change log. If a node is down, try again \
-                 once it is back up"
+                "the previous state was not found in the change log. It may be on a node that is \
+                 down; if so, try again once that node is back up"
                     .into(),
             )),
         }

@@ -134,8 +134,8 @@ pub(super) async fn give_fields_back(api: &mut Api, old_fields: &[Value], writte
             },
             Err(error) => {
                 written.notes.push(format!(
-                    "cannot restore managedFields (server-side apply may report conflicts \
-                     with field manager etcd-lifeboat): {}",
+                    "cannot restore managedFields: {}. The object itself was restored, but \
+                     server-side apply may report conflicts with field manager etcd-lifeboat",
                     api_error_message(&error)
                 ));
                 return;

@@ -166,7 +166,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .context("a temporary file is corrupt")?;
         let put = runtime.block_on(etcd.put_if_unchanged(key, value, i64::from_be_bytes(*seen)));
         let failed = || {
-            format!("restore failed after {done} of {planned} keys (rerun the command to resume)")
+            format!(
+                "restore failed after writing {done} of {planned} keys (rerun the command to \
+                 resume)"
+            )
         };
         match put.with_context(failed)? {
             true => done += 1,
@@ -200,8 +203,9 @@ fn plan_text(
     text += &output::table(["TOTAL", "ACTION"], totals);
     text += "\nKeys created after the recovery point will not be deleted.\n";
     if counts.contains_key(&Action::Overwrite) {
-        text += "Overwritten values can be recovered only from backups, the change log or etcd's \
-         uncompacted history.\n";
+        text += "No backup is taken before keys are overwritten. Their current values will be \
+            recoverable only from existing backups, the change log, or etcd's own history until \
+            it is compacted.\n";
     }
     text
 }

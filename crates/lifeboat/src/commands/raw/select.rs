@@ -68,9 +68,9 @@ impl Keys {
 pub(crate) fn when_of(args: &WhenArgs) -> anyhow::Result<When> {
     Ok(match (&args.at, args.at_revision) {
         (Some(text), _) if text == "before-deletion" => bail!(
-            "before-deletion can only be used with Kubernetes objects. Run `etcd-lifeboat \
-             history --raw KEY` to find the revision that deleted the key, then pass the \
-             preceding revision to --at-revision"
+            "`before-deletion` is supported only for Kubernetes objects, not raw keys. Run \
+             `etcd-lifeboat history --raw KEY` to find the revision that deleted the key, then \
+             pass the preceding revision to --at-revision"
         ),
         (Some(text), _) => When::Time(moment(text, &Zoned::now())?),
         (None, Some(revision)) => When::Revision(revision),
@@ -98,8 +98,8 @@ impl State {
                 .and_then(|one| one.record);
             if let Some(reason) = record.and_then(|record| record.not_restorable) {
                 output::note(&output::one_line(&format!(
-                    "warning: this backup is not restorable and may contain incorrect data: \
-                     {reason}"
+                    "warning: this backup is not suitable for a full restore, and the keys read \
+                     from it may be incorrect: {reason}"
                 )));
             }
             return Ok(State {

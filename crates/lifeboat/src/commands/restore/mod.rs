@@ -278,8 +278,8 @@ fn second_cluster(backup_path: &Path, plan: &Plan) -> Option<String> {
     (!peers.is_empty()).then(|| {
         format!(
             "warning: the other members of this node's cluster ({}) still have quorum. Starting \
-             etcd from the restored data would create a second cluster. To replace only this \
-             member, run `etcd-lifeboat cluster-restore --join` instead",
+             etcd from the restored data would create a second cluster (split brain). To \
+             replace only this member, run `etcd-lifeboat cluster-restore --join` instead",
             peers.join(", ")
         )
     })
@@ -314,8 +314,8 @@ fn log(backup_path: &Path, plan: &Plan) {
 fn for_people(plan: &Plan, result: &RestoreResult) -> String {
     let revision = match &plan.target {
         None => format!(
-            "{} (no revision bump; watch clients may miss changes unless you use \
-             --bump-revision auto)",
+            "{} (no revision bump; clients that watch etcd may miss changes unless you restore \
+             with --bump-revision auto)",
             result.revision
         ),
         Some(Target { reason, .. }) => format!("{}: {reason}", result.revision),

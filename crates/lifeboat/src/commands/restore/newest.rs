@@ -11,8 +11,8 @@ use backup_store::restore::{
 use std::path::{Path, PathBuf};
 
 /// `restore` never starts another program.
-const NO_REPLAY: &str = "`restore` cannot run etcd to replay the WAL; use `etcd-lifeboat \
-     cluster-restore --newest` instead";
+const NO_REPLAY: &str = "replaying the WAL requires starting etcd, which `restore` never does; \
+    use `etcd-lifeboat cluster-restore --newest` instead";
 
 pub(super) struct Newest {
     /// A backup directory, or the database of the replaced member.
@@ -50,8 +50,8 @@ pub(super) fn find(
     let chosen = chosen.with_context(|| {
         let root = root.display();
         format!(
-            "no usable backup or member data found in {root}; use --backup-dir to search \
-             another directory, or --replaces to recover from a stopped member's data \
+            "found no usable backups in {root} and no usable member data; use --backup-dir to \
+             search another directory, or --replaces to recover from a stopped member's data \
              directory"
         )
     })?;

@@ -299,9 +299,9 @@ pub(super) async fn delete(
         "the number of objects",
         &objects.to_string(),
         &format!(
-            "{cluster}\nThis will take a verified backup and delete {}. Members that are \
-             nearly full will then be defragmented one at a time, and each will be \
-             unresponsive for a few seconds.",
+            "{cluster}\nThis will take a verified backup and delete {}. Any etcd members that \
+             are nearly full will then be defragmented one at a time. A member stops responding \
+             while it is being defragmented, so its clients may block and their leases may expire.",
             counted(objects, "object")
         ),
     )?;
@@ -316,8 +316,8 @@ pub(super) async fn delete(
                 report_step(&format!("deleted {} {kind}", outcome.deleted));
                 if outcome.has_newer {
                     output::note(&format!(
-                        "skipped {kind} that were created or modified after the initial \
-                         count, because the backup may not contain them"
+                        "skipped recently created or modified {kind}, because the backup may not \
+                         contain them"
                     ));
                 }
                 if !outcome.failed.is_empty() {
@@ -336,8 +336,9 @@ pub(super) async fn delete(
     }
     for (who, command) in writers(&floods) {
         output::note(&format!(
-            "If {who} is creating these objects, stop it as soon as etcd accepts writes \
-             again. For example, run this in another terminal:\n  {command}"
+            "If {who} is creating these objects, stop it as soon as etcd accepts writes, or it \
+             will fill up the database again. For example, run this in another terminal:\n  \
+             {command}"
         ));
     }
     Ok(floods)
@@ -379,8 +380,8 @@ pub(super) fn tell_way_back(floods: &[Flood]) {
     }
     if floods.iter().any(|flood| !flood.deletion.comes_back) {
         output::note(
-            "\nEvents cannot be restored, but you can still view them as they were before \
-             the deletion:\n  kubectl lifeboat get events -A --at 10m",
+            "\nEvents cannot be restored, but you can still view the deleted ones. For example, \
+             to list events as of 10 minutes ago:\n  kubectl lifeboat get events -A --at 10m",
         );
     }
 }

@@ -96,13 +96,14 @@ fn report(said: Said) -> anyhow::Result<Report> {
             let is_old = complaint.contains("unrecognized subcommand");
             ensure!(
                 !is_old,
-                "the backup server is too old to support this command"
+                "the backup server is too old to support this command; upgrade it to the same \
+                 version as this plugin"
             );
             bail!(complaint)
         }
         _ => report.context(
-            "cannot parse the backup server's response (the server may be running a \
-             different version)",
+            "cannot parse the backup server's response (the server may be running a different \
+             version of etcd-lifeboat than this plugin)",
         ),
     }
 }
@@ -183,8 +184,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             _ = tokio::signal::ctrl_c() => {
                 tell_way_back(&floods);
                 bail!(
-                    "interrupted, but the operation continues on {}; to check its progress, \
-                     run: kubectl lifeboat space",
+                    "interrupted, but the operation is still running on node {}; to check its \
+                     progress, run: kubectl lifeboat space",
                     asked.node
                 );
             }
@@ -227,9 +228,9 @@ fn confirm(consent: Consent, cluster: &str, report: &Report) -> anyhow::Result<(
     consent.ask(
         &output::one_line(&here),
         &format!(
-            "{cluster}\nThis will run the steps above on the live etcd cluster. While a \
-             member is being defragmented, clients connected only to that member will \
-             block, and leases shorter than the pause will expire."
+            "{cluster}\nThis will run the steps above on the live etcd cluster. A member stops \
+             responding while it is being defragmented. Clients connected only to that member \
+             will block, and their leases may expire."
         ),
     )
 }

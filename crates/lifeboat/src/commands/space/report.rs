@@ -178,8 +178,8 @@ impl Report {
         text += &self.caveats_text();
         if !self.delete_first.is_empty() {
             text += "\nThe database is full of live objects, so compaction alone will not free \
-             enough space. To delete reports and events as well, run the following command \
-             (it asks for confirmation):\n";
+                enough space. Run the following command to also delete nonessential objects, \
+                such as events or policy reports (you will be asked to confirm):\n";
             let command = ShellCommand::new(free).options("--delete", &self.delete_first);
             text += &format!("  {command}\n");
             return text;
@@ -199,8 +199,8 @@ impl Report {
             if cfg!(feature = "kubernetes") && !kinds.is_empty() {
                 let command = ShellCommand::new(free).options("--delete", kinds);
                 text += &format!(
-                    "Reports and events are only historical records. To delete them, \
-                     run:\n  {command}\n"
+                    "Events, policy reports and scan reports are usually safe to delete. To \
+                     delete them, run:\n  {command}\n"
                 );
             }
         }
