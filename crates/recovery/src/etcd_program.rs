@@ -67,8 +67,8 @@ pub(super) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Cons
         && let Err(error) = copy(&program, &place)
     {
         console.report(&format!(
-            "warning: cannot save a copy of the etcd binary (only needed to restore from \
-             this node's disk): {error}"
+            "warning: cannot save a copy of the etcd binary: {error}. Restoring from this \
+             node's disk may not be possible, but you can still restore a backup"
         ));
     }
 }

@@ -23,8 +23,8 @@ impl Work<'_> {
                 {
                     if !is_reported {
                         self.console.report(
-                            "waiting for the cluster to accept new members (another member \
-                             connected recently)",
+                            "waiting for the cluster to accept new members (etcd requires \
+                             existing members to have been connected for a few seconds)",
                         );
                         is_reported = true;
                     }
@@ -43,9 +43,10 @@ impl Work<'_> {
         let cluster_id = format!("{:x}", cluster.status().await?.cluster_id);
         if self.journal.cluster_id.as_ref() != Some(&cluster_id) {
             bail!(
-                "cannot finish joining: the cluster at {endpoint} has been restored since \
-                 the join started (cluster ID is {cluster_id}, expected {}). Run \
-                 `etcd-lifeboat cluster-restore --rollback`, then retry with --join",
+                "cannot finish joining: the cluster ID at {endpoint} has changed since the join \
+                 started (expected {}, found {cluster_id}), probably because the cluster was \
+                 restored. Run `etcd-lifeboat cluster-restore --rollback`, then retry with \
+                 --join",
                 self.journal.cluster_id.as_deref().unwrap_or_default()
             );
         }

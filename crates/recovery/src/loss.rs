@@ -100,9 +100,10 @@ fn since_text(
     match changes.map(|changes| changes.revisions) {
         Some(0) => return "\nNone of this node's data will be lost.\n".into(),
         Some(..0) => {
-            return "\nThis node's data has a lower revision than the data being restored. If the \
-             node was only lagging, nothing will be lost. However, if its etcd was \
-             previously reset or restored, all writes since then will be lost.\n"
+            return "\nThis node's data is at a lower revision than the data being restored. If \
+                the node was just lagging behind, nothing will be lost. But if the revision is \
+                lower because etcd was reset or restored, everything written since that reset \
+                or restore will be lost.\n"
                 .into();
         }
         _ => {}

@@ -68,10 +68,10 @@ fn lost_files(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
         _ => return Ok(Vec::new()),
     };
     let mut lines = vec![format!(
-        "Backup {} contains the control-plane files and certificates for node {}. Use them \
-         only if no other control-plane node is healthy. This machine must have the same \
-         name and address as that node.\nExtract the files (this does not start the control \
-         plane), then run cluster-restore again:",
+        "Backup {} contains the control-plane files and certificates for node {}. Use them only \
+         if no other control-plane node is healthy. This machine must have the same node name \
+         and IP address as the original, because the files refer to them.\nExtract the files \
+         (this does not start the control plane), then run cluster-restore again:",
         path.display(),
         one_line(&record.node)
     )];

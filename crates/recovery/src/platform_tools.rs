@@ -89,9 +89,9 @@ fn host(url: &str) -> Option<String> {
 fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
     let names: Vec<_> = others.iter().map(|one| one.name.as_str()).collect();
     let mut lines = vec![format!(
-        "etcd is unhealthy on this node, but the cluster still has quorum (responding \
-         members: {}). No changes were made. Do not restore the cluster; only this member \
-         needs to be repaired.",
+        "etcd is unhealthy on this node, but the cluster still has quorum (responding members: \
+         {}). No changes were made. Only this member needs to be repaired. Do not restore the \
+         cluster, because that would discard all changes made since the backup.",
         names.join(", ")
     )];
     let steps = match server(&HostRoot(Path::new("/")), found.platform)? {
@@ -143,8 +143,8 @@ fn instructions(
     if found.platform == Platform::Plain {
         lines.extend(new_machine::instructions(backups, wanted)?);
         lines.push(
-            "To restore only a data directory, see `etcd-lifeboat restore --help` and \
-             docs/runbooks/manual-restore.md"
+            "To restore a backup to a data directory manually, see `etcd-lifeboat restore \
+             --help` and docs/runbooks/manual-restore.md"
                 .into(),
         );
         return Ok(lines.join("\n"));
@@ -158,8 +158,9 @@ fn instructions(
                 .into(),
         );
         lines.push(
-            "To roll back the whole cluster instead, back up the current state, choose an \
-             older backup, and pass its name to cluster-restore to get the restore steps:"
+            "To revert the whole cluster instead, first back up its current state. Then choose \
+             an older backup and pass its name to cluster-restore, which will print the restore \
+             steps:"
                 .into(),
         );
         lines.extend([
@@ -317,7 +318,7 @@ impl Best {
             .option("--to-snapshot", format!("{THEN}/snapshot_then.db"))
             .options("--backup-dir", other_path);
         Instruction {
-            text: "On this node, create a backup for that point in time:".into(),
+            text: "On this node, reconstruct a backup as of the requested point in time:".into(),
             commands: vec![
                 format!("install -d -m 0700 {THEN}"),
                 restore.into(),
@@ -333,12 +334,12 @@ impl Best {
     fn text(&self, backups: &Path) -> String {
         match self.revision {
             Some(revision) => format!(
-                "The best verified backup on this node is {} (revision {revision}). Check the \
-                 other nodes too, and use the newest backup you find.",
+                "The most up-to-date verified backup on this node is {} (revision {revision}). \
+                 Check the other nodes too, in case one of them has a newer backup.",
                 self.path.display()
             ),
             None => format!(
-                "There is no verified backup in {}. Check the other nodes.",
+                "No verified backup of this cluster was found in {}. Check the other nodes.",
                 backups.display()
             ),
         }
@@ -357,13 +358,13 @@ fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
     }
     let old = OldMember::read(data_dir, None).ok()?;
     let is_newer = best.revision.is_none_or(|revision| old.revision > revision);
-    let than = if is_newer {
-        "newer than the backup"
-    } else {
-        "not newer than the backup"
+    let than = match best.revision {
+        None => "",
+        Some(_) if is_newer => " and is newer than the backup",
+        Some(_) => " and is no newer than the backup",
     };
     let text = format!(
-        "The etcd data on this node's disk is at revision {}, which is {than}.",
+        "The etcd data on this node's disk is at revision {}{than}.",
         old.revision
     );
     Some((text, is_newer))
@@ -381,7 +382,7 @@ fn of_server(server: &Server, best: &Best, keeps_disk: bool) -> Vec<Instruction>
     } else {
         (
             rancher::Source::Backup(&path),
-            "the server with the best backup",
+            "the server that has the chosen backup",
         )
     };
     rancher::restore(server, source, first, "every other server")

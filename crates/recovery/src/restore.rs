@@ -28,8 +28,8 @@ use shell_command::ShellCommand;
 use std::path::Path;
 
 const NO_OPTION: &str = "cannot restore: no usable backup or etcd data found on this node; no \
-    changes were made. Copy a backup to this node, or run `etcd-lifeboat cluster-restore` on the \
-    other nodes to see what they can restore";
+    changes were made. Copy a backup to this node, or run `etcd-lifeboat cluster-restore` on \
+    the other nodes to check them for usable backups or data";
 
 /// What to restore.
 pub enum RestoreFrom {
@@ -144,9 +144,9 @@ impl Planning<'_> {
     async fn this_disk(self) -> Result<()> {
         if !self.node.can_restore_disk() {
             bail!(
-                "cannot restore from this node's disk: replaying the WAL requires an etcd \
-                 binary, which this platform does not provide; no changes were made. Restore a \
-                 backup instead"
+                "cannot restore from this node's disk: replaying the WAL requires a standalone \
+                 etcd binary, which this platform does not provide; no changes were made. \
+                 Restore a backup instead"
             );
         }
         let survey = survey(&self.node).await;
@@ -214,8 +214,8 @@ impl Planning<'_> {
         }
         if let Some(refusal) = Refusal::downgrade(&plan.facts) {
             bail!(
-                "cannot restore this backup: {refusal}; no changes were made. Use a backup taken \
-                 before or after the downgrade"
+                "cannot restore this backup: {refusal}; no changes were made. Use a backup \
+                 taken before the downgrade started or after it finished"
             );
         }
         check_space_for_member(node, plan.needed_bytes)?;
@@ -289,8 +289,8 @@ fn own_option<'o>(node: &Node, options: &'o RecoveryOptions) -> Result<&'o Recov
     };
     match best(&options.all) {
         Some(_) => bail!(
-            "cannot restore from this node's disk: {problem}; no changes were made. Use \
-             --newest instead of --from-this-disk"
+            "cannot restore from this node's disk: {problem}; no changes were made. To restore \
+             the newest usable data, use --newest instead of --from-this-disk"
         ),
         None => bail!("cannot restore from this node's disk: {problem}; no changes were made"),
     }
@@ -317,9 +317,10 @@ fn danger_of(survey: &Survey) -> String {
     let all = peers.len() + 1;
     match silent.len() > all / 2 {
         true => format!(
-            "Members {} are not responding, but they can form a quorum without this node. \
-             If they are still running behind a network partition, this restore will cause \
-             split brain, and data written to one of the two clusters will be lost. ",
+            "Members {} are not responding, and there are enough of them to form a quorum \
+             without this node. If they are still running behind a network partition, this \
+             restore will cause split brain, and data written to one of the two clusters will \
+             be lost. ",
             silent.join(", ")
         ),
         false => String::new(),
@@ -334,7 +335,7 @@ fn for_other_api_servers(node: &Node) -> &'static str {
             " This node does not run an API server. API servers on other machines will \
              reconnect as soon as etcd is up, and controllers will immediately act on the \
              restored data. If you want to inspect the data first, stop the API servers and \
-             controllers now. Restart all API servers after the restore."
+             controllers now. After the restore, restart all API servers to clear their caches."
         }
     }
 }

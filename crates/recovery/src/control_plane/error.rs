@@ -21,13 +21,14 @@ pub enum NodeError {
     Busy,
     /// Another process worked on the node.
     #[error(
-        "this node was modified by another cluster-restore process; run `etcd-lifeboat \
-         cluster-restore` to see its current state"
+        "another cluster-restore process modified this node after this command started; run \
+         `etcd-lifeboat cluster-restore` to see the node's current state"
     )]
     Changed,
     /// Two files where one was expected.
     #[error(
-        "{one} and {other} both exist; keep the correct one, and move the other out of the way"
+        "cannot move {one} to {other}: the destination already exists. Decide which one to \
+         keep, move the other elsewhere, and try again"
     )]
     Both {
         /// One of them.

@@ -13,8 +13,8 @@ use std::process::Command;
 /// Where an administrator's drop-ins are.
 const DIR: &str = "/etc/systemd/system";
 const DROP_IN: &str = "etcd-lifeboat.conf";
-const STAY_STOPPED: &str = "# etcd-lifeboat cluster-restore created this file to keep the service stopped, and will remove it.
-# Run that command to see the next step.
+const STAY_STOPPED: &str = "# Created by etcd-lifeboat to keep this service stopped during recovery; removed automatically.
+# Run `etcd-lifeboat cluster-restore` to see the next step.
 [Unit]
 AssertPathExists=/etc/systemd/system/NAME.service.d/remove-etcd-lifeboat.conf-to-start
 ";

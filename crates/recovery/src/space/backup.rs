@@ -152,8 +152,8 @@ pub(super) async fn back_up(
     {
         bail!(
             "cannot take a backup: the backup directory contains a backup of a different \
-             cluster ({}); no changes were made. Use --backup-dir to choose another \
-             directory",
+             cluster ({}); no changes were made. Sharing the directory could cause that \
+             cluster's backups to be pruned; use --backup-dir to choose another one",
             path.display()
         );
     }
@@ -189,8 +189,8 @@ pub(super) async fn back_up(
         && has_all_writes(place, &record, facts).await
     {
         console.report(&format!(
-            "cannot take a new backup: {error}. Using verified backup {} instead, because \
-             the only changes since then are deletions",
+            "cannot take a new backup: {error}. Using verified backup {} instead, because the \
+             only changes since it was taken are deletions",
             path.display()
         ));
         return Ok(BackedUp {

@@ -152,8 +152,8 @@ impl Run<'_> {
         let disks = match others.is_empty() {
             true => String::new(),
             false => format!(
-                "\nCannot check free disk space on remote members. Use df to verify that \
-                 they have enough: {}.",
+                "\nCannot check free disk space on remote members. Defragmentation writes a new \
+                 copy of the database, so check with df before you continue ({}).",
                 others.join(", ")
             ),
         };
@@ -162,9 +162,9 @@ impl Run<'_> {
         let is_defragmented = |step: &Step| matches!(step, Step::Defragment { .. });
         let clients = match all.iter().any(is_defragmented) {
             true => {
-                " Each member is unavailable while it is being defragmented. Clients \
-                 connected only to that member will block, and leases with a TTL shorter \
-                 than the pause will expire."
+                " Each member will be unavailable while it is being defragmented. Its clients \
+                 will block unless they can fail over, and their leases may expire during the \
+                 pause."
             }
             false => "",
         };
@@ -296,12 +296,12 @@ impl Run<'_> {
         let read = read.unwrap_or_else(|hangs| Some(Newest::Unknown(hangs.to_string())));
         if let Some(Newest::Unknown(problem)) = read {
             let place = match self.options.without_backup {
-                true => "not in any backup",
-                false => "only in the backup",
+                true => "may be lost",
+                false => "may be available only in the backup",
             };
             self.console.report(&format!(
-                "warning: cannot update the change log before compacting: {problem}. The \
-                 most recent changes are {place}"
+                "warning: cannot update the change log before compacting: {problem}. Current \
+                 data is not affected, but the history of the most recent changes {place}"
             ));
         }
     }
@@ -369,9 +369,8 @@ impl Run<'_> {
             }
             if !std::mem::replace(&mut has_waited, true) {
                 self.console.report(&format!(
-                    "waiting for a client (such as `etcdctl snapshot save`) to finish \
-                     reading a snapshot from {name} before defragmenting, to avoid blocking \
-                     the member"
+                    "waiting to defragment {name}: a client (such as `etcdctl snapshot save`) \
+                     is reading a snapshot from it, and defragmenting now would block the member"
                 ));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -382,8 +381,8 @@ impl Run<'_> {
         self.moves += 1;
         if self.moves > MAX_MOVES {
             bail!(
-                "leadership keeps returning to {}; check the other members for disk or \
-                 network problems",
+                "cannot defragment {}: leadership keeps returning to it after being \
+                 transferred; check the other members for disk or network problems",
                 facts.name_of(from)
             );
         }
@@ -443,7 +442,7 @@ async fn check_alarms(own: &MemberClient, facts: &Facts) -> Result<()> {
 
 fn is_back() -> RecoveryError {
     problem!(
-        "etcd has exceeded its quota again because a client is writing heavily. Identify \
-         the client with `etcd-lifeboat top`, stop it, and try again"
+        "etcd has exceeded its quota again, probably because a client is writing heavily. \
+         Identify the client with `etcd-lifeboat top`, stop it, and try again"
     )
 }

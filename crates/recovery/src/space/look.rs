@@ -258,8 +258,8 @@ async fn serving(
     let reads = || client.agreed_revision();
     if has_quorum && !status.learner && reads().await?.is_none() {
         return Err(
-            "it is not serving reads; another defragmentation may be in progress, or its \
-             disk may be hung"
+            "it is not serving reads, possibly because it is being defragmented or its disk is \
+             hung"
                 .into(),
         );
     }

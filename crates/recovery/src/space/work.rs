@@ -28,8 +28,8 @@ pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> 
              that disk, restart the member, and try again"
             ),
             false => failed(format!(
-                "cannot finish defragmenting {name} (run `etcd-lifeboat space` to check the \
-                 member before retrying)"
+                "defragmentation of {name} did not complete (check the member with \
+                 `etcd-lifeboat space` before retrying)"
             ))(error),
         })?;
     let took = since.elapsed();
