@@ -188,7 +188,7 @@ impl Command {
     bin_name = "kubectl lifeboat",
     version,
     long_version = VERSION.as_str(),
-    after_help = "Exit codes: 0 success, 1 failure or a problem was found, 2 usage error."
+    after_help = "Exit codes: 0 success, 1 failure or problems found, 2 usage error."
 )]
 struct Plugin {
     #[command(subcommand)]

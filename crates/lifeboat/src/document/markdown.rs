@@ -15,12 +15,13 @@ const BLANK: &str = "………………………………………………";
 pub(crate) fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> String {
     let mut text = format!(
         "# etcd disaster recovery runbook for {}\n\nGenerated {} UTC by etcd-lifeboat {}. \
-         Regenerate this runbook with `kubectl lifeboat runbook` whenever a control-plane \
-         node changes.\n\nRun all commands as root on the control-plane nodes, over SSH. \
-         Always try to bring the failed machines back online before you resort to a \
-         restore. After a restore, leave them powered off until you are instructed to start \
-         them.\n\nStart by running the following read-only command on each node. It shows \
-         the node's state and what to do next:\n\n{}\n",
+         Regenerate this runbook with `kubectl lifeboat runbook` whenever a control-plane node \
+         changes.\n\nRun all commands as root on the control-plane nodes, over SSH. Always try \
+         to bring the failed machines back online before you resort to a restore. After a \
+         restore, keep the failed machines powered off until you are instructed to start them; \
+         otherwise, they could form a second cluster with the old data.\n\nStart by running the \
+         following read-only command on each node. It shows the node's state and what to do \
+         next:\n\n{}\n",
         plain(cluster),
         now.strftime("%Y-%m-%d %H:%M"),
         env!("CARGO_PKG_VERSION"),
@@ -31,10 +32,10 @@ pub(crate) fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> S
     match ours::get_program(facts.platform, image) {
         Some(step) => text += &format!("{}\n\n{}\n", step.text, fenced(&step.commands, "")),
         None => {
-            text += "If `etcd-lifeboat` is not installed on the node, you can use the kubectl \
-             plugin, which is the same binary. Copy it from any Linux machine with the same \
-             CPU architecture: `scp $(command -v kubectl-lifeboat) \
-             root@NODE:/usr/local/bin/etcd-lifeboat`\n\n"
+            text += "If `etcd-lifeboat` is not installed on the node, copy the kubectl plugin \
+                there; it is the same binary. Run this on any Linux machine that has the plugin \
+                and the same CPU architecture as the node: `scp $(command -v kubectl-lifeboat) \
+                root@NODE:/usr/local/bin/etcd-lifeboat`\n\n"
         }
     }
     text += &nodes(&facts.nodes);
@@ -112,10 +113,11 @@ fn backups(facts: &RunbookFacts) -> String {
         return text + &format!("- Off-site backups: {BLANK}\n\n");
     }
     text += &format!(
-        "- Off-site, at the URL in the command below. Contact for the credentials and \
-         private key: {BLANK}\n\nTo download a node's latest off-site backup, set the \
-         storage credentials (such as `AWS_ACCESS_KEY_ID`) in the environment on that node, \
-         then run:\n\n"
+        "- Off-site, at the URL in the command below. Who to contact for the storage credentials \
+         and private key: {BLANK}\n\nTo download a node's latest off-site backup, set the \
+         storage credentials (such as `AWS_ACCESS_KEY_ID`) in the environment on that node and \
+         save the private key there as `backup.key`. Then run the following, with `--node` set \
+         to that node's name:\n\n"
     );
     let node = facts.nodes.first().map_or("NODE", |node| &node.name);
     let commands = facts.copies.iter().map(|place| {

@@ -33,8 +33,8 @@ pub(super) const LAST_FLUSH_WITHIN: Duration = Duration::from_secs(3);
 const MERGE_TIME: Duration = Duration::from_secs(10);
 /// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
 const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
-const UNRECORDED: &str =
-    "etcd was restored or compacted; the change log will resume with the next write";
+const UNRECORDED: &str = "etcd was restored or its history was compacted; recording will resume \
+    with the next write to etcd";
 
 /// Tests can shorten the interval in a debug build.
 fn flush_interval() -> Duration {
@@ -375,7 +375,7 @@ fn report(taken: &Taken) {
     if let Some((after, to)) = taken.gap {
         tracing::warn!(
             "gap in the change log: revisions {} to {to} were compacted by etcd before they \
-             could be recorded",
+             could be recorded; point-in-time recovery may be unavailable for this range",
             after + 1
         );
     }

@@ -152,9 +152,9 @@ fn why_refused(namespace: &str, error: &kube::Error) -> String {
     if why.contains(NODE_BINDING) {
         return format!(
             "this API server does not issue node-bound tokens, which the sidecar requires. \
-             Upgrade to Kubernetes 1.31, or start every API server with \
-             --feature-gates={NODE_BINDING}=true. Alternatively, use the DaemonSet, which \
-             does not need these tokens"
+             Upgrade to Kubernetes 1.31 or later, or start every API server with \
+             --feature-gates={NODE_BINDING}=true. Alternatively, run the backup server as a \
+             DaemonSet, which does not need these tokens"
         );
     }
     format!(

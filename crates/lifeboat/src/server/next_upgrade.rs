@@ -107,8 +107,8 @@ fn log(found: &NextUpgrade) {
     if !found.blocked_by.is_empty() {
         tracing::warn!(
             findings = found.blocked_by.join(", "),
-            "the upgrade to Kubernetes {} is blocked; run `etcd-lifeboat upgrade-check` for \
-             details and fixes",
+            "found problems that would block an upgrade to Kubernetes {}; run `etcd-lifeboat \
+             upgrade-check` for details and fixes",
             found.to
         );
     }

@@ -38,8 +38,8 @@ pub(crate) fn client_of_pod() -> Option<Client> {
     operator::connect(config)
         .inspect_err(|error| {
             tracing::error!(
-                "cannot connect to the API server: {error}; backups continue, but the \
-                 NodeBackup will not be updated"
+                "cannot connect to the API server: {error}; backups continue, but their status \
+                 will not be reported in this node's NodeBackup resource"
             );
         })
         .ok()
@@ -369,9 +369,9 @@ const FORMER_CLUSTERS: usize = 8;
 fn cluster_changed(view: &View) -> Option<String> {
     let former = view.kept.cluster_changed(Timestamp::now())?;
     Some(format!(
-        "etcd was restored or reset. If this was unintended, run `etcd-lifeboat \
-         cluster-restore` on this node. The last backup taken before the restore or reset \
-         is {} ({})",
+        "etcd was reset or restored. If this was unintended, run `etcd-lifeboat cluster-restore` \
+         on this node to see your recovery options. The last backup of the previous data is {} \
+         ({})",
         former.backup, former.life
     ))
 }
@@ -468,7 +468,7 @@ fn unreadable_problem(view: &View) -> Option<String> {
         count => format!("{count} backups are corrupt, including {name}"),
     };
     Some(format!(
-        "{corrupt}: {problem}. Salvage any files you need, then delete the backup manually"
+        "{corrupt}: {problem}. Delete corrupt backups manually after salvaging any files you need"
     ))
 }
 

@@ -362,8 +362,8 @@ impl Observed {
         Some(match journal.next {
             Step::Continue => {
                 "the controller manager and scheduler on this node are still stopped after a \
-             restore; inspect the cluster, then run `etcd-lifeboat cluster-restore \
-             --continue` on the node"
+                 restore; check the restored data, then start them by running `etcd-lifeboat \
+                 cluster-restore --continue` on the node"
                     .into()
             }
             _ => format!(
@@ -566,11 +566,12 @@ impl View {
         }
         let has_no_place = self.kept.history_cost == Some(Cost::WholeBackups { fitting: 0 });
         (is_wanted && has_no_place).then_some(
-            "each backup uses more than 10% of the disk, and the filesystem does not \
-             support reflinks. Use a larger disk, or btrfs or XFS with reflinks. To retain \
-             them anyway, set --keep-hourly and --keep-daily (or the \
-             lifeboat.etcd.io/keep-hourly and lifeboat.etcd.io/keep-daily annotations on \
-             Backup/default). Set both to 0 to silence this message",
+            "each backup uses more than 10% of the disk, and the filesystem does not support \
+             reflinks, which let backups share data. Use a larger disk, or a filesystem with \
+             reflinks (btrfs or XFS). To retain hourly and daily backups anyway, set \
+             --keep-hourly and --keep-daily (or the lifeboat.etcd.io/keep-hourly and \
+             lifeboat.etcd.io/keep-daily annotations on Backup/default). Set both to 0 to \
+             silence this message",
         )
     }
 
@@ -586,8 +587,8 @@ impl View {
         match (&self.kept.newest, self.freshness) {
             (None, _) => Some(with_problem("no verified backup exists")),
             (Some(newest), Some(Freshness::Stale { .. })) => Some(with_problem(&format!(
-                "the newest verified backup (completed at {}) is stale because two \
-                 scheduled backups were missed",
+                "the newest verified backup (completed at {}) is stale because at least two \
+                 scheduled backups have since failed or been missed",
                 newest.finished_at
             ))),
             _ => None,

@@ -213,7 +213,7 @@ impl Copies {
         };
         let failed = |problem: String| {
             tracing::warn!(
-                "cannot upload the last backup taken before the etcd reset or restore: \
+                "cannot upload the last backup taken before etcd was reset or restored: \
                  {problem}; will retry after the next off-site backup"
             );
         };
@@ -228,16 +228,16 @@ impl Copies {
                             if copied.copy.backup != backup {
                                 tracing::warn!(
                                     backup,
-                                    "the last backup taken before the etcd reset or restore \
-                                     is corrupt; uploaded an earlier backup instead. Check \
-                                     the backup disk"
+                                    "the last backup taken before etcd was reset or restored is \
+                                     corrupt; uploaded an earlier backup instead. Check the \
+                                     backup disk"
                                 );
                             }
                             tracing::info!(
                                 backup = copied.copy.backup,
                                 sent_bytes = copied.sent_bytes,
                                 expires = %copied.expires,
-                                "uploaded the last backup taken before the etcd reset or restore"
+                                "uploaded a backup taken before etcd was reset or restored"
                             );
                             self.change(|state| state.sent_bytes += copied.sent_bytes);
                         }

@@ -108,8 +108,8 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<CopyPl
         CopyLock::Compliance => Lock::Compliance,
         CopyLock::Other => {
             return Err(
-                "spec.lock has a value that this version does not support; use None, \
-                 Governance or Compliance"
+                "spec.lock has a value that this version of etcd-lifeboat does not support; use \
+                 None, Governance or Compliance"
                     .into(),
             );
         }

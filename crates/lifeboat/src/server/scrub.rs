@@ -101,7 +101,8 @@ impl Scrub<'_> {
             Err(ScrubError::DiskHangs(problem)) => {
                 tracing::error!(
                     backup = shown,
-                    "cannot scrub backup: {problem}; run `etcd-lifeboat verify` on this backup"
+                    "cannot scrub backup: {problem}; run `etcd-lifeboat verify` on this backup \
+                     to check it for corruption"
                 );
                 scrubber.postpone(name, Timestamp::now()).await?;
                 return Err(problem.into());
@@ -131,7 +132,7 @@ impl Scrub<'_> {
             ),
             ScrubResult::Damaged { problem } => tracing::error!(
                 backup = shown,
-                "backup is corrupt on disk and has been marked invalid: {problem}; check the disk"
+                "backup is corrupt on disk and could not be repaired: {problem}; check the disk"
             ),
         }
         (self.on_read)();

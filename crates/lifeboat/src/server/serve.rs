@@ -178,8 +178,9 @@ impl Server {
                 }
                 Ok(Err(error)) => {
                     tracing::warn!(
-                        "cannot acquire the server lock: {error}; continuing without it \
-                         (will retry before the next backup)"
+                        "cannot acquire the lock that prevents two backup servers from running \
+                         on this node: {error}; continuing without it and retrying before the \
+                         next backup"
                     );
                     break;
                 }
@@ -375,7 +376,7 @@ impl Server {
         if !delay.is_zero() {
             tracing::info!(
                 delay_s = delay.as_secs(),
-                "delaying the backup to avoid overlapping with other etcd members"
+                "delaying the backup to avoid overlapping with backups of other etcd members"
             );
             tokio::select! {
                 () = self.stop.sleep(delay) => {}

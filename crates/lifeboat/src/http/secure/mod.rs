@@ -140,7 +140,9 @@ async fn answer(
         ),
         Err(_) => text(
             StatusCode::INTERNAL_SERVER_ERROR,
-            "cannot authorize the request with the API server; see the log for details\n".into(),
+            "cannot check the client's permissions with the API server; see the etcd-lifeboat \
+             log for details\n"
+                .into(),
         ),
     }
 }
@@ -178,8 +180,8 @@ impl Door {
         };
         if !self.is_failing.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "cannot authorize metrics requests: {problem}; scrapes will fail until the \
-                 API server is available (backups are not affected)"
+                "cannot authorize metrics requests: {problem}; scrapes will fail until this is \
+                 resolved (backups are not affected)"
             );
         }
         Err(())
