@@ -76,15 +76,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 /// The manifests are also piped to `kubectl delete`, where `--crds` would be destructive.
-const UNINSTALL_NOTE: &str = "If you are uninstalling, do not add --crds: that would delete the \
-     CRDs and all custom resources.";
+const UNINSTALL_NOTE: &str = "If you are uninstalling, do not add --crds: that would also delete \
+     the lifeboat.etcd.io CRDs and their custom resources.";
 
 fn legacy_warning(target: Target) -> &'static str {
     if target == Target::OpenShiftEtcd {
         "if this is a new installation, add --crds. Without it, the operator runs in the \
-         openshift-etcd namespace.\n\
-         # Existing installations keep legacy CRDs that can block an OpenShift upgrade. To \
-         migrate, run `kubectl lifeboat move-resources`."
+         openshift-etcd namespace.\n# Existing installations use legacy CRDs, which can block an \
+         OpenShift upgrade. To migrate, run `kubectl lifeboat move-resources`."
     } else {
         "if this is a new installation, add --crds to use the lifeboat.etcd.io API group \
          instead of the deprecated config.openshift.io and operator.openshift.io groups.\n\

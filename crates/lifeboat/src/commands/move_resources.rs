@@ -77,7 +77,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             "move",
             &format!(
                 "The objects listed above will be moved to {place}. Backups continue during the \
-             move."
+                 move. Afterward, update the apiVersion in any manifests for these objects."
             ),
         )?;
         prepared.run(&report_step).await?;

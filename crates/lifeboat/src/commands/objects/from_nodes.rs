@@ -152,14 +152,14 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<_> = rest.drain(..=end).collect();
             lines.push(serde_json::from_slice(&line).context(
-                "the node runs an incompatible version of etcd-lifeboat; upgrade the \
-                     backup server",
+                "cannot parse the backup server's response (it may be running an incompatible \
+                 version of etcd-lifeboat; try upgrading it)",
             )?);
         }
         ensure!(
             rest.len() <= MAX_LINE_BYTES,
-            "invalid response from the backup server; check its pod logs and upgrade \
-             etcd-lifeboat on that node"
+            "invalid response from the backup server: line too long; check its pod logs, and \
+             upgrade it if it runs an older version of etcd-lifeboat"
         );
     }
     if status.is_none() {
@@ -225,8 +225,8 @@ impl Messages {
         // Rust's runtime writes this when the limit on allocations refuses one.
         if text.contains("memory allocation of") {
             return Some(
-                "the command ran out of memory in the backup server's pod; select fewer \
-                 objects, or run it directly on the node"
+                "the command ran out of memory in the backup server's pod; select fewer objects, \
+                 or run the command directly on the node"
                     .into(),
             );
         }

@@ -282,7 +282,10 @@ pub(crate) fn upgrade_check(args: UpgradeCheckArgs) -> anyhow::Result<u8> {
     let mut answer = answer.context("the nodes returned no data")?;
     let files = problems.iter();
     let files = files.map(|problem| {
-        format!("control-plane files and etcd status on an unavailable node ({problem})")
+        format!(
+            "control-plane files and etcd status on a node that could not be queried \
+             ({problem})"
+        )
     });
     answer.not_checked.extend(files);
     upgrade_check::print(answer, args.output)

@@ -198,9 +198,8 @@ fn reach(line: &Line) -> String {
             match left_out {
                 0 => format!("Showing all changes from {since} to {until}\n"),
                 more => format!(
-                    "Showing the most recent changes up to {until}; {more} more since \
-                     {since} not shown. Increase --limit to see more, or narrow the range \
-                     with --since\n"
+                    "Showing the most recent changes up to {until}; omitted {more} more dating \
+                     back to {since}. To see older changes, increase --limit\n"
                 ),
             }
         }

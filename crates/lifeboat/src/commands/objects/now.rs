@@ -21,8 +21,8 @@ pub(crate) fn catch_up(repository: &Repository, until: Option<Timestamp>) -> Opt
         format!(" since {}", super::print::local(reach.until))
     });
     let warning = format!(
-        "warning: changes{since} may be missing because the backup server could not read \
-         them: {problem}"
+        "warning: changes{since} may be missing because the change log could not be brought up \
+         to date: {problem}"
     );
     output::note(&warning);
     Some(warning)

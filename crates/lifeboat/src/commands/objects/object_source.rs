@@ -161,9 +161,10 @@ impl ObjectSource {
         }
         found.ok_or_else(|| {
             anyhow!(
-                "resource type {name:?} did not exist at the requested time; run `kubectl \
-                 api-resources` to list valid types. For raw etcd keys, use `etcd-lifeboat \
-                 get --raw KEY` or `etcd-lifeboat restore-keys` on a control-plane node"
+                "unknown resource type {name:?}: it is not built in, and no CRD defined it at \
+                 the requested time. Run `kubectl api-resources` to list valid types. For raw \
+                 etcd keys, use `etcd-lifeboat get --raw KEY` or `etcd-lifeboat restore-keys` on \
+                 a control-plane node"
             )
         })
     }

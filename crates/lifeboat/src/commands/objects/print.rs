@@ -209,8 +209,8 @@ impl Printer {
                 }
                 for field in unknown {
                     output::note(&format!(
-                        "{}: unknown protobuf field in {:?} (number {}, value {}); upgrade \
-                         etcd-lifeboat to decode it",
+                        "{}: omitted an unknown protobuf field in {:?} (field number {}, value \
+                         {}); upgrade etcd-lifeboat to decode it",
                         full_name(&object),
                         field.within,
                         field.number,

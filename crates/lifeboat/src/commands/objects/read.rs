@@ -27,8 +27,8 @@ fn moment_of(place: &ObjectSource, when: &WhenArgs, which: &WhichArgs) -> anyhow
         (_, None) => Ok(When::Newest.into()),
         (None, Some(_)) => {
             bail!(
-                "--at cannot be used with --from: a backup or snapshot contains a single \
-                 point in time"
+                "--at cannot be used with --from: a backup or snapshot captures only one point \
+                 in time"
             )
         }
         (Some(repository), Some(BEFORE_DELETION)) => before_deletion(repository, place, which),

@@ -36,8 +36,8 @@ impl Versions {
         let place = ObjectSource::open(args)?;
         let Some(repository) = place.repository() else {
             bail!(
-                "cannot show changes from a backup or snapshot, which contains a single point \
-             in time; omit --from"
+                "cannot show changes with --from: a backup or snapshot captures only one point \
+                 in time. Omit --from to use the change log"
             );
         };
         catch_up(repository, None);

@@ -164,8 +164,8 @@ fn too_old(backup: &str) -> Option<String> {
     let age = Timestamp::now().duration_since(time_of_name(backup)?);
     (age > OLD).then(|| {
         format!(
-            "the newest backup on this node is {} days old; run `etcd-lifeboat list` and \
-             check the backup logs",
+            "the newest backup on this node is {} days old, so backups may have stopped; run \
+             `etcd-lifeboat list` and check the backup logs",
             age.as_hours() / 24
         )
     })
@@ -178,7 +178,7 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
     bar.finish();
     let warn = |problem: String| {
         output::note(&format!(
-            "warning: cannot upload the last backup taken before the etcd reset or restore: \
+            "warning: cannot upload the last backup taken before etcd was reset or restored: \
              {problem}. The next `offsite copy` will retry"
         ));
     };
@@ -188,15 +188,15 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
             for (name, copied) in former {
                 match copied {
                     Ok(copied) if copied.copy.backup != name => output::note(&format!(
-                        "warning: the last backup taken before the etcd reset or restore \
-                         ({name}) is corrupt; uploaded {} instead, kept until {} UTC. Check \
-                         the backup disk",
+                        "warning: the last backup taken before etcd was reset or restored \
+                         ({name}) is corrupt; uploaded {} instead (kept until {} UTC). Check \
+                         this node's backup disk for errors",
                         copied.copy.backup,
                         shown(copied.expires)
                     )),
                     Ok(copied) => output::note(&format!(
-                        "also uploaded {name} (the last backup taken before the etcd reset \
-                         or restore): {}, kept until {} UTC",
+                        "also uploaded {name} (the last backup taken before etcd was reset or \
+                         restored): {}, kept until {} UTC",
                         output::bytes(copied.sent_bytes),
                         shown(copied.expires)
                     )),

@@ -33,10 +33,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     output::print(&format!("{:#}\n", lifecycle.rules));
     output::note(&format!(
         "If you recently reduced --keep, applying these rules now would delete objects that \
-         existing backups still need. Wait until the longest expiration period in these \
-         rules has passed.\nApplying these rules replaces the bucket's existing lifecycle \
-         rules. Save the output as lifecycle.json, add any existing rules that you want to \
-         keep, and then run:\n  {}",
+         existing backups still need. In that case, first wait for the longest expiration period \
+         in these rules, counting from when you reduced it.\nApplying these rules replaces the \
+         bucket's existing lifecycle rules. Save the output as lifecycle.json, add any existing \
+         rules that you want to keep, and then run:\n  {}",
         lifecycle.command
     ));
     Ok(exit_code::DONE)

@@ -216,8 +216,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let mut copies = copies(&*store, &args.which.whose())?;
     if copies.is_empty() {
         output::note(&format!(
-            "no matching backups found in {}; if you expected some, check that the prefix \
-             is correct and the disk is mounted",
+            "no matching backups found in {}; if you expected some, check the URL and, for a \
+             file:// destination, that the filesystem is mounted",
             store.name()
         ));
     }
@@ -225,8 +225,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let lineages: BTreeSet<_> = copies.iter().map(|copy| &copy.key.holder).collect();
     if lineages.len() > MOST_LINEAGES {
         output::note(
-            "skipped the restorability check because the backups come from more than 100 \
-             nodes; narrow the list with --node or --cluster",
+            "too many backups to check whether they are restorable; narrow the list with --node \
+             or --cluster",
         );
     } else if found.contains(&Condition::Unknown) {
         output::note(

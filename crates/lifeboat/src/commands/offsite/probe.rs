@@ -40,9 +40,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         let mut lines = match theft.harm() {
             Harm::None => vec![format!("{who} cannot overwrite or delete objects.")],
             Harm::Hidden => vec![format!(
-                "{who} can hide backups but cannot destroy them, because the bucket keeps \
-                 previous versions. Recover any hidden backups promptly: the rules from \
-                 `etcd-lifeboat offsite lifecycle` delete noncurrent versions after 32 days."
+                "{who} can hide backups by deleting or overwriting them, but cannot destroy them \
+                 because the bucket keeps previous versions. If that happens, recover those \
+                 versions promptly: the rules from `etcd-lifeboat offsite lifecycle` delete \
+                 noncurrent versions after 32 days."
             )],
             Harm::Destroyed => {
                 let software = store.software();
@@ -54,9 +55,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         if theft.harm() != Harm::Destroyed && matches!(place, StoreUrl::Bucket { .. }) {
             lines.push(
                 "The probe does not test whether these credentials can change the bucket's \
-                 versioning, lifecycle rules or policy. Anyone who can change those \
-                 settings can destroy all backups, even without delete permission. Grant \
-                 the nodes only write and list permissions."
+                 versioning, lifecycle rules or policy. Anyone who can change those settings can \
+                 destroy all backups, even without delete permission. Make sure that the nodes \
+                 cannot change those settings."
                     .into(),
             );
         }

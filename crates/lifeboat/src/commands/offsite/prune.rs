@@ -43,8 +43,8 @@ fn clusters_of(copies: &[Copy]) -> Vec<String> {
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     if args.forget && args.which.node.is_none() && args.which.cluster.is_none() {
         output::error(
-            "--forget requires --node or --cluster, because it deletes a node's last remaining \
-         backups",
+            "--forget requires --node or --cluster, because it can delete a node's last \
+             remaining backups",
         );
         return Ok(exit_code::USAGE);
     }

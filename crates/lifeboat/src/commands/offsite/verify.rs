@@ -109,8 +109,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
             ));
         } else if let Err(error) = proven_key::note(&*store, cluster, Timestamp::now()) {
             output::note(&format!(
-                "the private key is valid, but the result could not be saved for `kubectl \
-                 lifeboat status`: {error}"
+                "the private key is valid, but this result could not be recorded at the \
+                 destination: {error}. `kubectl lifeboat status` may still remind you to verify \
+                 the key"
             ));
         }
     }

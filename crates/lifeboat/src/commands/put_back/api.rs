@@ -56,8 +56,8 @@ fn root_of(api_version: &str) -> String {
 
 fn not_served(object: &Value) -> kube::Error {
     let message = format!(
-        "the API server does not serve kind {} in {}; either the CRD is not installed or \
-         this Kubernetes version is too old",
+        "the API server does not serve kind {} in {}; either its CRD is not installed or this \
+         Kubernetes version does not support it",
         text(object, "kind"),
         text(object, "apiVersion")
     );

@@ -159,8 +159,8 @@ pub(super) async fn apply(
                     outcome.failed.push((
                         item.id.clone(),
                         format!(
-                            "restored, but its owner references and status could not be set: \
-                             {problem}"
+                            "restored, but its owner references, managed fields or status could \
+                             not be set: {problem}"
                         ),
                     ));
                 }

@@ -269,8 +269,8 @@ pub(super) async fn earlier_deletion(
         .arg(format!("namespace/{name}"))
         .option("--at", before);
     Some(format!(
-        "namespace {name} was deleted more than once. To restore it as it was before the \
-         earlier deletion, run: {command}"
+        "namespace {name} was deleted more than once, so this plan may not include all of its \
+         original objects. To restore it as it was before the earlier deletion, run: {command}"
     ))
 }
 
@@ -311,8 +311,8 @@ pub(super) async fn emptied_before(
         .option("-n", name);
     (!deleted.is_empty()).then(|| {
         format!(
-            "found {} in this namespace during the hour before the recovery point. To \
-             restore those objects as well, run: {command}",
+            "the change log shows {} in this namespace in the hour before the recovery point. \
+             The deleted objects are not in this plan. To restore them as well, run: {command}",
             counted(deleted.len(), "other deletion")
         )
     })

@@ -17,7 +17,9 @@ fn missed_run(changes: &Changes) -> Option<String> {
     };
     let is_cron_job = changes.id.group == "batch" && changes.id.kind == "CronJob";
     (is_cron_job && changes.fields.iter().any(goes_on)).then(|| {
-        "warning: this CronJob will run immediately if it missed a schedule while suspended".into()
+        "warning: restoring this CronJob unsuspends it, so it may start a Job immediately if it \
+         missed a scheduled run"
+            .into()
     })
 }
 

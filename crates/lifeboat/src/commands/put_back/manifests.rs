@@ -40,8 +40,9 @@ pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
         |item: &Item| item.id.kind == "PersistentVolumeClaim" && item.action == Action::Create;
     if plan.items.iter().any(is_claim) {
         output::note(
-            "warning: applying these PVC manifests creates empty volumes. To recover the \
-             data, first run `kubectl lifeboat restore` with --yes instead of --output",
+            "warning: applying these PVC manifests will create empty volumes, without the \
+             original data. To recover the data, first run `kubectl lifeboat restore` with --yes \
+             instead of --output",
         );
     }
     for item in &plan.items {

@@ -184,8 +184,8 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         Ok(all) => {
             for id in all {
                 output::note(&format!(
-                    "warning: changes to {} cannot be undone because the change log has no \
-                     record of its current state",
+                    "warning: you will not be able to undo the restore of {} because the change \
+                     log has no record of the object's current state",
                     undo::place(&id)
                 ));
             }

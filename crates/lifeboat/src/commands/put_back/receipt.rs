@@ -175,9 +175,8 @@ pub(super) fn find(
         Some(path) => Some((path.to_path_buf(), read(path)?)),
         None => newest_of(&dir()?, cluster)?,
     };
-    let (path, (begun, done, undone)) = found.context(
-        "nothing to undo: no restore has been run against this cluster from this machine",
-    )?;
+    let (path, (begun, done, undone)) = found
+        .context("nothing to undo: no undo file for this cluster was found on this machine")?;
     let shown = path.display();
     ensure!(
         begun.is_of(cluster),
@@ -189,7 +188,7 @@ pub(super) fn find(
             Some(_) => bail!("this restore was already undone at {at}"),
             None => bail!(
                 "the last restore was already undone at {at}. To undo an earlier restore, \
-                 use --undo=FILE with one of the undo files in the same directory as {shown}"
+                 specify its undo file with --undo=FILE (look in the same directory as {shown})"
             ),
         }
     }
