@@ -36,8 +36,8 @@ pub enum ChangesError {
     #[error("changes after revision {after} are missing from the change log")]
     Missing { after: i64 },
     #[error(
-        "the change log does not match this backup: they come from different clusters, or \
-         etcd was restored in between"
+        "the change log does not match this backup: they come from different clusters, or one of \
+         them is from before etcd was reset or restored"
     )]
     OtherLife,
     #[error(
@@ -45,7 +45,10 @@ pub enum ChangesError {
          recorded in the change log; choose an earlier recovery point"
     )]
     NoValue { key: String, revision: i64 },
-    #[error("too many leases (more than {MAX_LEASES}) have been granted since the backup")]
+    #[error(
+        "too many leases (more than {MAX_LEASES}) have been granted since the backup; choose \
+         an earlier recovery point"
+    )]
     TooManyLeases,
     #[error("stopped")]
     Stopped,

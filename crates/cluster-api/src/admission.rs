@@ -59,8 +59,9 @@ pub fn schedule() -> Vec<Value> {
         ),
         rule(
             "!self.startsWith('@') || self.matches('^@every .') || self.matches('^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$')",
-            "unknown schedule descriptor: use @hourly, @daily, @weekly, @monthly, @yearly, \
-             @every 90s, or a five-field cron expression such as 0 3 * * *",
+            "unknown schedule descriptor: use @hourly, @daily, @weekly, @monthly, @yearly, an \
+             interval such as \"@every 90s\", or a five-field cron expression such as \
+             \"0 3 * * *\"",
         ),
         rule(
             format!("self == '' || {NO_FIELDS} || {five}"),

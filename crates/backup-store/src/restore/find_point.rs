@@ -73,8 +73,8 @@ fn compacted_text(backup: &Path, wanted: Wanted) -> Option<String> {
     (is_before && earlier.start > 1 && !earlier.is_empty()).then(|| {
         let oldest = earlier.start;
         format!(
-            "etcd had already compacted that revision. The oldest revision in this snapshot \
-             is {oldest}"
+            "etcd compacted that revision before this snapshot was taken. The oldest revision in \
+             the snapshot is {oldest}"
         )
     })
 }
@@ -86,9 +86,9 @@ fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
     let name = base.path.file_name()?.display();
     (record.is_brought && !has_log).then(|| {
         format!(
-            "off-site backups do not include the change log. To restore this backup as is \
-             (revision {}), specify URL#{name} without a time or revision. Run \
-             `etcd-lifeboat offsite list URL` to see the other off-site backups",
+            "off-site backups do not include the change log, so they cannot be rolled forward. To \
+             restore this backup as is (revision {}), specify URL#{name} without a time or \
+             revision. Run `etcd-lifeboat offsite list URL` to see the other off-site backups",
             base.revision
         )
     })

@@ -140,14 +140,14 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
         .is_some()
     {}
     let mut caveats = vec![
-        "the change log records only keys, so etcd users, roles and unused leases are \
-         restored unchanged from the backup"
+        "the change log records only keys, so etcd users, roles and unused leases are restored as \
+         they were when the backup was taken"
             .to_string(),
     ];
     if !changes.left_out().is_empty() {
         caveats.push(format!(
-            "keys under these prefixes are excluded from the change log, so they are \
-             restored unchanged from the backup: {}",
+            "the change log excludes some prefixes ({}), so keys under them are restored as they \
+             were when the backup was taken",
             changes.left_out().join(", ")
         ));
     }
@@ -163,8 +163,8 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     let unknown = unlogged().count() - in_backup.map_err(|error| failed(&error))?.len();
     if unknown > 0 {
         caveats.push(format!(
-            "unknown TTL for {}: the attached keys will expire {ENDED_LEASE_TTL_S}s after \
-             the restore unless a client renews the lease",
+            "the TTL of {} was not recorded, so the attached keys will expire \
+             {ENDED_LEASE_TTL_S}s after the restore unless a client keeps them alive",
             counted(unknown, "lease")
         ));
     }

@@ -38,15 +38,15 @@ impl FoundPoint {
         let mut rows = vec![["recovery point".into(), moment]];
         if let Some(life) = &self.life {
             let text = format!(
-                "this recovery point is from before etcd was reset or restored ({life}); \
-                 the running cluster has different data"
+                "this recovery point is from before etcd was reset or restored ({life}), so it \
+                 contains nothing written since then"
             );
             rows.push(["warning".into(), text]);
         }
         if let Some(other) = &self.other {
             let text = format!(
-                "this revision number was also used before etcd was reset or restored \
-                 ({other}). To select that earlier state, specify a time with --at"
+                "this revision number was also used before etcd was reset or restored ({other}). \
+                 If you want data from that period, specify a time with --at"
             );
             rows.push(["warning".into(), text]);
         }

@@ -48,20 +48,20 @@ pub enum RunError {
     )]
     Trailer { expected: String, found: String },
     #[error(
-        "the member's database is corrupt. Replace this member, but keep its older backups. \
-         Details: {first} (error 1 of {errors})"
+        "the member's database is corrupt. Replace this member, but keep its older backups in \
+         case you need to restore from them. Details: {first} (error 1 of {errors})"
     )]
     Damaged { errors: u64, first: String },
     #[error(
-        "backup {name} is incomplete: {missing}. The backup is retained, but does not count \
-         as verified. If every backup is incomplete, the member's database has lost data; \
-         keep the older backups and compare this member with the others"
+        "backup {name} is incomplete: {missing}. The backup is retained but is not marked as \
+         verified. If this keeps happening, the member's database has lost data; keep the older \
+         backups and check this member against the rest of the cluster"
     )]
     Incomplete { name: String, missing: String },
     #[error(
-        "backup {name} is not restorable: {reason}. The backup is retained, but does not \
-         count as verified and will not replace a verified backup. To diagnose the problem, \
-         run `etcd-lifeboat cluster-restore` on this node"
+        "backup {name} is not restorable: {reason}. The backup is retained but is not marked as \
+         verified, and it will not replace a verified backup. For a read-only diagnosis, run \
+         `etcd-lifeboat cluster-restore` with no arguments on this node"
     )]
     NotRestorable { name: String, reason: String },
     #[error(
@@ -80,10 +80,10 @@ pub enum RunError {
         reserve_bytes: u64,
     },
     #[error(
-        "not enough space on the backup disk: {} free, {} needed. Removing backup {removed} \
-         did not free the expected {}. Check whether another process, such as an export or \
-         a backup tool, has the deleted files open or is filling the disk. No more backups \
-         will be removed for up to an hour", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
+        "not enough space on the backup disk: {} free, {} needed. Removing backup {removed} did \
+         not free the expected {}. Check whether another process, such as an export or a backup \
+         tool, has the deleted files open or is filling the disk. To protect the remaining \
+         backups, no more will be removed for up to an hour", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
     )]
     SpaceAwaited {
         removed: String,
@@ -92,9 +92,9 @@ pub enum RunError {
         wanted_bytes: u64,
     },
     #[error(
-        "the backup disk returned corrupt data: {path} differs from what was written at \
-         offsets {places}. The member's data is not affected. Check the backup disk, or \
-         store backups on a different disk"
+        "the backup disk returned corrupt data: {path} does not match what was written (offsets \
+         {places}). This is not an etcd problem. Check the backup disk, or store backups on a \
+         different disk"
     )]
     DiskCorruption {
         path: PathBuf,
@@ -109,7 +109,8 @@ pub enum RunError {
     Check(#[from] Failure),
     #[error(
         "the snapshot does not match the member's data at revision {revision}: HashKV is \
-         {found:08x} for the snapshot and {expected:08x} for the member"
+         {found:08x} for the snapshot and {expected:08x} for the member. The snapshot was \
+         discarded; if this keeps happening, check the member for corruption"
     )]
     Differs {
         found: u32,

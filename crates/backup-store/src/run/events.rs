@@ -4,9 +4,9 @@ use backup_plan::retention::Removal;
 use jiff::Timestamp;
 
 /// What becomes of the backups from before etcd began again.
-const OLD_BACKUPS: &str = "The last backup taken before this change is retained for up to 13 \
-    months. Earlier backups will be pruned as new ones are taken; use `etcd-lifeboat hold` to \
-    keep them";
+const OLD_BACKUPS: &str = "The last two backups taken before etcd was reset or restored are \
+    retained for up to 13 months. Older backups will be pruned as new ones are taken, unless you \
+    protect them with `etcd-lifeboat hold`";
 
 /// An event during a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,9 +118,9 @@ impl std::fmt::Display for RunEvent {
             ),
             RunEvent::DamagedBase { name, problem } => write!(
                 f,
-                "backup {name} is corrupt on disk at snapshot offsets {problem}. The new \
-                 backup is intact and does not share these blocks. Check the disk, and run \
-                 `etcd-lifeboat verify` on the older backups"
+                "backup {name} is corrupt on disk (snapshot offsets {problem}). The new backup is \
+                 not affected. Check the disk, and run `etcd-lifeboat verify` on the older \
+                 backups"
             ),
             RunEvent::Damaged { name, problem } => write!(
                 f,
@@ -129,9 +129,8 @@ impl std::fmt::Display for RunEvent {
             ),
             RunEvent::UnreadableBase { name, problem } => write!(
                 f,
-                "cannot read backup {name}: {problem}. The new backup will not share blocks \
-                 with it. Check the disk, and run `etcd-lifeboat verify` on the unreadable \
-                 backup"
+                "cannot read backup {name}: {problem}. The new backup will not depend on it. \
+                 Check the disk, and run `etcd-lifeboat verify` on the unreadable backup"
             ),
             RunEvent::ManyPieces(name) => write!(
                 f,
@@ -161,8 +160,8 @@ impl std::fmt::Display for RunEvent {
             }
             RunEvent::ChangesRemovedForSpace(since) => write!(
                 f,
-                "removed change log entries older than {since} to make room for this \
-                 backup. Free up space or use a larger disk"
+                "removed change log entries older than {since} to make room for this backup. This \
+                 shortens the recovery window; free up space or use a larger disk"
             ),
             RunEvent::RemovalFailed(problem) => {
                 write!(
@@ -183,15 +182,15 @@ impl std::fmt::Display for RunEvent {
             ),
             RunEvent::RevisionFell { before, now } => write!(
                 f,
-                "this member's revision dropped from {before} to {now}: its data directory \
-                 was wiped or older data was restored. To diagnose the problem, run \
-                 `etcd-lifeboat cluster-restore` on this node. {OLD_BACKUPS}"
+                "this member's revision dropped from {before} to {now}: its data directory was \
+                 wiped or older data was restored. For a read-only diagnosis, run \
+                 `etcd-lifeboat cluster-restore` with no arguments on this node. {OLD_BACKUPS}"
             ),
             RunEvent::OtherData { revision } => write!(
                 f,
-                "the cluster was recreated or older data was restored: the cluster ID is \
-                 unchanged, but etcd's history at revision {revision} is inconsistent with \
-                 the previous backup. {OLD_BACKUPS}"
+                "etcd appears to have been reset or restored: the cluster ID is unchanged, but \
+                 the history up to revision {revision} does not match the previous backup. \
+                 {OLD_BACKUPS}"
             ),
         }
     }

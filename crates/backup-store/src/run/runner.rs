@@ -142,8 +142,8 @@ impl Runner {
         }
         if agreed.is_none() {
             warnings.push(
-                "the cluster has no quorum, so the backup may be missing the most recently \
-                 acknowledged changes"
+                "the member cannot reach a quorum, so the backup may be missing the most recent \
+                 writes"
                     .into(),
             );
         }

@@ -30,8 +30,8 @@ pub enum TransferError {
     /// The only verified backups in the repository were made elsewhere.
     #[error(
         "{root} contains no verified backup taken by this node, only imported backups: \
-         {imported}. Take a backup first. If you moved the directory and left \
-         .repository.json behind, move that file too"
+         {imported}. Take a backup first. If you moved the backup directory, also move its \
+         .repository.json file, which identifies this node's own backups"
     )]
     OnlyImported {
         /// The repository.

@@ -47,8 +47,8 @@ impl MemberFiles<'_> {
             |source, reason| RecoveryOption::new(source, None, Verdict::Rejected(reason));
         let missing = match reference {
             Some(_) => {
-                "this member's data comes from an earlier restore, and there is no later backup \
-             to compare it with"
+                "no valid backup has been taken since this member was restored, so there is \
+                 nothing to compare its data with"
             }
             None => "there is no valid backup to compare this member's data with",
         };
@@ -140,7 +140,8 @@ impl MemberFiles<'_> {
 fn caveats(survived: &Survived) -> Vec<String> {
     let count = survived.maybe_unconfirmed_entries;
     let text = format!(
-        "includes {} from the WAL that may never have been acknowledged to a client",
+        "includes {} from the WAL that the cluster may not have committed, so a write that \
+         appeared to fail may take effect",
         counted(count, "request")
     );
     Vec::from_iter((count > 0).then_some(text))

@@ -13,8 +13,8 @@ use super::plan::Accepted;
 use crate::progress::Monitor;
 use backup_plan::restore::options::{RecoveryOption, data_loss};
 
-const BEFORE_RESTORE: &str = "this node has been restored before, and this backup is not from \
-    the restored cluster. Using it may reintroduce changes that were rolled back";
+const BEFORE_RESTORE: &str = "this backup appears to predate the last restore on this node. Using \
+    it may reintroduce changes that the earlier restore rolled back";
 
 /// What a node can restore from.
 #[derive(Debug, Clone)]
