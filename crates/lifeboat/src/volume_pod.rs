@@ -57,9 +57,9 @@ impl VolumePod {
         {
             bail!(
                 "cannot safely mount the backup volume: the volume pod is not running, but \
-                 {why}. Mounting the volume on a second node could corrupt it. Make sure \
-                 {node} is powered off, then delete its Node object or taint it with \
-                 node.kubernetes.io/out-of-service, and try again"
+                 {why}, so the volume may still be mounted there. Mounting it on a second node \
+                 could corrupt it. If {node} has failed, make sure it is powered off, delete its \
+                 Node object or taint it with node.kubernetes.io/out-of-service, and try again"
             );
         }
         report(&format!(

@@ -28,7 +28,7 @@ pub enum CopyError {
     Clock { store: String, skew: SignedDuration },
     #[error(
         "cannot upload to {store}: {} is no longer mounted; remount it. To store off-site \
-         backups on the underlying disk instead, remove {}", .mount.display(), .file.display()
+         backups on the underlying disk instead, delete the state file {}", .mount.display(), .file.display()
     )]
     NotMounted {
         store: String,
@@ -37,6 +37,6 @@ pub enum CopyError {
     },
     #[error("a different object named {name} already exists in {store}")]
     Taken { store: String, name: String },
-    #[error("the upload was interrupted; the next upload will resume it")]
+    #[error("the upload was interrupted and will resume on the next attempt")]
     Stopped,
 }

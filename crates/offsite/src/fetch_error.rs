@@ -24,8 +24,9 @@ pub enum FetchError {
     #[error("invalid backup metadata in {name}: {source}")]
     Record { name: String, source: RecordError },
     #[error(
-        "unexpected signer for {name}: expected {expected}, found {found}. The backup was \
-         uploaded by another node or a third party. Use --node to select the correct node"
+        "unexpected signing key for {name}: expected {expected}, found {found}. The backup may \
+         belong to another node or be forged. Check the --signer value, or select the correct \
+         node with --node"
     )]
     Signer {
         name: String,
@@ -33,9 +34,8 @@ pub enum FetchError {
         expected: String,
     },
     #[error(
-        "found backups of two independent etcd servers with different data: {one} and \
-         {other}. Select one with --node, or append its name to the URL, for example \
-         s3://BUCKET/PREFIX#{one}"
+        "found backups from two independent etcd servers, on nodes {one} and {other}. Select one \
+         with --node, or append the node name to the URL, for example s3://BUCKET/PREFIX#{one}"
     )]
     Servers { one: String, other: String },
     #[error("{name} is not restorable: {pack} {loss}; use another backup")]
@@ -66,8 +66,8 @@ pub enum FetchError {
     #[error("cannot write {path}: {source}")]
     Write { path: PathBuf, source: io::Error },
     #[error(
-        "this backup has already been downloaded to {place}. If `verify` reports it as \
-         corrupt, move that directory out of the way and download the backup again"
+        "this backup has already been downloaded to {place}. If `etcd-lifeboat verify` reports \
+         it as corrupt, move that directory out of the way and download the backup again"
     )]
     Brought { place: PathBuf },
     #[error(transparent)]
@@ -78,9 +78,10 @@ pub enum FetchError {
 
 fn heals(is_marked: bool) -> &'static str {
     match is_marked {
-        true => "The node will repair the data during its next upload",
+        true => "The node will resend the affected data with its next upload",
         false => {
-            "To have the node repair the data during its next upload, delete the corrupt object"
+            "To keep new backups from reusing the corrupt object, delete it; the node will then \
+             resend the data with its next upload"
         }
     }
 }

@@ -87,7 +87,8 @@ pub(crate) fn copy(
     }
     Err(CopyError::Backup {
         name: last.name().into(),
-        problem: "the backup is corrupt, and there is no earlier intact backup; check the disk"
+        problem: "the backup is corrupt, and no intact earlier backup was found to upload \
+                  instead; check the disk for errors"
             .into(),
     })
 }

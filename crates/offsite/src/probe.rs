@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// Longer than a request takes. Then the object can be removed.
 const LOCKED_FOR: SignedDuration = SignedDuration::from_secs(10);
-const LOCKS: &str = "yes: `copy --lock` is supported";
+const LOCKS: &str = "yes: `offsite copy --lock` is supported";
 const REFUSED: &str = "denied, as recommended for nodes";
 
 /// The result of a check.
@@ -103,11 +103,11 @@ impl Probe<'_> {
             let rule = format!("a lifecycle rule deletes objects after {found} days");
             let result = match Some(found) < days(Keep::default(), Class::Month) {
                 true => Err(format!(
-                    "{rule}, which is too short for the default --keep; replace it with the \
-                     rules from `etcd-lifeboat offsite lifecycle`"
+                    "{rule}, which is too short for the default retention policy (--keep); \
+                     replace it with the rules from `etcd-lifeboat offsite lifecycle`"
                 )),
                 false => Ok(format!(
-                    "{rule}, which is long enough for the default --keep"
+                    "{rule}, which is long enough for the default retention policy (--keep)"
                 )),
             };
             self.note("lifecycle", result, false);
@@ -116,8 +116,9 @@ impl Probe<'_> {
 
     fn check_disk(&mut self) {
         if is_on_node(self.store, Path::new("/")) {
-            let found = "the directory is on this machine's system disk; if you meant to use another \
-             disk or a network share, check that it is mounted";
+            let found = "the directory is on this machine's system disk, so the backups would be \
+             lost with the machine. If you meant to use another disk or a network share, check \
+             that it is mounted";
             self.note("disk", Err(found.into()), false);
         }
     }
@@ -169,8 +170,9 @@ impl Probe<'_> {
         let notices = match is_kept {
             false => Ok("yes".into()),
             true => Err(
-                "no: the destination accepts data that was corrupted in transit. `fetch` \
-                 will detect the corruption, but the affected backup will be unusable"
+                "no: the destination does not reject uploads that are corrupted in transit. A \
+                 backup damaged this way would be unusable, although `offsite fetch` would \
+                 detect the corruption"
                     .into(),
             ),
         };
@@ -199,9 +201,9 @@ impl Probe<'_> {
                     let _ = self.remove(&name);
                 }
                 let no = format!(
-                    "no: anyone with delete permission can delete backups before they \
-                     expire. To use object lock, create a new bucket with it enabled \
-                     ({error})"
+                    "no: the test object could not be locked ({error}). Without object lock, \
+                     anyone with delete permission can delete backups before they expire. To \
+                     prevent this, use a bucket created with object lock enabled"
                 );
                 (Err(no), None)
             }
@@ -250,7 +252,7 @@ impl Probe<'_> {
         let removes = Tried::of(&self.remove(&name));
         let removed = match &removes {
             Tried::Possible => {
-                "allowed, but nodes do not need this permission; only `prune` does".into()
+                "allowed, but nodes do not need this permission; only `offsite prune` does".into()
             }
             Tried::Unknown(problem) => {
                 format!("unknown: {problem}; test object {name} was left behind")

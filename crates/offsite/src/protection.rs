@@ -113,7 +113,7 @@ impl Bucket<'_> {
         }
         if theft.ends_locks == Some(Tried::Refused) {
             steps.push(step(
-                "Alternatively, lock the backups with `copy --lock governance`. These \
+                "Alternatively, lock the backups with `offsite copy --lock governance`. These \
                  credentials cannot bypass the lock",
                 Vec::new(),
             ));
@@ -140,9 +140,9 @@ impl Bucket<'_> {
         let text = match locks_days {
             None => "Grant only the following permissions to the user that uploads backups".into(),
             Some(days) => format!(
-                "If you use `copy --lock`, grant the following permissions instead. They \
-                 allow objects to be locked for up to {days} days; raise that limit if your \
-                 `--keep` is longer than the default"
+                "If you use `offsite copy --lock`, grant the following permissions instead. They \
+                 allow objects to be locked for up to {days} days; raise that limit if you use \
+                 --keep to retain backups for longer than the default"
             ),
         };
         let lock = locks_days.map(|_| "s3:PutObjectRetention");
@@ -255,8 +255,9 @@ fn azure(container: &str, now: Timestamp) -> Vec<Instruction> {
         .option("--expiry", in_a_year.strftime("%Y-%m-%d"))
         .flag("--https-only --output tsv");
     vec![step(
-        "Generate a SAS token and set AZURE_STORAGE_SAS_TOKEN on the nodes instead of using \
-         the account key. Renew the token before it expires",
+        "Generate a SAS token that can only create and list blobs, and set it as \
+         AZURE_STORAGE_SAS_TOKEN on the nodes in place of the account key. The token is valid \
+         for one year; renew it before it expires",
         vec![command.into()],
     )]
 }
@@ -271,7 +272,8 @@ fn google(bucket: &str) -> Vec<Instruction> {
             .to_string()
     };
     vec![step(
-        "Grant the nodes' service account these two roles and revoke all others",
+        "Grant the nodes' service account these two roles, and revoke any other access it has to \
+         this bucket",
         vec![grant("objectCreator"), grant("legacyBucketReader")],
     )]
 }

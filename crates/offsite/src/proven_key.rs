@@ -37,7 +37,8 @@ pub fn note(store: &dyn Store, cluster: u64, now: Timestamp) -> Result<(), Store
     let name = format!("{}/{}", dir(cluster), time_text(now));
     store.put(
         &name,
-        "an off-site backup was successfully decrypted at this time\n".into(),
+        "an off-site backup was successfully decrypted at the time shown in this object's name\n"
+            .into(),
     )?;
     Ok(())
 }

@@ -53,8 +53,8 @@ pub(crate) async fn report_status(
             Err(_) => "the API server is not responding".into(),
         };
         tracing::warn!(
-            "cannot update NodeBackup/{node}: {problem}; backups are still being copied to the \
-         volume"
+            "cannot report the volume status to NodeBackup/{node}: {problem}; this does not \
+             affect the backups themselves"
         );
         tokio::time::sleep(TRY_AGAIN).await;
     }

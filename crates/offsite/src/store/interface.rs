@@ -71,8 +71,8 @@ pub enum StoreError {
         problem: String,
     },
     #[error(
-        "{store} is full: {problem}; delete expired backups with `{}`, shorten the \
-         retention, or add space",
+        "{store} is full: {problem}; delete expired backups with `{}`, shorten the retention \
+         period, or add space",
         ShellCommand::new("etcd-lifeboat offsite prune").arg(store)
     )]
     Full { store: String, problem: String },

@@ -145,8 +145,8 @@ impl Objects {
                 ALL_WITHIN.as_secs() / 60
             ))),
             Err(_) => Err(failed(
-                "the object storage client crashed with the error above; check the endpoint \
-                 and the credentials"
+                "the object storage client crashed (details were logged to stderr); check the \
+                 endpoint and the credentials"
                     .into(),
             )),
         }
