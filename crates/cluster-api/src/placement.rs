@@ -246,8 +246,8 @@ pub fn volumes(
                 none("backup volumes are disabled: storage type auto-pvc requires a cloud platform")
             }
             (Some(_), _) if around.single_node => none(
-                "backup volumes are disabled: storage type auto-pvc requires a multi-node \
-                 cluster",
+                "backup volumes are disabled: storage type auto-pvc requires more than one \
+                 control-plane node",
             ),
             (Some(_), None) => none(
                 "backup volumes are disabled: storage type auto-pvc requires a default \

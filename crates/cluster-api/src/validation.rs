@@ -159,8 +159,8 @@ fn policy(
             Ok(Policy::SizeBytes(gib.saturating_mul(1 << 30)))
         }
         RetentionType::Other => Err(InvalidBackup(
-            "unsupported value for spec.etcd.retentionPolicy.retentionType: this version \
-             supports only RetentionNumber and RetentionSize"
+            "unsupported value for spec.etcd.retentionPolicy.retentionType: this version of \
+             etcd-lifeboat supports only RetentionNumber and RetentionSize"
                 .into(),
         )),
         _ if retention.retention_size.is_some() => Err(misplaced("retentionSize", "RetentionSize")),

@@ -28,8 +28,8 @@ impl Proxy {
     /// `origin` names the setting or variable in errors, which never show its value.
     pub(crate) fn from_url(origin: &'static str, text: &str) -> Result<Self, Error> {
         let invalid = || {
-            let problem = "expected [http|https|socks5://][USER:PASSWORD@]HOST[:PORT]; special characters \
-             in the password must be percent-encoded";
+            let problem = "expected [SCHEME://][USER:PASSWORD@]HOST[:PORT], where SCHEME is http, \
+                https or socks5; special characters in the password must be percent-encoded";
             Error::invalid(origin, problem)
         };
         let scheme = if text.contains("://") { "" } else { "http://" };

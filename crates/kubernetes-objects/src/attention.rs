@@ -55,25 +55,28 @@ impl Reason {
     fn text(self) -> &'static str {
         match self {
             Reason::NewNodes => {
-                "Nodes that joined after the backup. The restored cluster has no record of \
-                 them, but they may still be running pods that use volumes. Before you use \
-                 --continue, power off each node, or stop its kubelet and pods"
+                "Nodes that joined after the backup. The restored cluster has no record of them, \
+                 but their pods may still be writing to volumes, which can corrupt data if those \
+                 volumes are also mounted elsewhere. Before you use --continue, power off these \
+                 nodes, or stop their kubelets and pods"
             }
             Reason::NewMachines => {
-                "Machines created after the backup. They keep running and incurring costs, \
-                 and will not be cleaned up automatically"
+                "Machines created after the backup. The restored cluster has no record of them, \
+                 so they keep running and incurring costs until you delete them from your \
+                 infrastructure provider"
             }
             Reason::NewVolumes => {
-                "PersistentVolumes created after the backup. Their data remains with the \
-                 storage provider and will not be cleaned up automatically"
+                "PersistentVolumes created after the backup. The restored cluster has no record \
+                 of them, but their data remains with the storage provider and will not be \
+                 cleaned up automatically"
             }
             Reason::DeletedVolumes => {
                 "PersistentVolumes deleted after the backup. The objects are restored, but \
                  their data may be gone"
             }
             Reason::NewPods => {
-                "Pods started after the backup. They keep running until their kubelet \
-                 terminates them"
+                "Pods started after the backup. The restored cluster has no record of them, so \
+                 the kubelet will terminate them; until then, they keep running"
             }
             Reason::DeletedPods => "Pods deleted after the backup. They may start again",
             Reason::OldRights => {
@@ -85,11 +88,12 @@ impl Reason {
                  revert to their old values"
             }
             Reason::Webhooks => {
-                "Admission webhooks. A webhook with failurePolicy: Fail blocks writes while \
-                 its service is down"
+                "Admission webhooks affected by the restore. A webhook with failurePolicy: Fail \
+                 blocks matching API requests while its service is down"
             }
             Reason::Leases => {
-                "Leases. Controllers that use leader election may wait for the old lease to expire"
+                "Leases affected by the restore. Controllers that use leader election may stay \
+                 idle until the old lease expires"
             }
         }
     }

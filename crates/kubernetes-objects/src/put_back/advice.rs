@@ -53,7 +53,7 @@ pub(super) fn included(id: &Id) -> String {
 
 pub(super) fn paused(end: &str) -> String {
     format!(
-        "autoscaling is paused to keep the workload from starting without its data. Once \
-         the data is restored, resume autoscaling with: {end}"
+        "autoscaling will be paused to keep the workload from starting without its data. Once the \
+         data is restored, resume autoscaling with: {end}"
     )
 }

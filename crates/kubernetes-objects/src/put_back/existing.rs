@@ -80,7 +80,9 @@ impl Overwriting {
             return Some(match programs.is_empty() {
                 true => "unchanged".into(),
                 false if programs.iter().all(|by| *by == PERSON) => {
-                    "only the replica count differs (scale down manually if needed)".into()
+                    "only the replica count differs, and reverting it could stop all pods or \
+                     delete PVCs (scale down manually if needed)"
+                        .into()
                 }
                 false => {
                     let programs: Vec<_> = programs.into_iter().collect();

@@ -56,7 +56,8 @@ pub(super) fn reason(
     let is_in = |group: &str| id.group == *group || id.group.ends_with(&format!(".{group}"));
     if WITH_THINGS_BEHIND.iter().any(|group| is_in(group)) && !wishes.includes(id) {
         return Some(
-            "would provision machines or cloud resources (use --include KIND to restore anyway)",
+            "restoring could create or delete machines or cloud resources (use --include KIND to \
+             restore anyway)",
         );
     }
     let annotation = |name: &str| {

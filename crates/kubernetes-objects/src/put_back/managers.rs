@@ -136,7 +136,9 @@ fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
     };
     let automated = application.pointer("/spec/syncPolicy/automated");
     let Some(automated) = automated.and_then(Value::as_object) else {
-        return "Automated sync is off, so update the source repository before the next manual sync".into();
+        return "Automated sync is off, but the next manual sync may undo the restore unless you \
+            update the source repository first"
+            .into();
     };
     let references = application.pointer("/metadata/ownerReferences");
     let references = references.and_then(Value::as_array).into_iter().flatten();

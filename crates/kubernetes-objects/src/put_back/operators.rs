@@ -64,10 +64,10 @@ pub(super) fn waiting(
             .flag("--at before-deletion --clean -o yaml");
         let include = ShellCommand::fragment().option("--include", &resource.kind);
         let reason = format!(
-            "{claims} {names} would be empty, so the operator would start {resource} \
-             without its data. Recreate {create} data, labels and annotations, then rerun \
-             the restore. To start without the data instead, add {include}. To see the \
-             original labels and annotations, run: {show}"
+            "{claims} {names} would be empty, so {resource} would start without its data. \
+             Recreate {create} data, labels and annotations, then rerun the restore. To start \
+             without the data instead, add {include}. To see the original labels and annotations, \
+             run: {show}"
         );
         waiting.insert(resource, reason);
     }
@@ -109,8 +109,8 @@ pub(super) fn pause(
     Some((
         json!({"clusterId": cluster_id}),
         format!(
-            "reconciliation is paused so that the original Kafka cluster ID can be restored. \
-         After the restore, resume reconciliation with: {start}"
+            "reconciliation will be paused so that the original Kafka cluster ID can be restored. \
+             After the restore, resume reconciliation with: {start}"
         ),
     ))
 }

@@ -105,9 +105,9 @@ pub fn plan(past: Vec<Value>, live: &BTreeMap<Id, Value>, wishes: &Wishes) -> Pl
                 {
                     let claim = used_claim(&object, &id, &moved).unwrap_or_default();
                     notes.push(format!(
-                        "PVC {claim} is now bound to a different volume. Check the data on \
-                         that volume, then update the workload manually or use \
-                         --overwrite=all"
+                        "PVC {claim} is now bound to a different volume, which may not contain \
+                         the original data. Check that volume, then update the workload manually \
+                         or use --overwrite=all"
                     ));
                     Action::LeaveOut("now uses a different volume".into())
                 }
@@ -307,7 +307,8 @@ fn take_volume(item: &mut Item, volume: Volume, plan: &mut Plan) {
         Volume::Back { volume } => {
             let name = text(&volume, "/metadata/name").to_string();
             item.notes.push(format!(
-                "data preserved: PersistentVolume {name} will be recreated from its retained disk"
+                "PersistentVolume {name} will be recreated; its reclaim policy was Retain, so its \
+                 data should still exist"
             ));
             add(&name, Action::Create, volume, of_claim);
         }

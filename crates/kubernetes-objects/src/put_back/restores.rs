@@ -33,7 +33,8 @@ pub(super) fn without_restore(object: &mut Value, id: &Id) -> Option<String> {
     let removed: Vec<_> = removed.map(|place| place.replace("~1", "/")).collect();
     (!removed.is_empty()).then(|| {
         format!(
-            "omitting {} so that the operator does not overwrite the data with an old backup",
+            "{} will be omitted so that the database operator does not overwrite the existing \
+             data with an old backup",
             removed.join(", ")
         )
     })
