@@ -33,9 +33,10 @@ pub const FEATURE_GATE: &str = "AutomatedEtcdBackup";
 /// The message for `Backup/default` while the feature gate is off.
 pub(crate) fn gate_off_message() -> String {
     format!(
-        "backup servers are not running because the {FEATURE_GATE} feature gate is \
-         disabled. Existing backups are not affected. Enable the gate with \
-         --feature-gates={FEATURE_GATE}=true, or delete this Backup"
+        "backup servers are not running because the operator's {FEATURE_GATE} feature gate is \
+         disabled. Existing backups are not affected. Start the operator with \
+         --feature-gates={FEATURE_GATE}=true, or delete this Backup if you do not want automated \
+         backups"
     )
 }
 

@@ -82,9 +82,8 @@ pub(crate) fn must_wait(own: &str, working: &str) -> bool {
 /// What an operator logs while it waits, and what `status` shows.
 pub(crate) fn second_operator(working: &str, waiting: &str) -> String {
     format!(
-        "the operator is installed in both {working} and {waiting}. The instance in \
-         namespace {waiting} will remain on standby until the active instance in {working} \
-         is uninstalled"
+        "the operator is installed in two namespaces, {working} and {waiting}. The instance in \
+         {waiting} will remain on standby until the active instance in {working} is uninstalled"
     )
 }
 

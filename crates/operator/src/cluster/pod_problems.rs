@@ -10,8 +10,8 @@ use std::sync::Arc;
 const REMEDIES: [(&str, &str); 7] = [
     (
         "hostPath type check failed",
-        "the node's directory layout does not match the expected one; see \"Node layouts\" \
-         in docs/reference/platforms.md",
+        "the node does not have the expected directory layout; see \"Node layouts\" in \
+         docs/reference/platforms.md",
     ),
     (
         "untolerated taint",

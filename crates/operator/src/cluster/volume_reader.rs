@@ -131,8 +131,8 @@ pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), 
         if Instant::now() > deadline || phase.as_deref() == Some("Failed") {
             let problem = pod_problem(&found).unwrap_or_else(|| "the pod did not start".into());
             return Err(format!(
-                "cannot read the backup volume from pod {name}: {problem}. Note that a \
-                 local volume is accessible only from its own node"
+                "cannot read the backup volume from pod {name}: {problem}. If the \
+                 PersistentVolume uses node-local storage, it cannot be mounted on another node"
             ));
         }
         tokio::time::sleep(LOOK_AGAIN).await;

@@ -63,8 +63,8 @@ async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), ku
             }
             Some(_) => {
                 tracing::warn!(
-                    "cannot sync settings from OpenShift's Backup/{name}: the settings \
-                     failed validation"
+                    "cannot sync settings from OpenShift's Backup/{name} because they are \
+                     invalid; keeping the current settings"
                 );
                 context.state.count_error(NAME);
             }

@@ -368,7 +368,8 @@ fn evaluate_requests(
             format!("the latest backup completed at {at}")
         });
         let message = format!(
-            "two scheduled backups were missed ({last}); check the CronJob's Jobs and pods"
+            "at least two scheduled backups have been missed ({last}); check the CronJob's Jobs \
+             and pods"
         );
         return judged(true, StatusReason::BackupsStale, message);
     }

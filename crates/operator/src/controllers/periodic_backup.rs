@@ -195,7 +195,8 @@ async fn apply_objects(
             return Ok(StatusUpdate::degraded(StatusReason::Invalid, problem));
         }
         if has_sidecars {
-            let message = "backups are taken by sidecars in the etcd static pods";
+            let message =
+                "backup servers are configured to run as sidecars in the etcd static pods";
             return Ok(StatusUpdate::ready(valid, message.into()));
         }
         apply_servers(context, cache, valid, history, owner.as_ref())

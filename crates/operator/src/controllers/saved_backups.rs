@@ -186,8 +186,8 @@ async fn recreate(
     let mut note = format!("recreated Backup/{name} ({crd}) with its previous settings");
     if let Some(uid) = followed {
         annotations.insert(FOLLOW_OPENSHIFT.into(), follow_only(&uid));
-        note += "; it will be kept in sync with its OpenShift counterpart for as long as the \
-         counterpart exists";
+        note += "; it will be kept in sync with OpenShift's Backup of the same name for as long \
+         as that object exists";
     }
     let all: Api<Backup> = Api::all_with(context.client.clone(), &group);
     let params = PostParams::default();
@@ -309,8 +309,9 @@ async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
     let (text, omitted) = encode(&saved.backups);
     if omitted > 0 {
         tracing::warn!(
-            "cannot save all Backup settings: ConfigMap {CONFIG_MAP} is full ({omitted} not \
-             saved). Unsaved settings will be lost if the CRD is deleted"
+            "cannot save the settings for {omitted} of the Backup resources: ConfigMap \
+             {CONFIG_MAP} is full. If the Backup CRD is deleted, the operator will not be able \
+             to recreate those resources"
         );
     }
     let maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), &context.cluster.namespace);

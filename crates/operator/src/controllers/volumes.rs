@@ -195,10 +195,10 @@ async fn provide(
                     .arg(&name)
                     .arg(format!("pvc/{}", volume_claim_name(node)));
                 let message = format!(
-                    "cannot change the StorageClass, size or access mode of an existing \
-                     volume. To recreate the volume for node {node}, run `{delete}`. All \
-                     backups on the volume will be lost; backups on the node's local disk \
-                     are not affected"
+                    "cannot change the StorageClass, size or access mode of an existing volume. \
+                     To recreate the volume for node {node}, run `{delete}`. If you do, all \
+                     backups on the volume will be lost; backups on the node's local disk are \
+                     not affected"
                 );
                 note.get_or_insert(message);
                 let known = sets.iter().find(|set| set.name_any() == name);

@@ -295,8 +295,8 @@ fn alerts() -> Value {
             "5m",
             "critical",
             "No control-plane node has taken a verified etcd backup in the last hour",
-            "For the cause on each node, run 'kubectl lifeboat status' or check the \
-             Degraded condition on Backup/default.",
+            "To find out why, run 'kubectl lifeboat status' or check the Degraded condition on \
+             Backup/default.",
         ),
         alert(
             "EtcdLifeboatNodeStale",
@@ -322,8 +322,8 @@ fn alerts() -> Value {
             "15m",
             "critical",
             "No control-plane node has an etcd member to back up",
-            "Either no node has the control-plane, master or etcd role label, or none of \
-             the labeled nodes runs a voting etcd member.",
+            "The operator is not backing up etcd because no node with a control-plane, master \
+             or etcd role label runs a voting etcd member.",
         ),
         alert(
             "EtcdLifeboatEvaluationStale",
@@ -331,17 +331,18 @@ fn alerts() -> Value {
             "5m",
             "warning",
             "The etcd-lifeboat operator has stopped checking etcd backups",
-            "The operator has not checked backup freshness in the last 15 minutes. Check \
-             the operator logs for errors.",
+            "The operator has not checked backup freshness in the last 15 minutes, so missed \
+             backups may go unnoticed. Check the operator logs for errors.",
         ),
         alert(
             "EtcdLifeboatUnreadableObjects",
             "etcd_lifeboat_operator_unreadable_objects > 0",
             "5m",
             "warning",
-            "The etcd-lifeboat operator cannot read {{ $value }} of the objects it watches",
-            "Unreadable objects are skipped; all other objects are processed normally. \
-             Check the operator logs for the object names and errors.",
+            "The etcd-lifeboat operator is ignoring {{ $value }} of the objects it watches",
+            "The ignored objects cannot be parsed or are in the wrong API group; all other \
+             objects are processed normally. Check the operator logs for the object names and \
+             errors.",
         ),
         alert(
             "EtcdLifeboatVolumeProblem",
@@ -377,9 +378,9 @@ fn alerts() -> Value {
             "15m",
             "warning",
             "The etcd-lifeboat operator is down",
-            "Nodes continue to take backups, but the operator is not checking backup \
-             freshness or reconciling Backup resources. Check the etcd-lifeboat-operator \
-             Deployment.",
+            "The operator is not checking backup freshness or reconciling Backup resources. \
+             Backup servers take backups independently of the operator. Check the \
+             etcd-lifeboat-operator Deployment.",
         ),
     ]}]})
 }

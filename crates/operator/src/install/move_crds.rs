@@ -236,7 +236,6 @@ fn still_terminating(name: &str) -> String {
 
 fn changed_meanwhile(name: &str) -> MoveError {
     MoveError(format!(
-        "cannot delete the CRD {name}: another client modified it during the migration; \
-         rerun `kubectl lifeboat move-resources`"
+        "cannot continue the migration: another client modified the CRD {name}; try again"
     ))
 }

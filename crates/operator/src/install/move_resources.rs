@@ -99,9 +99,9 @@ impl Move {
         // Without this, it is of an earlier version, which knows only one group.
         if lease::group(&plan.client, &plan.namespace).await?.is_none() {
             return Err(MoveError(
-                "the operator is not running or is still on an older version. Run `kubectl \
-                 lifeboat status` to check, and try again once the upgraded operator is \
-                 running"
+                "the operator is not running or is too old to support the migration. Run \
+                 `kubectl lifeboat status` to check, and try again once an up-to-date operator \
+                 is running"
                     .into(),
             ));
         }
