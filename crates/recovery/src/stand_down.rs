@@ -44,12 +44,14 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     let works = match (advise(&facts).situation, &facts.member) {
         // The newest backup is from before, so nothing speaks against it later.
         (Situation::DataLost, _) => {
-            "etcd started with an empty database. The missing data can be restored from a \
-             backup once this node is fenced. "
+            "etcd probably started with an empty database, because its revision is lower than \
+             that of a verified backup. You can restore the missing data once this node is \
+             fenced. "
         }
         (_, MemberState::Quorum { .. }) => {
             journal.had_quorum = true;
-            "This node's etcd member is healthy and the cluster has quorum. "
+            "This node's etcd member is healthy, and fencing it may cause the cluster to lose \
+             quorum. "
         }
         _ => "",
     };

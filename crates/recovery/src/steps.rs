@@ -80,8 +80,8 @@ impl Work<'_> {
             Step::MoveAside if self.journal.has_abandoned_member => {
                 if let Some(place) = self.dirs().abandon()? {
                     self.console.report(&format!(
-                        "moved the etcd data from the abandoned operation to {}; delete it once \
-                         you are sure you no longer need it",
+                        "moved the etcd data from the abandoned restore or join to {}; delete \
+                         it once you are sure you no longer need it",
                         place.display()
                     ));
                 }
@@ -156,8 +156,9 @@ impl Work<'_> {
             }
             Operation::Join if !self.dirs().has_member() => Ok(()),
             _ => bail!(
-                "refusing to start etcd: {}/member was modified during the {}. Run \
-                 `etcd-lifeboat cluster-restore --rollback`",
+                "refusing to start etcd: {}/member was modified during the {} and may contain \
+                 the wrong data. To abandon the operation, run `etcd-lifeboat cluster-restore \
+                 --rollback`",
                 data_dir.display(),
                 self.journal.operation.name()
             ),
@@ -352,10 +353,10 @@ impl Work<'_> {
                     .is_some_and(|begin| begin <= old.revision) =>
             {
                 bail!(
-                    "cannot continue the restore: clients may have seen revisions up to {}, \
-                     but the restored cluster would start at revision {}, so they would \
-                     miss updates. Run `etcd-lifeboat cluster-restore --rollback`, then \
-                     retry the restore",
+                    "cannot continue the restore: clients may have seen revisions up to {}, but \
+                     the restored cluster would start at revision {}, so watches would miss \
+                     updates. Run `etcd-lifeboat cluster-restore --rollback`, then retry the \
+                     restore to recalculate the revision bump",
                     old.revision,
                     self.journal.revision.unwrap_or_default()
                 )
@@ -444,16 +445,16 @@ impl Work<'_> {
             if waits_for_others && !is_reported && started.elapsed() > REPORTS_WAITING_AFTER {
                 is_reported = true;
                 self.console.report(
-                    "waiting for a majority of members to be restored; run the command from \
-                     the plan above on the other nodes",
+                    "waiting for a majority of members to be restored; on each of the other \
+                     nodes, run the command shown in the restore plan",
                 );
             }
             if started.elapsed() > within {
                 let etcd = self.node.etcd().ok();
                 let or_else = match self.journal.operation {
                     Operation::Join => {
-                        "To abandon the join and fence this node again, run \
-                         `etcd-lifeboat cluster-restore --rollback`"
+                        "To abandon the join and fence this node, run `etcd-lifeboat \
+                         cluster-restore --rollback`"
                     }
                     _ => {
                         "If the restored data is unusable, run `etcd-lifeboat \
@@ -519,7 +520,7 @@ impl Work<'_> {
             if started.elapsed() > starts_within() {
                 let server = self.node.control_plane.part(Component::KubeApiserver);
                 let or_else = "If the restored data is unusable, fence this node with \
-                    `etcd-lifeboat cluster-restore --stand-down`";
+                     `etcd-lifeboat cluster-restore --stand-down` and start a new restore";
                 return Err(not_started(server, starts_within(), &last, or_else));
             }
             tokio::time::sleep(LOOK_EVERY).await;

@@ -69,17 +69,17 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
     let old = old.display();
     match journal.operation {
         Operation::StandDown if !dirs.has_old() => problem!(
-            "cannot roll back: this node has no previous data, so etcd would start with an \
-             empty database; no changes were made.\n{}Restore a backup, or rejoin the \
-             cluster:\n  etcd-lifeboat cluster-restore --join",
+            "cannot roll back: this node has no previous etcd data, so etcd would start with an \
+             empty database; no changes were made.\n{}Either restore a backup, or run the \
+             following to rejoin the cluster:\n  etcd-lifeboat cluster-restore --join",
             finish_first(journal)
         ),
         Operation::StandDown => problem!(
-            "cannot roll back: this node has already started joining or running another \
-             cluster, so restarting etcd with its previous data is unsafe; no changes were \
-             made.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore \
-             --join\nAlternatively, restore a backup, or use --from-this-disk to restore \
-             the previous data in {old}"
+            "cannot roll back: a restore or join was already started on this node, so \
+             restarting its old etcd member could cause split brain; no changes were made.\nTo \
+             rejoin the cluster, run:\n  etcd-lifeboat cluster-restore --join\nAlternatively, \
+             restore a backup, or use --from-this-disk to start a new cluster from the \
+             previous data in {old}"
         ),
         Operation::Join => problem!(
             "cannot roll back the join: this node is already a voting member and may be \
@@ -142,8 +142,9 @@ async fn start_old_member(
             return stand_down_again(&mut node, &journal, console).await;
         }
         bail!(
-            "cannot roll back: {other}; no changes were made.\n{}Join this node to the \
-             restored cluster:\n  etcd-lifeboat cluster-restore --join",
+            "cannot roll back: {other}. Restarting this node's old etcd member could cause \
+             split brain; no changes were made.\n{}Join this node to the restored cluster:\n  \
+             etcd-lifeboat cluster-restore --join",
             finish_first(&journal)
         );
     }
@@ -155,9 +156,10 @@ async fn start_old_member(
     // The others of the old cluster could be a quorum with the old member of this node, beside the restored cluster.
     if !unknown.is_empty() {
         bail!(
-            "cannot roll back: no response from {}, which may already have been restored. \
-             No changes were made.\nIf you are sure that no other node has been restored, \
-             run:\n  {}\nIf another node has been restored, {}",
+            "cannot roll back: no response from {}, which may already have been restored. If \
+             so, rolling back could cause split brain. No changes were made.\nIf you are sure \
+             that no other node has been restored, run:\n  {}\nIf another node has been \
+             restored, {}",
             unknown.join(", "),
             ShellCommand::new("etcd-lifeboat cluster-restore --rollback")
                 .option("--without", unknown.join(",")),
@@ -167,8 +169,9 @@ async fn start_old_member(
     console.confirm(
         node.name(),
         &format!(
-            "{}etcd will be restarted with this node's previous data.\nIf another node has \
-             been restored in the meantime, abort now and {}",
+            "{}etcd will be restarted with this node's previous data.\nIf another node has been \
+             restored in the meantime, this could cause split brain. In that case, abort now \
+             and {}",
             older_than_backup(&survey.facts).unwrap_or_default(),
             if_restored(&journal)
         ),
@@ -215,8 +218,9 @@ fn move_back(node: &Node, journal: &Journal) -> Result<()> {
 async fn give_up(mut node: Node, journal: Journal, console: &dyn Console) -> Result<()> {
     check_does_not_serve(&node, &journal, console).await?;
     let mut question = String::from(
-        "The restored etcd member will be stopped, and this node will be fenced. You can then \
-         rejoin the cluster or start another restore. ",
+        "The restored etcd member will be stopped, its data will be moved aside, and this node \
+         will be fenced. You can then rejoin the cluster or start another restore, but any \
+         writes made since this restore may be lost. ",
     );
     question += &lost_with(&node, &journal);
     if let Some(earlier) = &journal.from_earlier {
@@ -249,9 +253,9 @@ async fn check_does_not_serve(node: &Node, journal: &Journal, console: &dyn Cons
     };
     match survey.facts.member {
         MemberState::Unknown { problem } => bail!(
-            "cannot determine whether etcd on this node is serving the restored data: \
-             {problem}; no changes were made.\nIf etcd requires authentication, finish the \
-             restore with:\n  etcd-lifeboat cluster-restore --resume --user root"
+            "cannot roll back: unable to determine whether etcd on this node is serving the \
+             restored data: {problem}; no changes were made.\nIf etcd requires authentication, \
+             finish the restore with:\n  etcd-lifeboat cluster-restore --resume --user root"
         ),
         MemberState::Quorum { .. }
             if cluster_id == journal.cluster_id && work.check_others().await.is_ok() =>
@@ -273,15 +277,14 @@ fn lost_with(node: &Node, journal: &Journal) -> String {
         Ok(placed) => {
             let members = placed.facts.membership.map_or(0, |all| all.members.len());
             format!(
-                "The restored cluster started at revision {began}. It is now at revision {} \
-                 or lower and has {}.",
+                "The restored cluster started at revision {began} and may have advanced as far \
+                 as revision {}. It has {}.",
                 placed.revision,
                 counted(members, "member")
             )
         }
         Err(error) => format!(
-            "Cannot determine what was written since the restore, because the data directory is \
-             unreadable: {error}."
+            "The number of writes is unknown because the data directory cannot be read: {error}."
         ),
     }
 }
@@ -299,8 +302,8 @@ fn wait_again(node: &Node, earlier: &Journal, console: &dyn Console) -> Result<(
     }
     node.journal_file.write(earlier)?;
     console.print(
-        "Rolled back to the earlier restore, which is still unfinished. Run `etcd-lifeboat \
-         cluster-restore` to see the next step.\n",
+        "Rollback complete. The earlier restore or join on this node is still unfinished; run \
+         `etcd-lifeboat cluster-restore` to see the next step.\n",
     );
     Ok(())
 }
@@ -385,8 +388,8 @@ fn last_restore(node: &Node) -> Result<Journal> {
         .max_by_key(|journal| journal.started_at)
         .ok_or_else(|| {
             problem!(
-                "cannot roll back: this node has never been restored; no changes \
-             were made"
+                "cannot roll back: no record of a completed restore on this node; no changes \
+                 were made"
             )
         })
 }
@@ -402,8 +405,9 @@ async fn check_alone(node: &Node) -> Result<()> {
     let others: Vec<_> = others.map(|peer| peer.name.as_str()).collect();
     if !others.is_empty() {
         bail!(
-            "cannot roll back: {} already joined the restored cluster; no changes were made. \
-             Fence the other nodes with --stand-down, then restore a backup",
+            "cannot roll back: etcd is running on {}, so starting a new cluster on this node \
+             could cause split brain; no changes were made. Fence the other nodes with \
+             --stand-down, then restore a backup",
             others.join(", ")
         );
     }
@@ -419,13 +423,14 @@ async fn check_alone(node: &Node) -> Result<()> {
     match members.or(of_disk.map(|all| all.members.len())) {
         Some(1) => Ok(()),
         Some(members) => bail!(
-            "cannot roll back: the restored cluster now has {members} members; no changes were \
-             made. Fence the other nodes with --stand-down, then restore a backup"
+            "cannot roll back: the restored cluster now has {members} members, and only a \
+             single-member cluster can be rolled back; no changes were made. Fence the other \
+             nodes with --stand-down, then restore a backup"
         ),
         None => bail!(
-            "cannot roll back: other members may have joined the restored cluster. The \
-             member list is unavailable because etcd is not responding and its data is \
-             unreadable. No changes were made.\n{}",
+            "cannot roll back: unable to confirm that this node is the only member of the \
+             restored cluster, because etcd is not responding and its data is unreadable; no \
+             changes were made.\n{}",
             without_force(node)
         ),
     }
@@ -436,11 +441,14 @@ fn without_force(node: &Node) -> &'static str {
     let begun = node.journal.as_ref();
     match begun.map(|journal| node.way_back(journal)) {
         Some(WayBack::GiveUp) => {
-            "Run `etcd-lifeboat cluster-restore --rollback` to fence this node. Then \
-             restore a backup or, if this node still has its previous data, use \
-             --from-this-disk"
+            "Instead, run `etcd-lifeboat cluster-restore --rollback` without --force to abandon \
+             the restore and fence this node. Then restore a backup, or use --from-this-disk \
+             if this node still has its previous data"
         }
-        _ => "Run `etcd-lifeboat cluster-restore --stand-down`, then restore a backup",
+        _ => {
+            "Instead, fence this node with `etcd-lifeboat cluster-restore --stand-down`, then \
+             restore a backup"
+        }
     }
 }
 
@@ -481,7 +489,8 @@ fn other_clusters(survey: &Survey) -> (Option<String>, Vec<String>) {
     let other = endpoints.find(|endpoint| Some(endpoint.cluster_id) != own);
     let other = other.map(|endpoint| {
         format!(
-            "the cluster at {} has been restored and has a new cluster ID ({:x})",
+            "etcd at {} reports a different cluster ID ({:x}), so the cluster has probably been \
+             restored",
             endpoint.url, endpoint.cluster_id
         )
     });

@@ -13,10 +13,11 @@ pub(super) fn pause_text(node: &Node, journal: &Journal) -> String {
         node.name()
     );
     if journal.operation != Operation::Join {
-        text += "Kubelets and any controllers that run as pods will start acting on the restored \
-         data immediately.\n\nNodes that joined after the backup was taken are missing from \
-         the restored cluster, but may still be running pods with attached volumes. Inspect \
-         the cluster now:\n";
+        text += "However, kubelets and any controllers that run as pods will start acting on \
+             the restored data immediately.\n\nNodes that joined after the backup was taken \
+             are missing from the restored cluster, but their pods may still be running and \
+             writing to volumes. Inspect the cluster now, and power off any running node that \
+             is not listed:\n";
         text += &lines(&ours::look(node.found().platform));
         text += &format!(
             "If the restored data is not what you expected, fence this node before \
@@ -25,7 +26,8 @@ pub(super) fn pause_text(node: &Node, journal: &Journal) -> String {
         );
     }
     text += &format!(
-        "When you are ready to continue, run on this node:\n{}",
+        "When you are ready to start the controller manager and scheduler, run the following on \
+         this node:\n{}",
         lines(&ours::go_on())
     );
     text + &text_for_others(node, journal)

@@ -265,7 +265,7 @@ impl Budget {
             true if *pods == 1 => "it requires its only pod to remain available".into(),
             true => format!("it requires all {pods} of its pods to remain available"),
             false => format!(
-                "it has had too few ready pods for the last {}h",
+                "too few of its pods have been ready for the last {}h",
                 lasted.unwrap_or_default().as_hours()
             ),
         };
@@ -275,9 +275,10 @@ impl Budget {
             (true, _) => (
                 "`kubectl drain` will wait until the operator that manages this budget \
                  allows the eviction",
-                "No action is usually needed, because the operator allows evictions once \
-                 they are safe. If a drain hangs, see the operator's documentation. Do not \
-                 edit the budget; it protects against data loss. To inspect the budget:",
+                "Usually no action is needed, because the operator allows evictions once they \
+                 are safe. If a drain hangs, see the operator's documentation. Do not edit the \
+                 budget, because forcing an eviction could cause data loss. To inspect the \
+                 budget:",
                 describe,
             ),
             (false, true) => (
