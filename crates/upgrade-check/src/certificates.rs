@@ -59,10 +59,10 @@ pub(crate) fn findings(
             end.strftime("%Y-%m-%d"),
         ),
         advice: format!(
-            "Renew the certificates on {node} with the command below. Then restart the \
-             control plane: move the manifests out of /etc/kubernetes/manifests, wait a \
-             minute, and move them back. A minor version upgrade also renews the \
-             certificates, but only if they have not expired."
+            "Renew the certificates on {node} with the command below. Then restart the control \
+             plane to load them: move the manifests out of /etc/kubernetes/manifests, wait a \
+             minute, and move them back. Upgrading to the next Kubernetes minor release also \
+             renews the certificates, but only if they have not yet expired."
         ),
         commands: vec!["sudo kubeadm certs renew all".into()],
     });

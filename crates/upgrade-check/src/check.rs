@@ -313,8 +313,9 @@ fn bootstrap_finding(node: &str) -> Finding {
              certificates stored in etcd. A server restored from this backup would fail to \
              start, so the backup cannot be used to recover from a failed upgrade."
         ),
-        advice: "Find the correct token in the first server's configuration and store it outside \
-         the cluster. To print a server's token:"
+        advice: "Find the correct token in the configuration of the server that initialized the \
+             cluster. Keep a copy outside the cluster, because you will need it to restore a \
+             backup. To print a server's token:"
             .into(),
         commands: vec!["sudo cat /var/lib/rancher/*/server/token".into()],
     }

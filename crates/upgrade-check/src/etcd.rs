@@ -129,10 +129,11 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
              starting (\"detected disallowed custom content in v2store\"). This data is not \
              included in any backup.{unknown}"
         ),
-        advice: "Run the command below on a control-plane node to list the v2 keys and identify the \
-         application that owns them (etcd must be running with --enable-v2). Migrate the \
-         data, delete the keys, and restart each member once with --snapshot-count=1 to \
-         purge them. Verify the result with `etcdutl check v2store`.".into(),
+        advice: "Run the command below on a control-plane node to list the v2 keys and identify \
+             the application that owns them (etcd must be running with --enable-v2). Migrate \
+             the data and delete the keys. Then restart each member once with \
+             --snapshot-count=1 to purge the deleted keys from its Raft snapshot. Verify the \
+             result with `etcdutl check v2store`.".into(),
         // The image of kubeadm's etcd has nothing that sets a variable.
         commands: match upgrade.distribution {
             Distribution::Kubeadm { has_etcd: true } => vec![
@@ -146,7 +147,8 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
 fn when(brings: Brings) -> (&'static str, Certainty, bool) {
     match brings {
         Brings::Unknown => (
-            " This only applies if the upgrade includes etcd 3.6, which could not be determined.",
+            " This only applies if the upgrade includes etcd 3.6; the target etcd version could \
+             not be determined.",
             Certainty::Possible,
             false,
         ),
@@ -174,7 +176,7 @@ fn removed(
         breaks: Breaks::During,
         certainty,
         problem: format!(
-            "The database still lists {} that {} removed from the cluster: {removed}. etcd \
+            "The etcd database still lists {} that {} removed from the cluster: {removed}. etcd \
              3.6 will re-add removed members, which can cause quorum loss.{unknown}",
             removed.of("a member", "members"),
             removed.of("was", "were"),
@@ -206,9 +208,9 @@ fn learners(
         breaks: Breaks::During,
         certainty,
         problem: format!(
-            "The database lists {wrong} as learners, but they are voting members. etcd 3.6 \
-             refuses to start with more than one learner (\"too many learner members in \
-             cluster\").{unknown}"
+            "The etcd database lists {wrong} as learners, but they are actually voting members. \
+             etcd 3.6 refuses to start with more than one learner (\"too many learner members \
+             in cluster\").{unknown}"
         ),
         advice: update(upgrade, "3.5", CORRECTS),
         commands: new_image(upgrade, "3[.]5", IMAGE_3_5),
@@ -227,11 +229,18 @@ fn update(upgrade: &Upgrade, minor: &str, version: &str) -> String {
         }
         // The last ones with etcd 3.5, by their release notes.
         Distribution::K3s | Distribution::Rke2 if minor == "3.5" => {
-            "You can do this by upgrading all servers to v1.33.9 first"
+            "To do so, upgrade k3s or RKE2 to v1.33.9 on all servers"
         }
         _ => "Update one member at a time, waiting for each to become healthy",
     };
-    format!("Before upgrading, update etcd to {version} or a later {minor} release. {first}.")
+    let why = match minor {
+        "3.5" => ", which repairs the member list at startup",
+        _ => "",
+    };
+    format!(
+        "Before upgrading Kubernetes, update etcd to {version} or a later {minor} release{why}. \
+         {first}."
+    )
 }
 
 fn new_image(upgrade: &Upgrade, minor: &str, tag: &str) -> Vec<String> {

@@ -326,8 +326,9 @@ impl Given {
         }
         let mut advice = self.place.advice();
         if has_old_data {
-            advice += " The etcd v2 store is also being removed and may still contain application \
-             data; check with `etcdutl check v2store`.";
+            advice += " Because --enable-v2 is set, the legacy v2 store may contain application \
+                 data, which would prevent etcd 3.6 from starting. Check with `etcdutl check \
+                 v2store`.";
         }
         // k3s and RKE2 write flags of etcd into its configuration file, of which it reads only what it knows (k3s-io/k3s: `pkg/daemons/executor/executor.go`,
         // etcd-io/etcd: `server/embed/config.go`).
@@ -351,8 +352,8 @@ impl Given {
                      will ignore them: {names}."
                 ),
                 false => format!(
-                    "The target version of {component} no longer supports these flags and \
-                     will fail to start: {names}."
+                    "The target version of {component} will fail to start because it no longer \
+                     supports these flags: {names}."
                 ),
             },
             advice,
@@ -383,8 +384,8 @@ impl Given {
             breaks: Breaks::During,
             certainty: Certainty::Certain,
             problem: format!(
-                "The target version of {} no longer supports these API versions in \
-                 --runtime-config and will fail to start: {names}.",
+                "The target version of {} will fail to start because it no longer supports \
+                 these API versions in --runtime-config: {names}.",
                 self.component
             ),
             advice: self.place.advice(),
@@ -428,7 +429,8 @@ impl Given {
             breaks: Breaks::During,
             certainty: Certainty::Certain,
             problem: format!(
-                "The target version of {} rejects these feature gates and will fail to start: {}.",
+                "The target version of {} will fail to start because it no longer accepts these \
+                 feature gate settings: {}.",
                 self.component,
                 wrong.join(", ")
             ),

@@ -238,8 +238,9 @@ fn refused_by_kubeadm(nodes: &Few) -> Finding {
             nodes.of("Node", "Nodes"),
             nodes.of("uses", "use"),
         ),
-        advice: "Reboot the affected nodes with cgroup v2. To stay on cgroup v1 for this upgrade, \
-         skip the SystemVerification check in every `kubeadm upgrade` command, for example:"
+        advice: "Reboot the affected nodes with cgroup v2 enabled. Alternatively, to stay on \
+             cgroup v1 for this upgrade, skip the SystemVerification check in every `kubeadm \
+             upgrade` command, for example:"
             .into(),
         commands: vec![
             "kubeadm upgrade apply VERSION --ignore-preflight-errors=SystemVerification".into(),
@@ -256,15 +257,15 @@ fn forgotten_by_kubeadm(nodes: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Likely,
         problem: format!(
-            "{} {nodes} {} cgroup v1, and the setting that allows this appears to exist \
-             only in /var/lib/kubelet/config.yaml. The upgrade overwrites that file, so the \
-             kubelet will fail to start unless the setting is also applied through \
-             KUBELET_EXTRA_ARGS or a kubeadm patch.",
+            "{} {nodes} {} cgroup v1, which requires the kubelet setting `failCgroupV1: false`. \
+             This setting appears to exist only in /var/lib/kubelet/config.yaml. The upgrade \
+             overwrites that file, so the kubelet will fail to start unless the setting is \
+             also applied through KUBELET_EXTRA_ARGS or a kubeadm patch.",
             nodes.of("Node", "Nodes"),
             nodes.of("uses", "use"),
         ),
-        advice: "Reboot the affected nodes with cgroup v2. As a temporary workaround, add \
-             `failCgroupV1: false` to the kubelet-config ConfigMap:"
+        advice: "Reboot the affected nodes with cgroup v2 enabled. Alternatively, as a \
+             temporary workaround, add `failCgroupV1: false` to the kubelet-config ConfigMap:"
             .into(),
         commands: vec!["kubectl -n kube-system edit configmap kubelet-config".into()],
     }

@@ -156,9 +156,10 @@ fn built_in_finding(
     let delete = for_all("kubectl delete", &resource, is_namespaced).flag("--all");
     let (advice, commands) = match is_lost {
         _ if is_now => (
-            "The API server can neither read nor delete these objects. Save them with \
-             `kubectl lifeboat get` and check the resulting file. Then delete their keys \
-             with etcdctl, and repeat the upgrade check until no such objects remain."
+            "The API server can neither read nor delete these objects. Export them with \
+             `kubectl lifeboat get` and confirm that the exported file is complete. Then \
+             delete their keys with etcdctl. This check lists only a few objects at a time, so \
+             rerun it until none remain."
                 .into(),
             [
                 vec![save("kubectl lifeboat get").into()],
@@ -280,18 +281,18 @@ impl Crd {
             .and(patch(vec![removed; versions.len()]));
         let (advice, commands) = match self.has_converter {
             true => (
-                "Export the objects with the command below. Converting them requires the \
-                 conversion webhook, so reinstall the last operator release whose CRD \
-                 includes the old version. Then rewrite all objects in the current storage \
-                 version.",
+                "Export the objects with the command below. Then reinstall the last release of \
+                 this CRD's operator that still defines the old API version, because its \
+                 conversion webhook is needed to read the objects. Finally, rewrite all \
+                 objects in the current storage version.",
                 vec![save.into()],
             ),
             false => (
-                "Export the objects with `kubectl lifeboat get` and compare them with the \
-                 CRD schema. The API server will drop any field that the schema does not \
-                 define, including renamed fields. Then run the `kubectl patch` command \
-                 below, which temporarily adds the missing versions back to the CRD and \
-                 rewrites all objects.",
+                "Export the objects with `kubectl lifeboat get` and compare them with the CRD \
+                 schema, because rewriting them will drop any field that the schema does not \
+                 define, including fields that have since been renamed. Then run the `kubectl \
+                 patch` command below, which temporarily adds the missing versions back to the \
+                 CRD and rewrites all objects.",
                 vec![save.into(), mend.into()],
             ),
         };
@@ -342,8 +343,9 @@ impl Crd {
                      API server unable to list any of these objects."
                 ),
                 true => format!(
-                    "{numbers}. The CRD no longer serves this version, and any CRD update \
-                     that removes it will be rejected."
+                    "{numbers}. The CRD no longer serves this version but still lists it in \
+                     `status.storedVersions`, so any CRD update that removes the version will \
+                     be rejected."
                 ),
             },
             advice: "Export the objects to a file, rewrite them in the current storage version, \

@@ -39,13 +39,14 @@ fn deleted_claims(claims: &Few) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "{} {claims} {} marked for deletion but still in use. Once the pods are evicted, \
-             the deletion will complete, which usually destroys the data on the volumes.",
+            "{} {claims} {} marked for deletion but still in use by pods. When those pods are \
+             evicted during the upgrade, the deletion will complete, which usually destroys \
+             the stored data.",
             claims.of("PersistentVolumeClaim", "PersistentVolumeClaims"),
             claims.of("is", "are"),
         ),
-        advice: "If you need the data, copy it to another volume first. To find the affected \
-             claims, look for the status Terminating:"
+        advice: "If you need the data, copy it to another volume before upgrading. To find the \
+             affected claims, look for the status Terminating:"
             .into(),
         commands: vec!["kubectl get pvc -A".into()],
     }
@@ -122,8 +123,8 @@ impl Volumes {
                     pods.of("uses", "use"),
                     pods.of("the pod", "these pods"),
                 ),
-                advice: "Move the data to a CSI volume, or fetch it with an init container. To list \
-                 the affected pods:".into(),
+                advice: "Move the data to a CSI volume or, for a gitRepo volume, clone the \
+                     repository in an init container. To list the affected pods:".into(),
                 commands: vec![
                     ShellCommand::new("kubectl get pods -A")
                         .option("-o", format!("custom-columns=NAMESPACE:.metadata.namespace,NAME:.metadata.name,VOLUME:.spec.volumes[*].{volume}"))

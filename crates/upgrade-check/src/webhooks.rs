@@ -234,8 +234,8 @@ impl Webhooks {
             } = hook;
             let but = match has_conditions {
                 true => {
-                    " These requests may be excluded by the webhook's match conditions, \
-                     which this check does not evaluate."
+                    " However, the webhook's match conditions, which this check does not \
+                     evaluate, may exempt the affected requests."
                 }
                 false => "",
             };
@@ -252,7 +252,8 @@ impl Webhooks {
                     "Webhook {name} fails closed (failurePolicy: Fail), and its Service \
                      {service} {problem}. {then}.{but}"
                 ),
-                advice: "Fix the webhook. As a temporary workaround, set its failure policy to Ignore:".into(),
+                advice: "Fix the webhook. As a temporary workaround, set its failure policy to \
+                     Ignore, which lets requests bypass the webhook while it is down:".into(),
                 commands: vec![
                     ShellCommand::new("kubectl patch")
                         .arg(kind)
