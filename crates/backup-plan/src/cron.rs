@@ -94,7 +94,8 @@ impl Schedule {
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
             return Err(error(
                 "a TZ= or CRON_TZ= prefix is not supported; set the time zone with --timezone or \
-                 the timeZone field instead".into(),
+                 the timeZone field instead"
+                    .into(),
             ));
         }
         if let Some(period) = text.strip_prefix("@every ") {

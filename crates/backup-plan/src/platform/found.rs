@@ -195,6 +195,9 @@ pub enum PlatformError {
     Incomplete { path: String, problem: String },
     #[error("this node has no etcd to back up: {0}")]
     NoEtcd(String),
+    /// The flags that bypass auto-detection do not help here.
+    #[error("{path}: {problem}")]
+    CannotJoin { path: String, problem: String },
 }
 
 impl PlatformError {

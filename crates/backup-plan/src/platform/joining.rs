@@ -44,7 +44,7 @@ pub fn service_that_joins(
     initial_cluster: &str,
 ) -> Result<ChangedFile, PlatformError> {
     let unit = Component::Etcd.name();
-    let none = || PlatformError::Incomplete {
+    let none = || PlatformError::CannotJoin {
         path: format!("{unit}.service"),
         problem: format!(
             "cannot configure etcd to rejoin the cluster: no unit, environment or configuration \

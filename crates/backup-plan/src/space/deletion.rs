@@ -78,8 +78,10 @@ const GROUPS: [Group; 5] = [
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Stays {
-    #[error("cannot delete {0} while etcd is full, because Kubernetes must update them before it \
-        can remove them; delete them with kubectl once etcd accepts writes again")]
+    #[error(
+        "cannot delete {0} while etcd is full, because Kubernetes must update them before it \
+        can remove them; delete them with kubectl once etcd accepts writes again"
+    )]
     Later(String),
     #[error("refusing to delete {0}: doing so could break the cluster or destroy data")]
     Never(String),

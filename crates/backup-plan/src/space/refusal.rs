@@ -30,8 +30,10 @@ pub enum Refusal {
          `etcd-lifeboat cluster-restore` for a diagnosis and recovery steps"
     )]
     Corrupt { member: String },
-    #[error("member {member} is not responding: {problem}. Start it or, if it is permanently \
-        lost, remove it from the cluster")]
+    #[error(
+        "member {member} is not responding: {problem}. Start it or, if it is permanently \
+        lost, remove it from the cluster"
+    )]
     Away { member: String, problem: String },
     #[error(
         "member {member} is not running: {problem}. The member is probably restarting, so \

@@ -60,8 +60,10 @@ pub enum VerifyError {
     Open(#[from] OpenError),
     #[error("cannot list {path}: {source}")]
     List { path: PathBuf, source: io::Error },
-    #[error("no snapshot_*.db file found in {path}; specify a snapshot file or the directory of a \
-        single backup")]
+    #[error(
+        "no snapshot_*.db file found in {path}; specify a snapshot file or the directory of a \
+        single backup"
+    )]
     NoSnapshot { path: PathBuf },
     #[error("{path} contains more than one snapshot; specify one of: {}", .names.join(", "))]
     SeveralSnapshots {
@@ -330,9 +332,10 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
     if !dir.join(RECORD_FILE).exists() {
         // Only this program writes block hashes.
         let has_hashes = dir.join(blocks::FILE).exists();
-        let detail =
-            format!("{RECORD_FILE} is missing, so only the snapshot can be verified, not the \
-                backup's other files");
+        let detail = format!(
+            "{RECORD_FILE} is missing, so only the snapshot can be verified, not the \
+                backup's other files"
+        );
         return (
             has_hashes.then(|| Check::new(FILES, None, detail, start)),
             None,

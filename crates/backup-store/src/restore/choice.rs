@@ -45,8 +45,7 @@ impl Latest {
 }
 
 /// Which data people are asked for.
-pub const QUESTION: &str =
-    "etcd was reset or restored between these backups, so they may contain very different data. \
+pub const QUESTION: &str = "etcd was reset or restored between these backups, so they may contain very different data. \
      Which one do you want to use?";
 
 /// A backup as people tell it from those of another life of the cluster.

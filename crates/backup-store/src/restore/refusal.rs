@@ -39,7 +39,9 @@ impl Refusal {
                 "Use a backup taken before the alarm, or pass --allow-corrupt-alarm to \
                  restore anyway"
             }
-            Refusal::Downgrade(_) => "Use a backup taken before or after the downgrade",
+            Refusal::Downgrade(_) => {
+                "Use a backup taken before the downgrade started or after it finished"
+            }
         }
     }
 }
