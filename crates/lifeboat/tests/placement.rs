@@ -352,7 +352,7 @@ spec:
             .then_some(output)
     });
     assert_eq!(refused.status.code(), Some(1));
-    assert!(told(&refused).contains("Mounting the volume on a second node could corrupt it"));
+    assert!(told(&refused).contains("Mounting it on a second node could corrupt it"));
     assert_eq!(std::fs::read_dir(&to).unwrap().count(), 0);
 
     let _ = cluster.kubectl_ok(&["delete", "node", &lost]);
@@ -463,7 +463,7 @@ fn auto_pvc_adds_volumes_in_a_cloud_with_a_default_class_and_nowhere_else() {
     edit(&cluster, r#"{"schedule":"@every 3s"}"#);
     wait_for("auto-pvc requires a cloud platform");
     infrastructure("AWS", "SingleReplica");
-    wait_for("auto-pvc requires a multi-node cluster");
+    wait_for("auto-pvc requires more than one control-plane node");
     infrastructure("AWS", "HighlyAvailable");
     wait_for("auto-pvc requires a default StorageClass");
     // A CSI driver is known to Kubernetes, so its volumes are for one pod each.

@@ -261,7 +261,7 @@ fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
     edge.is_version("4.17.9");
     let said = edge.refused("latest");
     assert!(
-        said.contains("written by version 4.17, but the backup was taken with version 4.18"),
+        said.contains("written by MicroShift 4.17, but the backup was taken on MicroShift 4.18"),
         "{said}"
     );
     edge.is_version("4.18.3");
@@ -323,7 +323,7 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
         for expected in [
             "No changes were made",
             "(revision 2).",
-            "is at revision 2, which is not newer",
+            "is at revision 2 and is no newer than the backup",
             "matches the backup",
             " --cluster-reset --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false",
             "https://10.0.0.5:",
@@ -367,7 +367,7 @@ fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits(
         edge.ok("systemctl stop its-etcd");
         let said = edge.refused("");
         assert!(
-            said.contains("which is newer than the backup") && said.contains(" --cluster-reset\n"),
+            said.contains("and is newer than the backup") && said.contains(" --cluster-reset\n"),
             "{said}"
         );
         let name = edge.ok(&format!("ls {BACKUPS}"));
