@@ -309,7 +309,7 @@ fn each_flag_of_the_other_ways_is_refused_with_what_to_write_when_it_is_wrong() 
         ),
         (
             "kind: Pod\nmetadata: {namespace: openshift-etcd}\nspec: {hostNetwork: true, containers: [{name: etcd}]}",
-            "Use the default DaemonSet deployment",
+            "Use the default installation (a DaemonSet)",
         ),
     ] {
         std::fs::write(&manifest, content).unwrap();

@@ -76,8 +76,8 @@ fn on_openshift_it_has_a_namespace_of_its_own_where_a_second_operator_waits_for_
     // Times of creation have no fractions of a second.
     std::thread::sleep(std::time::Duration::from_secs(2));
     cluster.apply(&manifests(IMAGE, &["--openshift"]));
-    let message = "the operator is installed in both etcd-lifeboat and openshift-etcd. The \
-                   instance in namespace openshift-etcd will remain on standby until the active \
+    let message = "the operator is installed in two namespaces, etcd-lifeboat and openshift-etcd. \
+                   The instance in openshift-etcd will remain on standby until the active \
                    instance in etcd-lifeboat is uninstalled";
     let _ = status(&cluster, message);
     let log = || {

@@ -144,7 +144,7 @@ fn a_logbook_that_cannot_be_written_costs_no_backup_and_is_said_once() {
     assert!(output.status.success(), "{}", told(&output));
     let told = told(&output);
     assert_eq!(
-        told.matches("cannot write the logbook").count(),
+        told.matches("cannot write to the logbook").count(),
         1,
         "{told}"
     );
@@ -174,7 +174,7 @@ fn a_full_disk_leaves_the_logbook_readable() {
     let output = backup_once(&server, &disk.0, &[]);
     let told = told(&output);
     assert!(!output.status.success(), "{told}");
-    assert!(told.contains("cannot write the logbook"), "{told}");
+    assert!(told.contains("cannot write to the logbook"), "{told}");
     assert_eq!(lines(&disk.0), before);
     std::fs::remove_file(disk.0.join("other")).unwrap();
     assert!(backup_once(&server, &disk.0, &[]).status.success());

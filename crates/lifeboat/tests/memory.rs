@@ -154,7 +154,7 @@ fn memory_does_not_grow_with_the_number_of_segments() {
     let backup = backup_once(&Server::start(&binaries), &log.repository(), &[]);
     assert!(backup.status.success(), "{}", told(&backup));
     let changes = log.run_within_target("log all -A --etcd-prefix /registry");
-    assert!(changes.contains("; 1660 more since"), "{changes}");
+    assert!(changes.contains("; omitted 1660 more dating"), "{changes}");
     let top = log.run_within_target("top --output json");
     assert!(top.contains("\"changes\": 1760"), "{top}");
 }
@@ -225,7 +225,10 @@ fn memory_does_not_grow_with_the_number_of_deletions_or_of_keys_before_a_restore
     log.life += 1;
     log.add(1, deletions(1));
     let changes = log.run_within_target("log all -A");
-    assert!(changes.contains("; 1999901 more since"), "{changes}");
+    assert!(
+        changes.contains("; omitted 1999901 more dating"),
+        "{changes}"
+    );
 }
 
 #[test]
