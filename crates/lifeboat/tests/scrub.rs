@@ -108,7 +108,7 @@ fn a_block_that_the_disk_has_damaged_is_written_again_from_another_backup() {
     // The server makes one that was missed, which does not build on the damaged one, and has the block.
     let log = agent.wait_for(&format!("etcd-events/{first}"));
     assert!(
-        log.contains("is corrupt on disk at snapshot offsets"),
+        log.contains("is corrupt on disk (snapshot offsets"),
         "{log}"
     );
     assert!(log.contains("corrupt blocks: 1"), "{log}");
@@ -134,7 +134,7 @@ fn damaged_backups_no_longer_count_until_a_later_one_has_what_they_lack() {
     wait_until("that both are damaged", || {
         (damaged(&repository).len() == 2).then_some(())
     });
-    let log = agent.wait_for("has been marked invalid");
+    let log = agent.wait_for("could not be repaired");
     assert!(!log.contains("repaired from"), "{log}");
     let problem = damaged(&repository).remove(0);
     assert!(problem.ends_with("(total corrupt blocks: 1)"), "{problem}");

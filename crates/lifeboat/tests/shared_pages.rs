@@ -309,7 +309,7 @@ fn a_backup_that_the_disk_has_damaged_is_not_built_upon() {
     let said = told(&output);
     assert!(
         said.contains(&format!(
-            "backup {} is corrupt on disk at snapshot offsets",
+            "backup {} is corrupt on disk (snapshot offsets",
             damaged[0]
         )),
         "{said}"

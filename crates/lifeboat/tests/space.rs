@@ -423,7 +423,7 @@ fn without_room_for_another_backup_one_from_after_the_alarm_is_enough() {
     let log = told(&output);
     assert!(output.status.success(), "{log}");
     assert!(
-        log.contains("the only changes since then are deletions"),
+        log.contains("the only changes since it was taken are deletions"),
         "{log}"
     );
     assert!(takes_writes(&server));
@@ -446,7 +446,7 @@ fn what_was_deleted_since_the_only_backup_that_fits_frees_its_space() {
     let output = free(&server, &disk.0);
     let log = told(&output);
     assert!(
-        log.contains("instead, because the only changes since then are deletions"),
+        log.contains("instead, because the only changes since it was taken are deletions"),
         "{log}"
     );
     assert!(output.status.success(), "{log}");

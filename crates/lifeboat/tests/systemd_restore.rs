@@ -389,7 +389,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
         assert!(
             machines
                 .refused(number, "--rollback")
-                .contains("has been restored and has a new cluster ID")
+                .contains("so the cluster has probably been restored")
         );
         machines.killed_again_and_again(number, "--join");
         assert!(machines.has(number, "after-the-restore"));
@@ -447,7 +447,7 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     }
     let said = machines.refused(2, "--rollback --force");
     assert!(
-        said.contains("already joined the restored cluster"),
+        said.contains("cannot roll back: etcd is running on"),
         "{said}"
     );
 
@@ -486,11 +486,14 @@ fn an_etcd_of_systemd_is_restored_from_its_disk_joined_and_restored_from_a_backu
     machines.ok(1, "etcd-lifeboat cluster-restore --yes --rollback");
     assert_eq!(machines.situation(1), "stood-down");
     let said = machines.refused(1, "--rollback");
-    assert!(said.contains("with its previous data is unsafe"), "{said}");
+    assert!(
+        said.contains("a restore or join was already started on this node"),
+        "{said}"
+    );
     let flags = machines.ok(1, "grep -o -e '--members .*' /root/given-up");
     let said = machines.refused(1, &format!("latest {}", flags.trim()));
     assert!(
-        said.contains("has already been active in cluster"),
+        said.contains("has already run as a member of the restored cluster"),
         "{said}"
     );
 

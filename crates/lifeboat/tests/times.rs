@@ -63,7 +63,7 @@ fn a_revision_that_exists_twice_after_a_restore_is_not_guessed() {
         &twice.to_string(),
     ];
     let (_, told) = refused(&[&[text(&base)][..], &backups, &flags].concat());
-    assert!(told.contains("is ambiguous: it occurred at both"), "{told}");
+    assert!(told.contains("is ambiguous: etcd reached it at"), "{told}");
 }
 
 /// The Lease of a node, as its kubelet writes it every 10 s.

@@ -70,7 +70,7 @@ fn a_database_without_a_sha256_is_intact_but_never_called_proven() {
         "{report}"
     );
     assert!(
-        report.contains("if it was copied from a stopped member"),
+        report.contains("normal for a database file copied from a stopped member"),
         "{report}"
     );
     let report = json_of(&lifeboat(&[&verify[..], &["--output", "json"]].concat()));
@@ -83,7 +83,7 @@ fn a_database_without_a_sha256_is_intact_but_never_called_proven() {
     assert_eq!(output.status.code(), Some(1));
     assert!(
         told(&output)
-            .contains("To restore the database of a stopped member, use --skip-hash-check"),
+            .contains("If it is a database file from a stopped member, use --skip-hash-check"),
         "{}",
         told(&output)
     );

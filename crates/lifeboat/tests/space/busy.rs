@@ -55,7 +55,7 @@ fn etcd_answers_while_another_program_reads_a_snapshot() {
     let command = space(&server, dir.path(), &FREE);
     let (has_waited, log) = interrupted(
         command,
-        |line| line.contains("to finish reading a snapshot"),
+        |line| line.contains("is reading a snapshot from it"),
         |_| {
             server.etcdctl_ok(&["get", "x"]);
             drop(snapshot);
@@ -89,7 +89,9 @@ fn a_member_that_defragments_for_long_is_waited_for_and_never_called_dead(
         for server in &servers[..2] {
             let output = space(server, dir.path(), &[]).output().unwrap();
             let shown = told(&output);
-            assert!(shown.contains("is being defragmented"), "{shown}");
+            // The plan's leadership transfer step uses the same words.
+            let state = shown.replace("current leader is being defragmented", "");
+            assert!(state.contains("is being defragmented"), "{shown}");
             assert!(!shown.contains("remove it"), "{shown}");
         }
         let command = space(&servers[0], dir.path(), &FREE);
@@ -126,7 +128,7 @@ fn a_member_that_tells_a_wrong_address_is_not_called_dead() {
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
     assert!(log.contains("--advertise-client-urls"), "{log}");
-    assert!(!log.contains("or remove it"), "{log}");
+    assert!(!log.contains("remove it from the cluster"), "{log}");
 }
 
 #[test]

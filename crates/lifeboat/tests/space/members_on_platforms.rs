@@ -189,7 +189,7 @@ fn on_k3s_the_local_metrics_port_is_used_and_the_other_members_are_named_as_unmo
         assert_eq!(shown.matches("8.00 MiB (assumed)").count(), 2, "{shown}");
         let caveat = shown
             .lines()
-            .find(|line| line.starts_with("Cannot detect snapshots"));
+            .find(|line| line.starts_with("Cannot tell whether a snapshot"));
         let named: Vec<_> = cluster
             .nodes
             .iter()
@@ -220,7 +220,7 @@ fn on_k3s_the_local_metrics_port_is_used_and_the_other_members_are_named_as_unmo
     let log = free_with(space(local, &FREE), |line| {
         let has_begun = line.contains(&format!("defragmenting {}", name(local)));
         assert!(!has_begun || reader.is_none(), "{line}");
-        if line.contains("to finish reading a snapshot") {
+        if line.contains("is reading a snapshot from it") {
             reader = None;
         }
     });
@@ -240,7 +240,7 @@ fn on_rke2_members_that_restart_are_waited_for_and_exposed_metrics_are_used() {
     assert!(
         !shown.contains("assumed")
             && !shown.contains("assuming")
-            && !shown.contains("Cannot detect snapshots"),
+            && !shown.contains("Cannot tell whether a snapshot"),
         "{shown}"
     );
 
@@ -248,7 +248,7 @@ fn on_rke2_members_that_restart_are_waited_for_and_exposed_metrics_are_used() {
     cluster.nodes[1].server.crash();
     let shown = told(&output(&cluster.nodes[0], &[]));
     assert!(
-        shown.contains("do not remove it") && !shown.contains("or remove it"),
+        shown.contains("do not remove it") && !shown.contains("remove it from the cluster"),
         "{shown}"
     );
     assert!(shown.contains("etcd-liveness-failure-threshold"), "{shown}");
@@ -266,7 +266,7 @@ fn on_rke2_members_that_restart_are_waited_for_and_exposed_metrics_are_used() {
         }
     });
     assert!(
-        has_crashed && down.is_none() && !log.contains("or remove it"),
+        has_crashed && down.is_none() && !log.contains("remove it from the cluster"),
         "{log}"
     );
     cluster.assert_accepts_writes();
