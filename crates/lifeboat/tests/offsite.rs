@@ -599,7 +599,7 @@ fn a_copy_under_another_name_or_of_another_node_is_refused() {
     );
     let other = stage.fetch("latest", &["--signer", &"0".repeat(64)]).1;
     assert!(
-        told(&other).contains("unexpected signer"),
+        told(&other).contains("unexpected signing key"),
         "{}",
         told(&other)
     );

@@ -289,17 +289,17 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
     let of_before = stage.path(&format!("backups/{before}/snapshot_{before}.db"));
     let whole_before = std::fs::read(&of_before).unwrap();
     node::damage_value(&stage.path("backups"), &before, b"kube-system");
-    assert!(stage.copy().contains("no earlier intact backup"));
+    assert!(stage.copy().contains("no intact earlier backup"));
     std::fs::write(&of_before, whole_before).unwrap();
     let said = stage.copy();
     assert!(
         said.contains(&format!("uploaded {before} instead")),
         "{said}"
     );
-    let corrupt = format!("before the etcd reset or restore ({last}) is corrupt");
+    let corrupt = format!("before etcd was reset or restored ({last}) is corrupt");
     assert!(said.contains(&corrupt), "{said}");
     // Each try would send objects that stay for 13 months.
-    assert!(!stage.copy().contains("before the etcd reset or restore"));
+    assert!(!stage.copy().contains("before etcd was reset or restored"));
     assert_eq!(stage.fetch(&before).0, before);
     // A server can repair it later.
     std::fs::write(&snapshot, whole).unwrap();

@@ -123,7 +123,7 @@ fn a_backup_server_keeps_the_last_copy_of_a_lost_cluster_too() {
     let agent = stage
         .clock
         .start(&stage.server, &backups, stage.dir.path(), &flags);
-    let log = agent.wait_for("uploaded the last backup taken before the etcd reset or restore");
+    let log = agent.wait_for("uploaded a backup taken before etcd was reset or restored");
     assert!(log.contains(&last), "{log}");
     assert_eq!(stage.fetch(&last).0, last);
 }
@@ -272,7 +272,7 @@ fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() 
         stage.write(1);
         let before = std::mem::replace(&mut newest, stage.back_up());
         let said = stage.copy();
-        let warning = format!("node name and cluster ID (newest backup: {before})");
+        let warning = format!("node name and cluster ID (its newest backup is {before})");
         assert!(said.contains(&warning), "{said}");
     }
     let (fetched, said) = stage.fetch("latest");
@@ -361,10 +361,7 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
         stage.copy();
         let (fetched, said) = stage.fetch("latest");
         assert_eq!(fetched, newest, "{said}");
-        assert!(
-            said.contains("backups with different cluster IDs"),
-            "{said}"
-        );
+        assert!(said.contains("backups with several cluster IDs"), "{said}");
     }
     // On a new machine, only the copies show where the first restore has begun.
     let seen = stage.server.client().member_id_and_revision().1;

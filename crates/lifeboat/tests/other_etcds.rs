@@ -226,7 +226,8 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
         agent.metrics().contains(metric).then_some(())
     });
     // One that has no member here is named, in the log and in the record.
-    let told_of = "etcd instance elsewhere is not backed up because none of its members runs";
+    let told_of =
+        "etcd instance elsewhere is not backed up on this node because none of its members runs";
     assert!(agent.log().contains(told_of), "{}", agent.log());
     let newest = repository.join(&of(None)[0]).join("backup.json");
     assert!(std::fs::read_to_string(newest).unwrap().contains(told_of));

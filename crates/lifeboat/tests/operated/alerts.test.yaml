@@ -17,7 +17,7 @@ tests:
             exp_annotations:
               summary: No control-plane node has taken a verified etcd backup in the last hour
               description: >-
-                For the cause on each node, run 'kubectl lifeboat status' or check the Degraded
+                To find out why, run 'kubectl lifeboat status' or check the Degraded
                 condition on Backup/default.
               runbook_url: docs/runbooks/alerts.md#etcdlifeboatnorecentbackup
 

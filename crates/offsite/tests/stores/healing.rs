@@ -416,7 +416,9 @@ fn a_node_that_cannot_read_learns_of_damage_from_the_person_who_finds_it() {
     let identities = Identities::read(&node.path("private")).unwrap();
     let error = verify(&*direct, copy, Some(&identities), None, &Silent).unwrap_err();
     assert!(
-        error.to_string().contains("The node will repair the data"),
+        error
+            .to_string()
+            .contains("The node will resend the affected data"),
         "{error}"
     );
     node.copy(BACKUPS[1], &*of_node).unwrap();
