@@ -374,7 +374,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     assert_eq!(processes(nodes.node("node1"), "etcd"), Some(0));
     assert_eq!(situation(&nodes, "node1"), "stood-down");
     let said = refused(&nodes, "node1", "latest");
-    assert!(said.contains("can form a quorum without this"), "{said}");
+    assert!(said.contains("form a quorum without this"), "{said}");
 
     person(&nodes, "node1", "plan");
     audit(&nodes, "node1");
@@ -428,7 +428,7 @@ fn a_cluster_that_lost_all_its_data_comes_back_from_one_backup_and_its_nodes_joi
     for node in ["node2", "node3"] {
         person(&nodes, node, "stand-down");
         let said = refused(&nodes, node, "--rollback");
-        assert!(said.contains("restored and has a new cluster ID"), "{said}");
+        assert!(said.contains("reports a different cluster ID"), "{said}");
         person(&nodes, node, "join");
         nodes.step(&format!("{node} has joined"));
         person(&nodes, node, "continue-there");
@@ -576,7 +576,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         };
         let answer = told(&undone);
         // The manifest of etcd is back, so it may have served, and the old member must not start again.
-        if ["is now fenced", "with its previous data is unsafe"]
+        if ["is now fenced", "restarting its old etcd member"]
             .iter()
             .any(|told| answer.contains(told))
         {

@@ -176,12 +176,12 @@ fn a_rebuilt_cluster_never_removes_the_only_backup_of_the_lost_one() {
     server.start_again(&binaries);
     let said = back_up(&server, b"rebuilt", 9);
     assert!(
-        said.contains("is inconsistent with the previous backup"),
+        said.contains("does not match the previous backup"),
         "{said}"
     );
     for _ in 0..3 {
         let said = back_up(&server, b"rebuilt", 3);
-        assert!(!said.contains("is inconsistent with"), "{said}");
+        assert!(!said.contains("does not match the previous"), "{said}");
     }
     let kept = names(&repository, "backup");
     assert_eq!(kept.len(), 3);

@@ -57,7 +57,7 @@ fn what_can_not_be_restored_is_refused_and_nothing_is_touched() {
             text(&missing),
             vec![],
             1,
-            "is not a file or the name of a backup",
+            "is neither an existing path nor the name of a backup",
         ),
         (
             snapshot,

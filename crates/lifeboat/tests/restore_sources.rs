@@ -144,8 +144,8 @@ fn latest_is_the_same_backup_for_every_command_and_never_that_of_an_etcd_that_be
         );
         assert!(
             said.contains(&format!(
-                "{last} is more recent but is from a different cluster or was taken after an \
-                 etcd reset or restore (revision 1)"
+                "{last} is more recent but is at revision 1, and either belongs to a different \
+                 cluster or was taken after etcd was reset or restored"
             )),
             "{said}"
         );

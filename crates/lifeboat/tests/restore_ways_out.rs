@@ -362,7 +362,7 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
         }
         let said = machine.refused("--rollback");
         let reason = match has_old {
-            true => "restarting etcd with its previous data is unsafe",
+            true => "restarting its old etcd member could cause split brain",
             false => "etcd would start with an empty database",
         };
         assert!(said.contains(reason), "{fault}: {said}");
@@ -428,10 +428,10 @@ fn the_old_member_runs_again_after_a_rollback_that_was_killed() {
     machine.break_etcd(EXITS);
     machine.refused("--resume");
     machine.ok("echo m1 > /root/answer");
-    wait_for("this node was modified by another cluster-restore");
+    wait_for("another cluster-restore process modified this node");
     assert_eq!(machine.diagnosis().1, [RESUME, ROLLBACK]);
     let (_, said) = machine.run("etcd-lifeboat cluster-restore --rollback < /dev/null");
-    assert!(said.contains("or lower and has 1 member."), "{said}");
+    assert!(said.contains(". It has 1 member."), "{said}");
 }
 
 #[test]
@@ -512,7 +512,7 @@ fn an_old_member_never_starts_beside_a_cluster_that_was_restored_elsewhere() {
     // The cluster is silent for a moment again.
     machine.ok("systemctl stop elsewhere");
     let said = machine.refused(&format!("--rollback --without m2,{other}"));
-    assert!(said.contains("its previous data is unsafe"), "{said}");
+    assert!(said.contains("restarting its old etcd member"), "{said}");
     machine.ok("systemctl start elsewhere");
     machine.repair_etcd();
     machine.restore("--join");

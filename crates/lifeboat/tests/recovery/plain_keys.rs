@@ -154,7 +154,7 @@ fn every_uncompacted_revision_of_a_snapshot_can_be_restored(
     let plan = ["restore", text(&snapshot), "--plan", "--to-revision", "39"];
     let refused = lifeboat(&[&plan[..], &["--backup-path", text(server.dir())]].concat());
     assert!(
-        told(&refused).contains("The oldest revision in this snapshot is 40"),
+        told(&refused).contains("The oldest revision in the snapshot is 40"),
         "{}",
         told(&refused)
     );
