@@ -343,7 +343,7 @@ fn a_server_that_could_not_lock_the_repository_at_its_start_locks_it_later() {
     std::os::unix::fs::symlink("/nowhere", &in_the_way).unwrap();
     let often = ["--schedule", "@every 1s"];
     let agent = Agent::start(&server, &repository, &often);
-    agent.wait_for("cannot acquire the server lock");
+    agent.wait_for("cannot acquire the lock that prevents two backup servers from running");
     agent.wait_for("backup completed");
     std::fs::remove_file(&in_the_way).unwrap();
     wait_until("the lock", || in_the_way.is_file().then_some(()));

@@ -457,7 +457,7 @@ fn a_certificate_or_a_key_that_cannot_be_used_is_named_with_what_is_wrong() {
         (
             &ca,
             &cert,
-            "the file contains a certificate; expected a private key",
+            "expected a private key in PEM format, but the file contains a certificate",
         ),
         (
             &ca,
@@ -473,7 +473,7 @@ fn a_certificate_or_a_key_that_cannot_be_used_is_named_with_what_is_wrong() {
         (
             &file(&pki.client_key),
             &file(&pki.client_key),
-            "the file contains a private key; expected a certificate",
+            "expected a certificate in PEM format, but the file contains a private key",
         ),
     ] {
         let found = against(ca, key);

@@ -23,7 +23,8 @@ use test_support::etcd_server::Server;
 use test_support::hanging_dir::HangingDir;
 
 /// The warning of a command that could not get the latest changes.
-const MAY_BE_MISSING: &str = "may be missing because the backup server could not read them";
+const MAY_BE_MISSING: &str =
+    "may be missing because the change log could not be brought up to date";
 
 fn reach(repository: &Path) -> Option<Reach> {
     let repository = Repository::open(repository).ok()?;

@@ -201,7 +201,9 @@ fn without_quorum_the_snapshot_of_the_member_is_kept_and_recorded_as_such() {
     let record: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(record["linearized"], false);
     assert!(
-        record["warnings"].to_string().contains("no quorum"),
+        record["warnings"]
+            .to_string()
+            .contains("cannot reach a quorum"),
         "{record:#}"
     );
     assert_eq!(record["members"].as_array().unwrap().len(), 3);
@@ -261,7 +263,7 @@ fn a_stream_that_is_not_whole_is_told_for_what_it_is_and_never_published() {
         (Lie::Fails(whole.clone(), half), "the disk is gone"),
         (
             Lie::SendsNothingForEver(whole.clone(), half),
-            "the member cannot read its own database",
+            "the member probably cannot read its own database",
         ),
         (
             Lie::IsAhead(whole.clone(), 99_999),

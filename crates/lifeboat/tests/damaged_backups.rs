@@ -429,7 +429,10 @@ fn the_last_backup_of_a_lost_cluster_stays_although_a_byte_of_it_is_damaged() {
         client.put(&number.to_be_bytes(), b"");
     }
     let said = told(&stage.run(&repository));
-    assert!(said.contains("the cluster was recreated"), "{said}");
+    assert!(
+        said.contains("etcd appears to have been reset or restored"),
+        "{said}"
+    );
     assert!(
         said.contains(&format!("backup {name} is corrupt on disk:")),
         "{said}"
@@ -461,7 +464,7 @@ fn a_damaged_byte_in_the_last_backup_is_not_taken_for_an_etcd_that_began_again(
         let output = stage.run(&repository);
         let said = told(&output);
         assert!(output.status.success(), "{said}");
-        assert!(!said.contains("recreated"), "{said}");
+        assert!(!said.contains("have been reset or restored"), "{said}");
         assert!(!said.contains("retrying"), "{said}");
         assert_eq!(
             said.contains(&format!("backup {name} is corrupt on disk:")),

@@ -508,7 +508,7 @@ fn a_running_member_a_missing_log_and_a_damaged_one_are_refused() {
     other.crash();
     let foreign = other.db().ancestors().nth(2).unwrap().join("wal");
     let message = refused(&["--wal-dir", text(&foreign), text(&crashed), text(&snapshot)]);
-    assert!(message.contains("is not listed as a member"), "{message}");
+    assert!(message.contains("is not in the member list"), "{message}");
     let message = refused(&[
         "--wal-dir",
         text(&foreign),
