@@ -276,7 +276,7 @@ mod tests {
         std::fs::create_dir(&logbook.path).unwrap();
         let note = || logbook.note(Timestamp::now(), |_| vec![failure("x")]);
         let problem = note().unwrap();
-        assert!(problem.contains("cannot write the logbook"), "{problem}");
+        assert!(problem.contains("cannot write to the logbook"), "{problem}");
         assert_eq!(note(), None);
         std::fs::remove_dir(&logbook.path).unwrap();
         assert_eq!(note(), None);

@@ -252,6 +252,10 @@ mod tests {
             "a",
             json!({"retentionPolicy": {"retentionType": "RetentionAge", "retentionAge": {}}, "more": 1}),
         );
-        assert!(result.unwrap_err().contains("this version supports only"));
+        assert!(
+            result
+                .unwrap_err()
+                .contains("this version of etcd-lifeboat supports only")
+        );
     }
 }

@@ -318,7 +318,7 @@ mod tests {
         let one_line = "[Service]\nExecStart=/usr/bin/etcd --initial-cluster m1=https://10.0.0.1:2380 --name m1\n";
         let error = changed(&[(UNIT, one_line)]).unwrap_err().to_string();
         assert!(
-            error.contains("cannot edit the service automatically"),
+            error.contains("cannot configure etcd to rejoin the cluster"),
             "{error}"
         );
         let error =

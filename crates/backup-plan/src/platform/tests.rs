@@ -275,7 +275,7 @@ fn a_node_without_etcd_says_what_it_has_instead() {
     assert!(other.contains("uses a different datastore"), "{other}");
     let microshift = error_of(&[("/etc/microshift/config.yaml.default", "")]);
     assert!(
-        microshift.contains("has never been started"),
+        microshift.contains("does not appear to have been started"),
         "{microshift}"
     );
 }

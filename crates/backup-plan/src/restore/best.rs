@@ -315,8 +315,8 @@ mod tests {
         assert!(of(&all).contains("is a1, at revision 100. a2 is more recent but is not verified"));
         let emptied = candidates(&[("a1", "c", 1000), ("b2", "c", 5)]);
         assert!(of(&emptied).contains(
-            "b2 is more recent but is from a different cluster or was taken after an etcd reset \
-             or restore (revision 5)"
+            "b2 is more recent but is at revision 5, and either belongs to a different cluster or \
+             was taken after etcd was reset or restored"
         ));
         let mut behind = candidates(&[("a1", "c", 1000), ("a2", "c", 990)]);
         behind[1].member_id = "2".into();

@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(EtcdVersion::of_data(None, Some("3.0.0")), Ok(OLDEST));
         let future = EtcdVersion::of_data(Some("3.6.0"), Some("3.9.0")).unwrap_err();
         assert!(
-            future.to_string().contains("newer etcd-lifeboat"),
+            future.to_string().contains("upgrade etcd-lifeboat"),
             "{future}"
         );
         assert_eq!(

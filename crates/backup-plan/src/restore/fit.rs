@@ -277,7 +277,7 @@ mod tests {
             began_again
                 .warnings
                 .concat()
-                .contains("started with an empty database")
+                .contains("this node's etcd was wiped")
         );
         assert_eq!(
             compare(&with_uid("a", 100), &with_uid("a", 90)),
@@ -353,7 +353,7 @@ mod tests {
         );
         refused(
             &|backup| backup.api_server_tag = Some("v1.36.9".into()),
-            "is version 1.37, but the backup was taken with version 1.36",
+            "runs Kubernetes 1.37, but the backup was taken on Kubernetes 1.36",
         );
         refused(
             &|backup| backup.encryption = encrypted(&["new"]),
@@ -375,7 +375,7 @@ mod tests {
         for text in [
             "\"old\"",
             "sa.pub",
-            "cannot compare this node's API server version",
+            "cannot determine whether this node runs the same Kubernetes minor version",
             "does not include the cluster CA certificate",
         ] {
             assert!(found.warnings.concat().contains(text), "{text}: {found:?}");

@@ -231,7 +231,7 @@ fn whatever_makes_it_dangerous_is_refused() {
                     absence: Absence::Down,
                 };
             },
-            "m3 is not responding: refused. Start it or remove it",
+            "m3 is not responding: refused. Start it or, if it is permanently lost, remove it",
         ),
         (
             |facts| {
@@ -344,7 +344,7 @@ fn without_a_person_nothing_is_defragmented_for_little_or_beside_a_problem() {
         ),
         (
             |facts| serving(facts, 0).free_disk_bytes = Some(399 * MB),
-            "Free up space",
+            "free up space",
         ),
         (
             |facts| serving(facts, 0).in_use_bytes = 500 * MB,

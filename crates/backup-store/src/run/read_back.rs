@@ -116,7 +116,7 @@ mod tests {
         std::fs::write(&path, vec![1; 300_001]).unwrap();
         let message = compare(&path, &hashes, &Silent).unwrap_err().to_string();
         assert!(
-            message.contains("at offsets 0 to 65536, 65536 to 131072"),
+            message.contains("(offsets 0 to 65536, 65536 to 131072"),
             "{message}"
         );
     }

@@ -229,7 +229,7 @@ mod tests {
             (
                 "/metadata/namespace",
                 json!("openshift-etcd"),
-                "Use the default DaemonSet",
+                "Use the default installation (a DaemonSet)",
             ),
             ("/spec/hostNetwork", json!(false), "spec.hostNetwork"),
             ("/spec/containers", json!(7), "no containers"),

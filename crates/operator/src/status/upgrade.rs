@@ -60,7 +60,7 @@ mod tests {
         ];
         let said = said(&two).unwrap();
         assert!(
-            said.starts_with("2 findings block the upgrade to Kubernetes 1.38"),
+            said.starts_with("2 findings would block an upgrade to Kubernetes 1.38"),
             "{said}"
         );
     }

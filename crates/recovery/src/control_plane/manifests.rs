@@ -81,7 +81,7 @@ mod tests {
         // Somebody wrote another one.
         std::fs::write(folder.join("etcd.yaml"), "two").unwrap();
         let error = manifests.start("etcd.yaml").unwrap_err().to_string();
-        assert!(error.contains("both exist"), "{error}");
+        assert!(error.contains("destination already exists"), "{error}");
         std::fs::remove_file(folder.join("etcd.yaml")).unwrap();
         for _ in 0..2 {
             manifests.start("etcd.yaml").unwrap();

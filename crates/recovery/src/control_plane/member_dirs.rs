@@ -469,7 +469,7 @@ mod tests {
         write(&data.join("member/snap/db"), "started by somebody");
         for result in [dirs.move_aside(), dirs.place()] {
             let error = result.unwrap_err().to_string();
-            assert!(error.contains("both exist"), "{error}");
+            assert!(error.contains("destination already exists"), "{error}");
         }
     }
 }

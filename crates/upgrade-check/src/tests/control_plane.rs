@@ -245,7 +245,8 @@ fn a_flag_that_only_one_component_loses_is_found_there() {
         finding.blocks
             && finding
                 .problem
-                .starts_with("The target version of kube-apiserver no longer supports these flags")
+                .starts_with("The target version of kube-apiserver will fail to start")
+            && finding.problem.contains("no longer supports these flags")
             && finding
                 .problem
                 .contains("--cloud-provider (removed in 1.33)"),
