@@ -123,35 +123,35 @@ spec:
                     x-kubernetes-validations:
                     - message: "the schedule must not contain a time zone: set spec.etcd.timeZone instead"
                       rule: "!self.matches('^(CRON_)?TZ=')"
-                    - message: "unknown schedule descriptor: use @hourly, @daily, @weekly, @monthly, @yearly, @every 90s, or a five-field cron expression such as 0 3 * * *"
+                    - message: "unknown schedule descriptor: use @hourly, @daily, @weekly, @monthly, @yearly, an interval such as \"@every 90s\", or a five-field cron expression such as \"0 3 * * *\""
                       rule: "!self.startsWith('@') || self.matches('^@every .') || self.matches('^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$')"
                     - message: >-
-                        the schedule must have five fields (minute, hour, day of the month, month, day
-                        of the week), such as 0 3 * * * for every day at 03:00
+                        the schedule must have five fields (minute, hour, day of month, month, day of
+                        week), for example "0 3 * * *" to run daily at 03:00
                       rule: >-
                         self == '' || self.matches('^(@|(CRON_)?TZ=)') ||
                         self.findAll(r'[^\s\v\x{85}\pZ]+').size() == 5
-                    - message: "the minute (the first field) is not valid: use numbers from 0 to 59, such as 5 or 0,30 or 10-20, * for every minute, or */15"
+                    - message: "invalid minute (first field): use numbers from 0 to 59, for example \"5\", \"0,30\", \"10-20\", \"*/15\" or \"*\" (every minute)"
                       rule: >-
                         self.matches('^(@|(CRON_)?TZ=)') || !(self.findAll(r'[^\s\v\x{85}\pZ]+').size()
                         == 5) ||
                         self.matches(r'(?i)^[\s\v\x{85}\pZ]*(?:[^\s\v\x{85}\pZ]+[\s\v\x{85}\pZ]+){0}(?:(?:(?:[*?](?:-[^/,\s\v\x{85}\pZ]*)?|(?:\+?0*(?:[0-5]?\d))(?:-(?:\+?0*(?:[0-5]?\d)))?)(?:/\+?0*[1-9]\d{0,9})?)?(?:[,\s\v\x{85}\pZ]|$))+(?:[^\s\v\x{85}\pZ]+(?:[\s\v\x{85}\pZ]+|$)){4}$')
-                    - message: "the hour (the second field) is not valid: use numbers from 0 to 23, such as 3 or 0,12 or 9-17, * for every hour, or */6"
+                    - message: "invalid hour (second field): use numbers from 0 to 23, for example \"3\", \"0,12\", \"9-17\", \"*/6\" or \"*\" (every hour)"
                       rule: >-
                         self.matches('^(@|(CRON_)?TZ=)') || !(self.findAll(r'[^\s\v\x{85}\pZ]+').size()
                         == 5) ||
                         self.matches(r'(?i)^[\s\v\x{85}\pZ]*(?:[^\s\v\x{85}\pZ]+[\s\v\x{85}\pZ]+){1}(?:(?:(?:[*?](?:-[^/,\s\v\x{85}\pZ]*)?|(?:\+?0*(?:1?\d|2[0-3]))(?:-(?:\+?0*(?:1?\d|2[0-3])))?)(?:/\+?0*[1-9]\d{0,9})?)?(?:[,\s\v\x{85}\pZ]|$))+(?:[^\s\v\x{85}\pZ]+(?:[\s\v\x{85}\pZ]+|$)){3}$')
-                    - message: "the day of the month (the third field) is not valid: use numbers from 1 to 31, such as 1 or 1,15 or 1-7, or * for every day. L and W are not supported"
+                    - message: "invalid day of month (third field): use numbers from 1 to 31, for example \"1\", \"1,15\", \"1-7\" or \"*\" (every day); L and W are not supported"
                       rule: >-
                         self.matches('^(@|(CRON_)?TZ=)') || !(self.findAll(r'[^\s\v\x{85}\pZ]+').size()
                         == 5) ||
                         self.matches(r'(?i)^[\s\v\x{85}\pZ]*(?:[^\s\v\x{85}\pZ]+[\s\v\x{85}\pZ]+){2}(?:(?:(?:[*?](?:-[^/,\s\v\x{85}\pZ]*)?|(?:\+?0*(?:[1-9]|[12]\d|3[01]))(?:-(?:\+?0*(?:[1-9]|[12]\d|3[01])))?)(?:/\+?0*[1-9]\d{0,9})?)?(?:[,\s\v\x{85}\pZ]|$))+(?:[^\s\v\x{85}\pZ]+(?:[\s\v\x{85}\pZ]+|$)){2}$')
-                    - message: "the month (the fourth field) is not valid: use numbers from 1 to 12 or names from JAN to DEC, such as 1 or JAN,JUL or 4-9, or * for every month"
+                    - message: "invalid month (fourth field): use numbers from 1 to 12 or names from JAN to DEC, for example \"1\", \"JAN,JUL\", \"4-9\" or \"*\" (every month)"
                       rule: >-
                         self.matches('^(@|(CRON_)?TZ=)') || !(self.findAll(r'[^\s\v\x{85}\pZ]+').size()
                         == 5) ||
                         self.matches(r'(?i)^[\s\v\x{85}\pZ]*(?:[^\s\v\x{85}\pZ]+[\s\v\x{85}\pZ]+){3}(?:(?:(?:[*?](?:-[^/,\s\v\x{85}\pZ]*)?|(?:\+?0*(?:[1-9]|1[0-2]|jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(?:-(?:\+?0*(?:[1-9]|1[0-2]|jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)(?:/\+?0*[1-9]\d{0,9})?)?(?:[,\s\v\x{85}\pZ]|$))+(?:[^\s\v\x{85}\pZ]+(?:[\s\v\x{85}\pZ]+|$)){1}$')
-                    - message: "the day of the week (the fifth field) is not valid: use numbers from 0 (Sunday) to 6 or names from SUN to SAT, such as 0 or MON-FRI, or * for every day. 7, L and # are not supported"
+                    - message: "invalid day of week (fifth field): use numbers from 0 (Sunday) to 6 or names from SUN to SAT, for example \"0\", \"MON-FRI\" or \"*\" (every day); 7, L and # are not supported"
                       rule: >-
                         self.matches('^(@|(CRON_)?TZ=)') || !(self.findAll(r'[^\s\v\x{85}\pZ]+').size()
                         == 5) ||
@@ -175,8 +175,8 @@ spec:
             properties:
               conditions:
                 description: |-
-                  The current conditions of the Backup. The Degraded condition reports whether its backups are
-                  up to date and, if they are not, why.
+                  The current conditions of the Backup. If backups are not up to date, the Degraded condition
+                  is True and gives the reason.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -228,8 +228,8 @@ spec:
                 x-kubernetes-list-type: map
               lastEvaluated:
                 description: |-
-                  The last time the operator checked whether the backups are up to date, which it does every
-                  five minutes. The conditions reflect the state at that time.
+                  The last time the operator checked whether the backups are up to date. The check runs every
+                  five minutes, and the conditions reflect its most recent result.
                 format: date-time
                 nullable: true
                 type: string
@@ -420,7 +420,7 @@ spec:
           status is written by that node.
         properties:
           spec:
-            description: The spec is empty, because a NodeBackup only reports status.
+            description: This field is empty. NodeBackup is a status-only resource.
             type: object
           status:
             description: The state of the node's backups, as reported by the node.
@@ -506,22 +506,22 @@ spec:
                 type: object
               formerClusters:
                 description: |-
-                  The previous clusters, from before etcd was reset or restored, whose backups the node still
-                  retains. At most 8 are listed.
+                  Earlier incarnations of the etcd cluster for which the node still has backups. Each reset or
+                  restore of etcd starts a new incarnation. At most 8 are listed.
                 items:
-                  description: A previous cluster, which existed before etcd was reset or restored.
+                  description: An earlier incarnation of the etcd cluster, from before a reset or restore.
                   properties:
                     description:
-                      description: A human-readable description of the previous cluster.
+                      description: A human-readable description of the cluster before the reset or restore.
                       type: string
                     endedAt:
                       description: |-
-                        The last time the previous cluster is known to have been running, according to the node's
-                        clock.
+                        The last time the cluster was seen running before the reset or restore, according to the
+                        node's clock.
                       format: date-time
                       type: string
                     newestBackup:
-                      description: The name of the latest backup of the previous cluster.
+                      description: The name of the last backup taken before the reset or restore.
                       type: string
                   type: object
                 maxItems: 8
@@ -538,8 +538,8 @@ spec:
                     type: integer
                   notKeptBecause:
                     description: |-
-                      The reason why the node is not retaining new hourly and daily backups. It is set only if the
-                      backup disk is the cause.
+                      The reason new hourly and daily backups are not being retained. Set only when the backup
+                      disk is the cause, for example when it is low on space.
                     nullable: true
                     type: string
                   oldest:
@@ -555,7 +555,7 @@ spec:
                 format: int64
                 type: integer
               lastAttempt:
-                description: The most recently finished backup attempt, whether or not it succeeded.
+                description: The last completed backup attempt, whether successful or not.
                 nullable: true
                 properties:
                   consecutiveFailures:
@@ -646,8 +646,8 @@ spec:
                 properties:
                   blockedBy:
                     description: |-
-                      The findings that block the upgrade, each with the name of the check and the affected item.
-                      At most 10 are listed. Run `kubectl lifeboat upgrade-check` to see how to fix them.
+                      The findings that block the upgrade. Each entry names the failed check and the affected
+                      item. At most 10 are listed. Run `kubectl lifeboat upgrade-check` for remediation steps.
                     items:
                       type: string
                     maxItems: 10
@@ -657,7 +657,7 @@ spec:
                     format: date-time
                     type: string
                   to:
-                    description: The next Kubernetes minor release, which the check was run against.
+                    description: The target version for the check, which is the next Kubernetes minor release.
                     type: string
                 type: object
               offsite:
@@ -682,13 +682,13 @@ spec:
                         format: date-time
                         type: string
                       expiresAt:
-                        description: The time until which the off-site backup is retained.
+                        description: The time at which the off-site backup expires.
                         format: date-time
                         type: string
                       lineage:
                         description: |-
-                          The ID of the series of incremental backups with which this backup shares pages, in
-                          hexadecimal.
+                          The hex-encoded ID of the incremental backup series that this backup belongs to. Backups in
+                          the same series share unchanged database pages.
                         type: string
                       name:
                         description: The name of the backup.
@@ -707,22 +707,22 @@ spec:
                     type: object
                   listedAt:
                     description: |-
-                      The last time the node listed the destination to check for missing objects, according to the
-                      node's clock.
+                      The last time the node checked the destination for missing objects, according to the node's
+                      clock.
                     format: date-time
                     nullable: true
                     type: string
                   lost:
                     description: |-
-                      A human-readable description of the off-site backups that are no longer restorable, or that
-                      a bucket lifecycle rule will delete too early. A loss is reported for 30 days after it is
-                      detected.
+                      A human-readable warning that off-site backups are no longer restorable, or will be deleted
+                      prematurely by a bucket lifecycle rule. Lost backups are reported for 30 days after
+                      detection.
                     nullable: true
                     type: string
                   otherServer:
                     description: |-
-                      The latest backup that another server uploaded to the same destination with this node's
-                      identity. It is omitted if there was no such upload in the last day.
+                      Set if another backup server has uploaded to the same destination under this node's identity
+                      in the last 24 hours. The value is the name of the latest backup it uploaded.
                     nullable: true
                     type: string
                   problem:
@@ -733,20 +733,20 @@ spec:
                     type: string
                   readAt:
                     description: |-
-                      The last time the node read back a sample of its off-site data. It is omitted if the node
-                      has never done so, for example because its credentials lack read permission.
+                      The last time the node spot-checked its off-site data by downloading a sample. Omitted if no
+                      check has run, for example because the credentials do not allow reads.
                     format: date-time
                     nullable: true
                     type: string
                   signer:
                     description: >-
-                      The public key that verifies the node's signatures on its off-site backups, in
-                      hexadecimal.
+                      The hex-encoded public key used to verify the signatures on this node's
+                      off-site backups.
                     type: string
                   staleAt:
                     description: |-
-                      The time at which the off-site backups become stale unless another one is uploaded,
-                      according to the node's clock.
+                      The deadline for the next upload, according to the node's clock. After this time, the
+                      off-site backups are considered stale.
                     format: date-time
                     nullable: true
                     type: string
@@ -756,12 +756,12 @@ spec:
                 type: object
               otherEtcds:
                 description: |-
-                  Additional etcd instances on the node, each of which stores a subset of the Kubernetes
-                  objects. At most 8 are listed.
+                  Additional etcd instances on the node, such as one dedicated to Events. At most 8 are
+                  listed.
                 items:
-                  description: |-
-                    The backups of an additional etcd instance that stores a subset of the Kubernetes objects, such
-                    as Events.
+                  description: >-
+                    The backup status of an additional etcd instance, such as one dedicated to
+                    Events.
                   properties:
                     kept:
                       description: The number of verified backups of this etcd instance on the node.
@@ -1102,9 +1102,9 @@ spec:
                 type: array
               recipients:
                 description: |-
-                  The public keys to which off-site backups are encrypted, as printed by `etcd-lifeboat
-                  offsite keygen`. It is best to use two keys and to store the private keys in separate
-                  locations outside the cluster.
+                  The public keys used to encrypt off-site backups, as generated by `etcd-lifeboat offsite
+                  keygen`. Using two keys is recommended. Store the private keys in separate locations outside
+                  the cluster.
                 items:
                   maxLength: 4096
                   type: string
@@ -1113,8 +1113,8 @@ spec:
                 type: array
               schedule:
                 description: |-
-                  The schedule on which the latest backup is uploaded, as a five-field cron expression or a
-                  descriptor such as @hourly. Defaults to @hourly.
+                  The upload schedule, as a five-field cron expression or a descriptor such as @daily. Each
+                  run uploads the latest backup. Defaults to @hourly.
                 maxLength: 512
                 type: string
               timeZone:
@@ -1815,7 +1815,7 @@ spec:
       has(request.userInfo.extra) && 'authentication.kubernetes.io/node-name' in
       request.userInfo.extra &&
       request.userInfo.extra['authentication.kubernetes.io/node-name'][0] == object.metadata.name
-    message: a backup server may write only its own node's NodeBackup
+    message: a backup server may only modify the NodeBackup for its own node
 {{- end }}
 {{- if and (has $target (list "kubernetes" "microshift" "openshift-etcd")) }}
 ---
@@ -1857,7 +1857,7 @@ spec:
       has(request.userInfo.extra) && 'authentication.kubernetes.io/node-name' in
       request.userInfo.extra &&
       request.userInfo.extra['authentication.kubernetes.io/node-name'][0] == object.spec.boundObjectRef.name
-    message: a backup server sidecar may renew only its own node's token
+    message: a backup server sidecar may only request tokens bound to its own node
 {{- end }}
 {{- if and (has $target (list "kubernetes" "microshift" "openshift-etcd")) }}
 ---
@@ -1896,8 +1896,8 @@ spec:
   validations:
   - expression: variables.now == variables.before
     message: >-
-      only a Backup's CronJob may set the annotation lifeboat.etcd.io/backup; remove
-      the annotation
+      the annotation lifeboat.etcd.io/backup is reserved for scheduled backups and
+      cannot be set manually; remove it
   variables:
   - expression: "oldObject == null ? '' : (has(oldObject.metadata.annotations) && 'lifeboat.etcd.io/backup' in oldObject.metadata.annotations ? oldObject.metadata.annotations['lifeboat.etcd.io/backup'] : '')"
     name: before
@@ -1941,7 +1941,7 @@ spec:
       - customresourcedefinitions
   validations:
   - expression: "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'"
-    message: a CRD written by the etcd-lifeboat operator must not have a conversion webhook
+    message: the etcd-lifeboat operator is not allowed to configure a CRD conversion webhook
 {{- end }}
 {{- if and (has $target (list "kubernetes" "microshift" "openshift-etcd")) }}
 ---
@@ -1960,7 +1960,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   annotations:
-    kubernetes.io/description: "Backup server pods drop all capabilities. They add DAC_READ_SEARCH only on platforms where a non-root user owns the etcd files: kubeadm when etcd's data is owned by a non-root user (kubespray, or the RootlessControlPlane feature gate); kubespray with etcd as a systemd service; RKE2 with a hardening profile; k0s; Talos."
+    kubernetes.io/description: "Backup server pods run with no capabilities, except for DAC_READ_SEARCH on platforms where it is needed to read etcd files owned by a non-root user: kubeadm (when installed by kubespray or using the RootlessControlPlane feature gate); kubespray with etcd as a systemd service; RKE2 with a hardening profile; k0s; Talos."
   name: etcd-lifeboat-own-pods-only
 spec:
   failurePolicy: Fail
@@ -2014,15 +2014,13 @@ spec:
       variables.args.filter(arg, !(arg in
       ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
     message: >-
-      an etcd-lifeboat pod must use only the flags that the operator sets, without
-      variable references
+      an etcd-lifeboat pod must not have unsupported flags or environment variable
+      references in its arguments
   - expression: >-
       variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
       has(variable.valueFrom.fieldRef) &&
       [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"],["POD_IP","status.podIP"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
-    message: >-
-      an etcd-lifeboat pod must not set environment variables other than NODE_NAME,
-      MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, POD_IP, each with its standard fieldRef
+    message: "an etcd-lifeboat pod may set only these environment variables, using the expected fieldRef for each: NODE_NAME, MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, POD_IP"
   - expression: variables.container.terminationMessagePath == '/dev/termination-log'
     message: an etcd-lifeboat pod must use the default terminationMessagePath
   - expression: >-
@@ -2036,7 +2034,7 @@ spec:
   - expression: >-
       variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
       'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
-    message: an etcd-lifeboat pod may set no SELinux option other than the type spc_t
+    message: an etcd-lifeboat pod must not set any SELinux option other than type spc_t
   - expression: >-
       has(variables.container.securityContext) &&
       [variables.container.securityContext].all(context, context.all(field, field in
@@ -2045,8 +2043,8 @@ spec:
       context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
       context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
-      an etcd-lifeboat pod must be unprivileged, must have a read-only root
-      filesystem, and may add only the DAC_READ_SEARCH capability
+      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem,
+      drop all capabilities, and add back none except DAC_READ_SEARCH
   - expression: >-
       variables.template.?metadata.?annotations.orValue({}).all(key,
       !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
@@ -2073,8 +2071,8 @@ spec:
       variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
       [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite","etcd-lifeboat-metrics-tls"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
     message: >-
-      an etcd-lifeboat pod may mount only the node's etcd directories, its own
-      Secrets and, in a Job, a PersistentVolumeClaim
+      an etcd-lifeboat pod may mount only approved host paths, its own Secrets and,
+      in a Job, a PersistentVolumeClaim
   - expression: >-
       object.kind != 'StatefulSet' || variables.volumes.all(volume,
       volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
@@ -2090,7 +2088,9 @@ spec:
   - expression: >-
       variables.mounts.all(mount, mount.all(field, field in
       ["mountPath","mountPropagation","name","readOnly"]))
-    message: an etcd-lifeboat pod must mount whole volumes, without subPath or other options
+    message: >-
+      an etcd-lifeboat pod must not use subPath or other unsupported volumeMount
+      fields
   - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-metrics-tls\":\"/metrics-tls\",\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
     message: an etcd-lifeboat pod must mount each volume at its standard mountPath
   - expression: >-
@@ -2467,8 +2467,8 @@ spec:
     - alert: EtcdLifeboatNoRecentBackup
       annotations:
         description: >-
-          Run kubectl lifeboat status, or check the Degraded condition of Backup/default,
-          to see the cause on each node.
+          To find out why, run 'kubectl lifeboat status' or check the Degraded condition
+          on Backup/default.
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatnorecentbackup" | quote }}
         summary: No control-plane node has taken a verified etcd backup in the last hour
       expr: >-
@@ -2480,8 +2480,8 @@ spec:
     - alert: EtcdLifeboatNodeStale
       annotations:
         description: >-
-          Run kubectl lifeboat status, or check the Degraded condition of Backup/default,
-          to see the cause.
+          For details, run 'kubectl lifeboat status' or check the Degraded condition on
+          Backup/default.
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatnodestale" | quote }}
         summary: "{{ `{{` }} $labels.node }} has no recent verified etcd backup"
       expr: etcd_lifeboat_operator_node_fresh == 0
@@ -2491,8 +2491,8 @@ spec:
     - alert: EtcdLifeboatBackupDegraded
       annotations:
         description: >-
-          Backups are not being taken as configured. Run kubectl lifeboat status, or
-          check the conditions of the Backup, to see the cause.
+          Backups are not being taken as configured. For details, run 'kubectl lifeboat
+          status' or check the Backup's status conditions.
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatbackupdegraded" | quote }}
         summary: Backup {{ `{{` }} $labels.backup }} is degraded
       expr: >-
@@ -2504,8 +2504,8 @@ spec:
     - alert: EtcdLifeboatNoNodesCovered
       annotations:
         description: >-
-          Either no node has the control-plane, master or etcd role label, or none of the
-          labeled nodes runs a voting etcd member.
+          The operator is not backing up etcd because no node with a control-plane,
+          master or etcd role label runs a voting etcd member.
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatnonodescovered" | quote }}
         summary: No control-plane node has an etcd member to back up
       expr: sum by (cluster) (etcd_lifeboat_operator_node_applicable) == 0
@@ -2515,8 +2515,8 @@ spec:
     - alert: EtcdLifeboatEvaluationStale
       annotations:
         description: >-
-          The operator has not checked whether the nodes' backups are up to date for 15
-          minutes. See the operator logs for the cause.
+          The operator has not checked backup freshness in the last 15 minutes, so missed
+          backups may go unnoticed. Check the operator logs for errors.
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatevaluationstale" | quote }}
         summary: The etcd-lifeboat operator has stopped checking etcd backups
       expr: >-
@@ -2529,10 +2529,11 @@ spec:
     - alert: EtcdLifeboatUnreadableObjects
       annotations:
         description: >-
-          The operator skips unreadable objects and continues to process the others. See
-          the operator logs for their names and the cause.
+          The ignored objects cannot be parsed or are in the wrong API group; all other
+          objects are processed normally. Check the operator logs for the object names and
+          errors.
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatunreadableobjects" | quote }}
-        summary: The etcd-lifeboat operator cannot read {{ `{{` }} $value }} of the objects it watches
+        summary: The etcd-lifeboat operator is ignoring {{ `{{` }} $value }} of the objects it watches
       expr: etcd_lifeboat_operator_unreadable_objects > 0
       for: 5m
       labels:
@@ -2540,8 +2541,8 @@ spec:
     - alert: EtcdLifeboatVolumeProblem
       annotations:
         description: >-
-          Backups to the node's local disk are not affected. Run kubectl lifeboat status,
-          or check the VolumesDegraded condition of Backup/default, to see the cause.
+          Backups to the node's local disk are not affected. For details, run 'kubectl
+          lifeboat status' or check the VolumesDegraded condition on Backup/default.
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatvolumeproblem" | quote }}
         summary: >-
           etcd backups on {{ `{{` }} $labels.node }} are not being copied to the node's backup
@@ -2553,9 +2554,10 @@ spec:
     - alert: EtcdLifeboatApiNotSupported
       annotations:
         description: >-
-          A CRD managed by another component lacks required fields, so EtcdBackups and
-          all Backups except Backup/default are ignored. The backup servers keep running. See
-          the operator logs for the affected CRDs and fields.
+          A CRD managed by another component is missing required fields. The operator is
+          processing only Backup/default and ignoring all other Backup and EtcdBackup
+          resources. Backup servers are not affected. Check the operator logs for the affected
+          CRDs and fields.
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatapinotsupported" | quote }}
         summary: etcd-lifeboat is incompatible with {{ `{{` }} $value }} of the installed backup CRDs
       expr: etcd_lifeboat_operator_unsupported_crds > 0
@@ -2574,8 +2576,9 @@ spec:
     - alert: EtcdLifeboatOperatorDown
       annotations:
         description: >-
-          The nodes are still taking backups, but the operator is not checking them or
-          applying changes to Backup resources. Check the etcd-lifeboat-operator Deployment.
+          The operator is not checking backup freshness or reconciling Backup resources.
+          Backup servers take backups independently of the operator. Check the
+          etcd-lifeboat-operator Deployment.
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatoperatordown" | quote }}
         summary: The etcd-lifeboat operator is down
       expr: >-
@@ -3886,7 +3889,7 @@ spec:
       has(request.userInfo.extra) && 'authentication.kubernetes.io/node-name' in
       request.userInfo.extra &&
       request.userInfo.extra['authentication.kubernetes.io/node-name'][0] == object.metadata.name
-    message: a backup server may write only its own node's NodeBackup
+    message: a backup server may only modify the NodeBackup for its own node
 {{- end }}
 {{- if and (has $target (list "openshift")) }}
 ---
@@ -3928,7 +3931,7 @@ spec:
       has(request.userInfo.extra) && 'authentication.kubernetes.io/node-name' in
       request.userInfo.extra &&
       request.userInfo.extra['authentication.kubernetes.io/node-name'][0] == object.spec.boundObjectRef.name
-    message: a backup server sidecar may renew only its own node's token
+    message: a backup server sidecar may only request tokens bound to its own node
 {{- end }}
 {{- if and (has $target (list "openshift")) }}
 ---
@@ -3967,8 +3970,8 @@ spec:
   validations:
   - expression: variables.now == variables.before
     message: >-
-      only a Backup's CronJob may set the annotation lifeboat.etcd.io/backup; remove
-      the annotation
+      the annotation lifeboat.etcd.io/backup is reserved for scheduled backups and
+      cannot be set manually; remove it
   variables:
   - expression: "oldObject == null ? '' : (has(oldObject.metadata.annotations) && 'lifeboat.etcd.io/backup' in oldObject.metadata.annotations ? oldObject.metadata.annotations['lifeboat.etcd.io/backup'] : '')"
     name: before
@@ -4012,7 +4015,7 @@ spec:
       - customresourcedefinitions
   validations:
   - expression: "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'"
-    message: a CRD written by the etcd-lifeboat operator must not have a conversion webhook
+    message: the etcd-lifeboat operator is not allowed to configure a CRD conversion webhook
 {{- end }}
 {{- if and (has $target (list "openshift")) }}
 ---
@@ -4031,7 +4034,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   annotations:
-    kubernetes.io/description: "Backup server pods drop all capabilities. They add DAC_READ_SEARCH only on platforms where a non-root user owns the etcd files: kubeadm when etcd's data is owned by a non-root user (kubespray, or the RootlessControlPlane feature gate); kubespray with etcd as a systemd service; RKE2 with a hardening profile; k0s; Talos."
+    kubernetes.io/description: "Backup server pods run with no capabilities, except for DAC_READ_SEARCH on platforms where it is needed to read etcd files owned by a non-root user: kubeadm (when installed by kubespray or using the RootlessControlPlane feature gate); kubespray with etcd as a systemd service; RKE2 with a hardening profile; k0s; Talos."
   name: etcd-lifeboat-own-pods-only-own-namespace
 spec:
   failurePolicy: Fail
@@ -4085,15 +4088,13 @@ spec:
       variables.args.filter(arg, !(arg in
       ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume","--secure-listen-address=[$(POD_IP)]:9079","--tls-cert-file=/metrics-tls/tls.crt","--tls-private-key-file=/metrics-tls/tls.key"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
     message: >-
-      an etcd-lifeboat pod must use only the flags that the operator sets, without
-      variable references
+      an etcd-lifeboat pod must not have unsupported flags or environment variable
+      references in its arguments
   - expression: >-
       variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
       has(variable.valueFrom.fieldRef) &&
       [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"],["POD_IP","status.podIP"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
-    message: >-
-      an etcd-lifeboat pod must not set environment variables other than NODE_NAME,
-      MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, POD_IP, each with its standard fieldRef
+    message: "an etcd-lifeboat pod may set only these environment variables, using the expected fieldRef for each: NODE_NAME, MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, POD_IP"
   - expression: variables.container.terminationMessagePath == '/dev/termination-log'
     message: an etcd-lifeboat pod must use the default terminationMessagePath
   - expression: >-
@@ -4107,7 +4108,7 @@ spec:
   - expression: >-
       variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
       'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
-    message: an etcd-lifeboat pod may set no SELinux option other than the type spc_t
+    message: an etcd-lifeboat pod must not set any SELinux option other than type spc_t
   - expression: >-
       has(variables.container.securityContext) &&
       [variables.container.securityContext].all(context, context.all(field, field in
@@ -4116,8 +4117,8 @@ spec:
       context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
       context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
-      an etcd-lifeboat pod must be unprivileged, must have a read-only root
-      filesystem, and may add only the DAC_READ_SEARCH capability
+      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem,
+      drop all capabilities, and add back none except DAC_READ_SEARCH
   - expression: >-
       variables.template.?metadata.?annotations.orValue({}).all(key,
       !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
@@ -4144,8 +4145,8 @@ spec:
       variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
       [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite","etcd-lifeboat-metrics-tls"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
     message: >-
-      an etcd-lifeboat pod may mount only the node's etcd directories, its own
-      Secrets and, in a Job, a PersistentVolumeClaim
+      an etcd-lifeboat pod may mount only approved host paths, its own Secrets and,
+      in a Job, a PersistentVolumeClaim
   - expression: >-
       object.kind != 'StatefulSet' || variables.volumes.all(volume,
       volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
@@ -4161,7 +4162,9 @@ spec:
   - expression: >-
       variables.mounts.all(mount, mount.all(field, field in
       ["mountPath","mountPropagation","name","readOnly"]))
-    message: an etcd-lifeboat pod must mount whole volumes, without subPath or other options
+    message: >-
+      an etcd-lifeboat pod must not use subPath or other unsupported volumeMount
+      fields
   - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-metrics-tls\":\"/metrics-tls\",\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
     message: an etcd-lifeboat pod must mount each volume at its standard mountPath
   - expression: >-
@@ -4600,7 +4603,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   annotations:
-    kubernetes.io/description: "Backup server pods drop all capabilities. They add DAC_READ_SEARCH only on platforms where a non-root user owns the etcd files: kubeadm when etcd's data is owned by a non-root user (kubespray, or the RootlessControlPlane feature gate); kubespray with etcd as a systemd service; RKE2 with a hardening profile; k0s; Talos."
+    kubernetes.io/description: "Backup server pods run with no capabilities, except for DAC_READ_SEARCH on platforms where it is needed to read etcd files owned by a non-root user: kubeadm (when installed by kubespray or using the RootlessControlPlane feature gate); kubespray with etcd as a systemd service; RKE2 with a hardening profile; k0s; Talos."
   name: etcd-lifeboat-own-pods-only
 spec:
   failurePolicy: Fail
@@ -4654,15 +4657,13 @@ spec:
       variables.args.filter(arg, !(arg in
       ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
     message: >-
-      an etcd-lifeboat pod must use only the flags that the operator sets, without
-      variable references
+      an etcd-lifeboat pod must not have unsupported flags or environment variable
+      references in its arguments
   - expression: >-
       variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
       has(variable.valueFrom.fieldRef) &&
       [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
-    message: >-
-      an etcd-lifeboat pod must not set environment variables other than NODE_NAME,
-      MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, each with its standard fieldRef
+    message: "an etcd-lifeboat pod may set only these environment variables, using the expected fieldRef for each: NODE_NAME, MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID"
   - expression: variables.container.terminationMessagePath == '/dev/termination-log'
     message: an etcd-lifeboat pod must use the default terminationMessagePath
   - expression: >-
@@ -4676,7 +4677,7 @@ spec:
   - expression: >-
       variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
       'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
-    message: an etcd-lifeboat pod may set no SELinux option other than the type spc_t
+    message: an etcd-lifeboat pod must not set any SELinux option other than type spc_t
   - expression: >-
       has(variables.container.securityContext) &&
       [variables.container.securityContext].all(context, context.all(field, field in
@@ -4685,8 +4686,8 @@ spec:
       context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
       context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
-      an etcd-lifeboat pod must be unprivileged, must have a read-only root
-      filesystem, and may add only the DAC_READ_SEARCH capability
+      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem,
+      drop all capabilities, and add back none except DAC_READ_SEARCH
   - expression: >-
       variables.template.?metadata.?annotations.orValue({}).all(key,
       !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
@@ -4713,8 +4714,8 @@ spec:
       variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
       [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
     message: >-
-      an etcd-lifeboat pod may mount only the node's etcd directories, its own
-      Secrets and, in a Job, a PersistentVolumeClaim
+      an etcd-lifeboat pod may mount only approved host paths, its own Secrets and,
+      in a Job, a PersistentVolumeClaim
   - expression: >-
       object.kind != 'StatefulSet' || variables.volumes.all(volume,
       volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
@@ -4730,7 +4731,9 @@ spec:
   - expression: >-
       variables.mounts.all(mount, mount.all(field, field in
       ["mountPath","mountPropagation","name","readOnly"]))
-    message: an etcd-lifeboat pod must mount whole volumes, without subPath or other options
+    message: >-
+      an etcd-lifeboat pod must not use subPath or other unsupported volumeMount
+      fields
   - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
     message: an etcd-lifeboat pod must mount each volume at its standard mountPath
   - expression: >-
@@ -4869,7 +4872,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   annotations:
-    kubernetes.io/description: "Backup server pods drop all capabilities. They add DAC_READ_SEARCH only on platforms where a non-root user owns the etcd files: kubeadm when etcd's data is owned by a non-root user (kubespray, or the RootlessControlPlane feature gate); kubespray with etcd as a systemd service; RKE2 with a hardening profile; k0s; Talos."
+    kubernetes.io/description: "Backup server pods run with no capabilities, except for DAC_READ_SEARCH on platforms where it is needed to read etcd files owned by a non-root user: kubeadm (when installed by kubespray or using the RootlessControlPlane feature gate); kubespray with etcd as a systemd service; RKE2 with a hardening profile; k0s; Talos."
   name: etcd-lifeboat-own-pods-only-own-namespace
 spec:
   failurePolicy: Fail
@@ -4923,15 +4926,13 @@ spec:
       variables.args.filter(arg, !(arg in
       ["--follow-offsite-target","--offsite-credentials=/offsite-credentials","--backup-dir=/var/lib/etcd-auto-backup","--backup-dir=/backups","--volume-path=/volume"] || (!arg.contains('$') && ["--backup=","--keep-daily=","--keep-hourly=","--listen=127.0.0.1:","--lock-timeout=","--log-format=","--max-bandwidth=","--max-number-of-backups=","--max-size-of-backups-gb=","--min-free=","--node-name=","--origin=","--pvc-name=","--schedule=","--source=","--timezone=","--type="].exists(flag, arg.startsWith(flag))))).size() == 1
     message: >-
-      an etcd-lifeboat pod must use only the flags that the operator sets, without
-      variable references
+      an etcd-lifeboat pod must not have unsupported flags or environment variable
+      references in its arguments
   - expression: >-
       variables.container.?env.orValue([]).all(variable, has(variable.valueFrom) &&
       has(variable.valueFrom.fieldRef) &&
       [["NODE_NAME","spec.nodeName"],["MY_POD_NAME","metadata.name"],["MY_JOB_NAME","metadata.labels['batch.kubernetes.io/job-name']"],["MY_JOB_UID","metadata.labels['batch.kubernetes.io/controller-uid']"]].exists(source, source[0] == variable.name && source[1] == variable.valueFrom.fieldRef.fieldPath))
-    message: >-
-      an etcd-lifeboat pod must not set environment variables other than NODE_NAME,
-      MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID, each with its standard fieldRef
+    message: "an etcd-lifeboat pod may set only these environment variables, using the expected fieldRef for each: NODE_NAME, MY_POD_NAME, MY_JOB_NAME, MY_JOB_UID"
   - expression: variables.container.terminationMessagePath == '/dev/termination-log'
     message: an etcd-lifeboat pod must use the default terminationMessagePath
   - expression: >-
@@ -4945,7 +4946,7 @@ spec:
   - expression: >-
       variables.pod.securityContext.?seLinuxOptions.orValue({}).all(field, field ==
       'type' && variables.pod.securityContext.seLinuxOptions.type == 'spc_t')
-    message: an etcd-lifeboat pod may set no SELinux option other than the type spc_t
+    message: an etcd-lifeboat pod must not set any SELinux option other than type spc_t
   - expression: >-
       has(variables.container.securityContext) &&
       [variables.container.securityContext].all(context, context.all(field, field in
@@ -4954,8 +4955,8 @@ spec:
       context.?readOnlyRootFilesystem.orValue(false) && context.?capabilities.?drop.orValue([]) == ['ALL'] &&
       context.capabilities.?add.orValue([]).all(name, name == 'DAC_READ_SEARCH'))
     message: >-
-      an etcd-lifeboat pod must be unprivileged, must have a read-only root
-      filesystem, and may add only the DAC_READ_SEARCH capability
+      an etcd-lifeboat pod must be unprivileged, use a read-only root filesystem,
+      drop all capabilities, and add back none except DAC_READ_SEARCH
   - expression: >-
       variables.template.?metadata.?annotations.orValue({}).all(key,
       !["container.apparmor.security.beta.kubernetes.io/","container.seccomp.security.alpha.kubernetes.io/","seccomp.security.alpha.kubernetes.io/","cdi.k8s.io/","io.containerd.","io.kubernetes.cri"].exists(prefix, key.startsWith(prefix)))
@@ -4982,8 +4983,8 @@ spec:
       variables.volumes.all(volume, (has(volume.hostPath) && volume.hostPath.path in
       [{{ range .Values.nodeDirectories }}"{{ . }}",{{ end }}"/etc/etcd.env","/etc/kubernetes","/etc/microshift","/etc/rancher","/etc/srv/kubernetes","/etc/ssl/etcd","/srv/kubernetes","/system/secrets/etcd","/var/lib/etcd","/var/lib/etcd-auto-backup","/var/lib/k0s","/var/lib/kubelet","/var/lib/microshift","/var/lib/rancher"] && (volume.hostPath.?type.orValue('') in ['', 'Directory'] || [["/etc/etcd.env","FileOrCreate"],["/var/lib/etcd-auto-backup","DirectoryOrCreate"]].exists(pair, pair[0] == volume.hostPath.path && pair[1] == volume.hostPath.type))) || (object.kind == 'DaemonSet' && has(volume.projected) && volume.projected.sources.size() == 1 && volume.projected.sources.all(source, has(source.secret) && source.secret.name in ["etcd-lifeboat-offsite"] && !has(source.secret.items))) || (object.kind == 'Job' && has(volume.persistentVolumeClaim)))
     message: >-
-      an etcd-lifeboat pod may mount only the node's etcd directories, its own
-      Secrets and, in a Job, a PersistentVolumeClaim
+      an etcd-lifeboat pod may mount only approved host paths, its own Secrets and,
+      in a Job, a PersistentVolumeClaim
   - expression: >-
       object.kind != 'StatefulSet' || variables.volumes.all(volume,
       volume.?hostPath.?path.orValue('') == '/var/lib/etcd-auto-backup')
@@ -4999,7 +5000,9 @@ spec:
   - expression: >-
       variables.mounts.all(mount, mount.all(field, field in
       ["mountPath","mountPropagation","name","readOnly"]))
-    message: an etcd-lifeboat pod must mount whole volumes, without subPath or other options
+    message: >-
+      an etcd-lifeboat pod must not use subPath or other unsupported volumeMount
+      fields
   - expression: "variables.mounts.all(mount, (object.kind == 'StatefulSet' && mount.name == 'volume' && mount.mountPath == '/volume' && !variables.volumes.exists(volume, volume.name == 'volume')) || variables.volumes.exists(volume, volume.name == mount.name && mount.mountPath == (has(volume.hostPath) ? volume.hostPath.path : has(volume.projected) ? {\"etcd-lifeboat-offsite\":\"/offsite-credentials\"}[volume.projected.sources[0].secret.name] : '/backups')))"
     message: an etcd-lifeboat pod must mount each volume at its standard mountPath
   - expression: >-
