@@ -183,8 +183,8 @@ pub(super) fn begin(node: &Node, operation: Operation) -> Result<Journal> {
             != (Operation::StandDown, Step::Done, false)
     {
         bail!(
-            "this node has an unfinished {}; run `etcd-lifeboat cluster-restore` to see the \
-             next step",
+            "this node has an unfinished {} operation; run `etcd-lifeboat cluster-restore` \
+             to see the next step",
             before.operation.name()
         );
     }
@@ -230,7 +230,7 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
         journal.endpoint = endpoint;
     }
     console.report(&format!(
-        "resuming the {}; the next step is {}",
+        "resuming the {} operation; the next step is {}",
         journal.operation.name(),
         journal.next.name()
     ));
@@ -285,8 +285,8 @@ pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
     });
     let Some(journal) = journal else {
         bail!(
-            "no restore or join is waiting for --continue on this node; run `etcd-lifeboat \
-             cluster-restore` to see the node's state"
+            "nothing to continue: no restore or join operation is paused on this node; run \
+             `etcd-lifeboat cluster-restore` to see the node's state"
         );
     };
     node.lock()?;

@@ -63,9 +63,10 @@ pub(crate) struct Args {
     /// verified
     #[arg(long)]
     unlisted: bool,
-    /// Read the backup from the node's volume instead of its disk. If the node is lost, a pod on
-    /// another node mounts the volume. In that case, first make sure that the lost node is powered
-    /// off, then delete its Node object or taint it with node.kubernetes.io/out-of-service
+    /// Read the backup from the node's backup PersistentVolume instead of its local disk. If the
+    /// node is lost, first make sure that it is powered off, then delete its Node object or taint
+    /// it with node.kubernetes.io/out-of-service. This command then mounts the volume in a
+    /// temporary pod on another node
     #[arg(long)]
     from_volume: bool,
     #[command(flatten)]
@@ -180,8 +181,8 @@ impl Expected {
                 .map(|entry| output::one_line(&entry.name))
                 .collect();
             bail!(
-                "NodeBackup/{node} does not list {what} (listed backups: {}), so the download \
-                 cannot be checked against it. Pass --unlisted to download without this check",
+                "cannot verify the download: NodeBackup/{node} does not list {what} \
+                 (available: {}); pass --unlisted to skip this check",
                 if listed.is_empty() {
                     "none".into()
                 } else {

@@ -322,8 +322,8 @@ fn alerts() -> Value {
             "15m",
             "critical",
             "No control-plane node has an etcd member to back up",
-            "The operator is not backing up etcd because no node with a control-plane, master \
-             or etcd role label runs a voting etcd member.",
+            "etcd is not being backed up: the operator found no voting etcd member on any \
+             node labeled control-plane, master or etcd.",
         ),
         alert(
             "EtcdLifeboatEvaluationStale",

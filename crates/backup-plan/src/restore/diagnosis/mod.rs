@@ -65,8 +65,8 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             && let Some(backup) = &facts.backup
         {
             text += &format!(
-                " etcd appears to have been restored to an earlier state: its revision is lower \
-                 than that of backup {}, which is from the same cluster.",
+                " etcd appears to have been restored to an earlier state: its revision is \
+                 lower than the revision in this cluster's backup {}.",
                 backup.name
             );
         }

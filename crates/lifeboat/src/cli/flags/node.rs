@@ -305,7 +305,7 @@ fn own_endpoint(endpoints: &str) -> Result<String, String> {
         .filter(|endpoint| !endpoint.is_empty())
         .collect();
     match all.as_slice() {
-        [] => Err("--endpoints is empty: specify the endpoint of this node's member".into()),
+        [] => Err("--endpoints is empty; specify the local etcd member's endpoint".into()),
         [only] => Ok((*only).to_string()),
         several => several
             .iter()
