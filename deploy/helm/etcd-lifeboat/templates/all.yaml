@@ -2503,9 +2503,7 @@ spec:
         severity: warning
     - alert: EtcdLifeboatNoNodesCovered
       annotations:
-        description: >-
-          The operator is not backing up etcd because no node with a control-plane,
-          master or etcd role label runs a voting etcd member.
+        description: "etcd is not being backed up: the operator found no voting etcd member on any node labeled control-plane, master or etcd."
         runbook_url: {{ print $docs "/runbooks/alerts.md#etcdlifeboatnonodescovered" | quote }}
         summary: No control-plane node has an etcd member to back up
       expr: sum by (cluster) (etcd_lifeboat_operator_node_applicable) == 0
