@@ -1,7 +1,7 @@
 //! The change log: every change of every key, as etcd stored it, on the disk of the node.
 //!
 //! etcd keeps each version of a key until a compaction, and the API server compacts every five minutes. A program that reads the newest changes
-//! often enough has the whole history. This crate has the format, and reads and writes it; others open the files. `docs/repository.md` describes the format
+//! often enough has the whole history. This crate has the format, and reads and writes it; others open the files. `docs/reference/backup-format.md` describes the format
 //! byte by byte.
 //!
 //! - [`Database`], [`Start`]: the newest changes of a database. [`places`]: where the record from before a change is.

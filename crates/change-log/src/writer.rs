@@ -1,4 +1,4 @@
-//! Writes a segment. `docs/repository.md` has the format.
+//! Writes a segment. `docs/reference/backup-format.md` has the format.
 
 use crate::head::Head;
 use crate::record::{Kind, Record};

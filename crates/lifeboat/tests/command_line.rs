@@ -122,7 +122,7 @@ fn released_spellings_of_commands_and_flags_give_the_same_output_as_the_current_
     // Without a token, each restore would get a random cluster ID.
     let restore = "restore latest --data-dir data --initial-cluster-token token";
     same(&format!("{restore} {{}}"), dry_run, "not created");
-    let point = format!("recovery point  revision {revision}");
+    let point = format!("revision        {revision} (");
     let restore = format!("{restore} --dry-run");
     same(&format!("{restore} {{}} {time}"), at, &point);
     same(&format!("{restore} {{}} {revision}"), at_revision, &point);

@@ -272,7 +272,7 @@ fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() 
         stage.write(1);
         let before = std::mem::replace(&mut newest, stage.back_up());
         let said = stage.copy();
-        let warning = format!("node name and cluster ID (its newest backup is {before})");
+        let warning = format!("node name and cluster ID (its newest backup is {before}");
         assert!(said.contains(&warning), "{said}");
     }
     let (fetched, said) = stage.fetch("latest");

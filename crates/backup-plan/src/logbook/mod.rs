@@ -1,4 +1,4 @@
-//! The logbook: what has happened to the backups and the etcd of a node, for 13 months. `docs/repository.md` has the format.
+//! The logbook: what has happened to the backups and the etcd of a node, for 13 months. `docs/reference/backup-format.md` has the format.
 //!
 //! A line is written when something happens. Of each finished day one line stays, so the size has a limit whatever happens how often.
 //!

@@ -417,7 +417,7 @@ spec:
     let named: Vec<_> = found
         .not_archived
         .iter()
-        .filter_map(|line| line.split(':').next())
+        .filter_map(|line| line.strip_prefix("cannot archive ")?.split(' ').next())
         .collect();
     assert_eq!(named, ["/", "/srv/audit", "/etc/hostname"]);
     assert_eq!(found.missing, [""; 0]);

@@ -1,7 +1,7 @@
 //! etcd is full: what is known of it, what forbids to free space, and the steps that free it.
 //!
 //! A command asks after each step again, with the state that it finds then. So one that was killed goes on, and a leader that changes in the middle is
-//! a usual case. `docs/space.md` is for the person who runs it.
+//! a usual case. `docs/runbooks/quota-exceeded.md` is for the person who runs it.
 
 mod advice;
 mod caveats;

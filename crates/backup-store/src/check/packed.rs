@@ -474,7 +474,7 @@ mod tests {
                 b"PK\x03\x04\x14\0\x01\0\x08\0....".to_vec(),
                 "cannot be extracted",
             ),
-            (encrypted, "is encrypted; extract it first with `unzip`"),
+            (encrypted, "is encrypted; extract the archive first"),
             (b"<?xml version=".to_vec(), "a server error message"),
             (as_text.into_bytes(), "corrupted by a text-mode transfer"),
             (lines, "such as `kubectl exec -t`"),

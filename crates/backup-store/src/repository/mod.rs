@@ -1,7 +1,7 @@
 //! Where backups are stored: a directory, with a directory for each backup.
 //!
 //! A run works in a hidden directory, which becomes the backup by one rename. So every listed backup is
-//! complete. What a crash leaves over is hidden, and the next run removes it. `docs/repository.md` has the layout.
+//! complete. What a crash leaves over is hidden, and the next run removes it. `docs/reference/backup-format.md` has the layout.
 //!
 //! Reading, and holding a backup, need no lock. All other changes need the lock of the repository: [`Locked`].
 //!

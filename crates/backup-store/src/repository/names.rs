@@ -1,4 +1,4 @@
-//! The names in a repository. `docs/repository.md` describes them.
+//! The names in a repository. `docs/reference/backup-format.md` describes them.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

@@ -310,7 +310,7 @@ fn a_claim_that_was_made_again_is_not_called_the_same_when_its_old_data_is_gone(
     let plan = planned(&past, &[claim("pv-9")], &[], false);
     let claim = item(&plan, "PersistentVolumeClaim");
     assert!(
-        claim.notes[0].contains("NOT have its original data"),
+        claim.notes[0].contains("without its original data"),
         "{claim:?}"
     );
 }

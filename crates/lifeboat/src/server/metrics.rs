@@ -1,4 +1,4 @@
-//! The metrics of a backup server. `docs/metrics.md` explains each.
+//! The metrics of a backup server. `docs/reference/metrics.md` explains each.
 //!
 //! When the backups become stale is a time and not a verdict: Prometheus compares it with its own clock, so a server that hangs is noticed,
 //! too.

@@ -1,4 +1,4 @@
-//! The operator's metrics. `docs/metrics.md` explains each.
+//! The operator's metrics. `docs/reference/metrics.md` explains each.
 
 use crate::http::listener::Answers;
 use crate::http::openmetrics::{self, Metrics, flag, number, seconds};

@@ -1,4 +1,4 @@
-//! What is in an object store, as values: `docs/offsite-format.md` describes it. No input and no output.
+//! What is in an object store, as values: `docs/reference/offsite-format.md` describes it. No input and no output.
 
 mod extents;
 mod former;
