@@ -37,7 +37,8 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     };
     if journal.was_stood_down {
         bail!(
-            "this node is already fenced; run `etcd-lifeboat cluster-restore` to see the next step"
+            "this node has already been fenced with --stand-down; run `etcd-lifeboat \
+             cluster-restore` to see the next step"
         );
     }
     let facts = survey(&node).await.facts;
@@ -45,12 +46,12 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
         // The newest backup is from before, so nothing speaks against it later.
         (Situation::DataLost, _) => {
             "etcd probably started with an empty database, because its revision is lower than \
-             that of a verified backup. You can restore the missing data once this node is \
-             fenced. "
+             that of a verified backup. You can restore the missing data after --stand-down \
+             completes. "
         }
         (_, MemberState::Quorum { .. }) => {
             journal.had_quorum = true;
-            "This node's etcd member is healthy, and fencing it may cause the cluster to lose \
+            "The etcd member on this node is healthy. Stopping it may cause the cluster to lose \
              quorum. "
         }
         _ => "",

@@ -80,8 +80,8 @@ impl Work<'_> {
             Step::MoveAside if self.journal.has_abandoned_member => {
                 if let Some(place) = self.dirs().abandon()? {
                     self.console.report(&format!(
-                        "moved the etcd data from the abandoned restore or join to {}; delete \
-                         it once you are sure you no longer need it",
+                        "moved the etcd data left by the abandoned operation to {}; delete it \
+                         when you no longer need it",
                         place.display()
                     ));
                 }
@@ -156,9 +156,9 @@ impl Work<'_> {
             }
             Operation::Join if !self.dirs().has_member() => Ok(()),
             _ => bail!(
-                "refusing to start etcd: {}/member was modified during the {} and may contain \
-                 the wrong data. To abandon the operation, run `etcd-lifeboat cluster-restore \
-                 --rollback`",
+                "refusing to start etcd: {}/member was modified during the {} operation and may \
+                 contain the wrong data. To abandon the operation, run `etcd-lifeboat \
+                 cluster-restore --rollback`",
                 data_dir.display(),
                 self.journal.operation.name()
             ),
@@ -353,9 +353,9 @@ impl Work<'_> {
                     .is_some_and(|begin| begin <= old.revision) =>
             {
                 bail!(
-                    "cannot continue the restore: clients may have seen revisions up to {}, but \
-                     the restored cluster would start at revision {}, so watches would miss \
-                     updates. Run `etcd-lifeboat cluster-restore --rollback`, then retry the \
+                    "cannot continue the restore because watches would miss updates. Clients may \
+                     have seen revisions up to {}, but the restored cluster would start at \
+                     revision {}. Run `etcd-lifeboat cluster-restore --rollback`, then retry the \
                      restore to recalculate the revision bump",
                     old.revision,
                     self.journal.revision.unwrap_or_default()
@@ -453,8 +453,8 @@ impl Work<'_> {
                 let etcd = self.node.etcd().ok();
                 let or_else = match self.journal.operation {
                     Operation::Join => {
-                        "To abandon the join and fence this node, run `etcd-lifeboat \
-                         cluster-restore --rollback`"
+                        "To stop joining the cluster and leave this node's control plane \
+                         stopped, run `etcd-lifeboat cluster-restore --rollback`"
                     }
                     _ => {
                         "If the restored data is unusable, run `etcd-lifeboat \

@@ -50,7 +50,7 @@ pub async fn roll_back(
             if journal.operation == Operation::Join && journal.next >= Step::StartEtcd {
                 console.confirm(
                     node.name(),
-                    "This node's new etcd member will be stopped. If it has already been \
+                    "The new etcd member on this node will be stopped. If it has already been \
                      promoted to a voting member and the cluster has only two members, the \
                      cluster will lose quorum.",
                 )?;
@@ -69,24 +69,24 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
     let old = old.display();
     match journal.operation {
         Operation::StandDown if !dirs.has_old() => problem!(
-            "cannot roll back: this node has no previous etcd data, so etcd would start with an \
-             empty database; no changes were made.\n{}Either restore a backup, or run the \
-             following to rejoin the cluster:\n  etcd-lifeboat cluster-restore --join",
+            "cannot roll back: this node has no previous etcd data; no changes were \
+             made.\n{}Either restore a backup, or run the following to rejoin the cluster:\n  \
+             etcd-lifeboat cluster-restore --join",
             finish_first(journal)
         ),
         Operation::StandDown => problem!(
-            "cannot roll back: a restore or join was already started on this node, so \
-             restarting its old etcd member could cause split brain; no changes were made.\nTo \
-             rejoin the cluster, run:\n  etcd-lifeboat cluster-restore --join\nAlternatively, \
-             restore a backup, or use --from-this-disk to start a new cluster from the \
-             previous data in {old}"
+            "cannot roll back: restarting the old etcd member could cause split brain; no \
+             changes were made. This node has already started a restore or an attempt to join a \
+             cluster.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore \
+             --join\nAlternatively, restore a backup, or use --from-this-disk to start a new \
+             cluster from the previous data in {old}"
         ),
         Operation::Join => problem!(
-            "cannot roll back the join: this node is already a voting member and may be \
-             needed for quorum.\nTo finish the join, run `etcd-lifeboat cluster-restore \
-             --continue` (or `--resume` if it was interrupted).\nIf etcd on this node is \
-             unhealthy, run `etcd-lifeboat cluster-restore --stand-down`, then retry with \
-             --join"
+            "cannot roll back: this node is already a voting member and may be needed for \
+             quorum.\nTo finish joining the cluster, run `etcd-lifeboat cluster-restore \
+             --continue` (or `--resume` if the previous run was interrupted).\nIf etcd on this \
+             node is unhealthy, run `etcd-lifeboat cluster-restore --stand-down`, then retry \
+             with --join"
         ),
         Operation::Restore | Operation::RestoreFromDisk if dirs.has_old() => problem!(
             "cannot roll back the {begun}: etcd has already started, and clients may have \
@@ -107,7 +107,8 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
 fn finish_first(stand_down: &Journal) -> &'static str {
     match stand_down.next {
         Step::Done => "",
-        _ => "Finish fencing this node first:\n  etcd-lifeboat cluster-restore --resume\n",
+        _ => "Finish the interrupted --stand-down operation first:\n  etcd-lifeboat \
+            cluster-restore --resume\n",
     }
 }
 
@@ -119,7 +120,8 @@ fn if_restored(journal: &Journal) -> &'static str {
              cluster-restore --join"
         }
         (Operation::StandDown, _, false) => {
-            "finish fencing this node instead:\n  etcd-lifeboat cluster-restore --resume"
+            "finish the interrupted --stand-down operation instead:\n  etcd-lifeboat \
+             cluster-restore --resume"
         }
         _ => "fence this node instead:\n  etcd-lifeboat cluster-restore --stand-down",
     }
@@ -138,11 +140,11 @@ async fn start_old_member(
     if let Some(other) = other {
         // The old member may have started already.
         if !is_stand_down || journal.is_undone {
-            console.report(&format!("{other}; fencing this node"));
+            console.report(&format!("{other}. Fencing this node instead (as with --stand-down)"));
             return stand_down_again(&mut node, &journal, console).await;
         }
         bail!(
-            "cannot roll back: {other}. Restarting this node's old etcd member could cause \
+            "cannot roll back: {other}. Restarting the old etcd member on this node could cause \
              split brain; no changes were made.\n{}Join this node to the restored cluster:\n  \
              etcd-lifeboat cluster-restore --join",
             finish_first(&journal)
@@ -218,9 +220,9 @@ fn move_back(node: &Node, journal: &Journal) -> Result<()> {
 async fn give_up(mut node: Node, journal: Journal, console: &dyn Console) -> Result<()> {
     check_does_not_serve(&node, &journal, console).await?;
     let mut question = String::from(
-        "The restored etcd member will be stopped, its data will be moved aside, and this node \
-         will be fenced. You can then rejoin the cluster or start another restore, but any \
-         writes made since this restore may be lost. ",
+        "The restored etcd member will be stopped and its data moved aside. This node will be \
+         fenced, as with --stand-down. You can then rejoin the cluster or start another restore. \
+         Any writes made since this restore may be lost. ",
     );
     question += &lost_with(&node, &journal);
     if let Some(earlier) = &journal.from_earlier {
@@ -253,9 +255,9 @@ async fn check_does_not_serve(node: &Node, journal: &Journal, console: &dyn Cons
     };
     match survey.facts.member {
         MemberState::Unknown { problem } => bail!(
-            "cannot roll back: unable to determine whether etcd on this node is serving the \
-             restored data: {problem}; no changes were made.\nIf etcd requires authentication, \
-             finish the restore with:\n  etcd-lifeboat cluster-restore --resume --user root"
+            "cannot roll back: the state of etcd on this node is unknown ({problem}); no changes \
+             were made.\nIf etcd requires authentication, finish the restore with:\n  \
+             etcd-lifeboat cluster-restore --resume --user root"
         ),
         MemberState::Quorum { .. }
             if cluster_id == journal.cluster_id && work.check_others().await.is_ok() =>
@@ -302,7 +304,7 @@ fn wait_again(node: &Node, earlier: &Journal, console: &dyn Console) -> Result<(
     }
     node.journal_file.write(earlier)?;
     console.print(
-        "Rollback complete. The earlier restore or join on this node is still unfinished; run \
+        "Rollback complete. An earlier recovery operation on this node is still unfinished. Run \
          `etcd-lifeboat cluster-restore` to see the next step.\n",
     );
     Ok(())
@@ -315,8 +317,8 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     let earlier = match &node.journal {
         Some(journal) if !matches!(node.way_back(journal), WayBack::GiveUp | WayBack::Closed) => {
             bail!(
-                "--force is not needed because this {} can still be rolled back normally; no \
-                 changes were made. Retry without --force",
+                "--force is not needed because the {} operation can still be rolled back \
+                 normally; no changes were made. Retry without --force",
                 journal.operation.name()
             )
         }
@@ -405,8 +407,8 @@ async fn check_alone(node: &Node) -> Result<()> {
     let others: Vec<_> = others.map(|peer| peer.name.as_str()).collect();
     if !others.is_empty() {
         bail!(
-            "cannot roll back: etcd is running on {}, so starting a new cluster on this node \
-             could cause split brain; no changes were made. Fence the other nodes with \
+            "cannot roll back: etcd is running on {}; no changes were made. Starting a new \
+             cluster on this node could cause split brain. Fence the other nodes with \
              --stand-down, then restore a backup",
             others.join(", ")
         );
@@ -423,14 +425,14 @@ async fn check_alone(node: &Node) -> Result<()> {
     match members.or(of_disk.map(|all| all.members.len())) {
         Some(1) => Ok(()),
         Some(members) => bail!(
-            "cannot roll back: the restored cluster now has {members} members, and only a \
-             single-member cluster can be rolled back; no changes were made. Fence the other \
-             nodes with --stand-down, then restore a backup"
+            "cannot roll back: the restored cluster now has {members} members; no changes were \
+             made. Only a single-member cluster can be rolled back. Fence the other nodes with \
+             --stand-down, then restore a backup"
         ),
         None => bail!(
-            "cannot roll back: unable to confirm that this node is the only member of the \
-             restored cluster, because etcd is not responding and its data is unreadable; no \
-             changes were made.\n{}",
+            "cannot roll back: etcd is not responding and its data is unreadable; no changes \
+             were made. Only a single-member cluster can be rolled back, and the number of \
+             members could not be determined.\n{}",
             without_force(node)
         ),
     }
@@ -442,8 +444,8 @@ fn without_force(node: &Node) -> &'static str {
     match begun.map(|journal| node.way_back(journal)) {
         Some(WayBack::GiveUp) => {
             "Instead, run `etcd-lifeboat cluster-restore --rollback` without --force to abandon \
-             the restore and fence this node. Then restore a backup, or use --from-this-disk \
-             if this node still has its previous data"
+             the restore and stop this node's control plane. Then restore a backup, or use \
+             --from-this-disk if this node still has its previous data"
         }
         _ => {
             "Instead, fence this node with `etcd-lifeboat cluster-restore --stand-down`, then \

@@ -274,8 +274,8 @@ impl Check {
         let mut all = Vec::new();
         if !is_known {
             all.push(format!(
-                "features removed in Kubernetes {}: this version of etcd-lifeboat only \
-                 covers releases up to 1.{}; upgrade etcd-lifeboat to check newer releases",
+                "features removed in Kubernetes {}: this version of etcd-lifeboat only covers \
+                 releases up to 1.{}. Upgrade etcd-lifeboat to check newer releases",
                 upgrade.to,
                 releases().newest
             ));

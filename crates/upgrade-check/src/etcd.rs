@@ -89,8 +89,8 @@ fn downgrade(version: &str, upgrade: &Upgrade, node: &str) -> Finding {
         breaks: Breaks::During,
         certainty: Certainty::Certain,
         problem: format!(
-            "A downgrade to etcd {version} is enabled. Newer etcd versions will not start \
-             until the downgrade is canceled."
+            "The cluster has a pending downgrade to etcd {version}. Newer etcd versions will not \
+             start until the downgrade is canceled."
         ),
         advice: "Cancel the downgrade.".into(),
         commands: vec![etcdctl(upgrade, node).literal("downgrade cancel").into()],

@@ -32,7 +32,7 @@ impl Place {
     fn advice(&self) -> String {
         let then = match self.is_file {
             true => {
-                " This check reads the file from the latest backup, so run `kubectl \
+                " This check reads the file from the most recent backup, so run `kubectl \
                  lifeboat backup` after editing it."
             }
             false => "",

@@ -289,10 +289,9 @@ impl Crd {
             ),
             false => (
                 "Export the objects with `kubectl lifeboat get` and compare them with the CRD \
-                 schema, because rewriting them will drop any field that the schema does not \
-                 define, including fields that have since been renamed. Then run the `kubectl \
-                 patch` command below, which temporarily adds the missing versions back to the \
-                 CRD and rewrites all objects.",
+                 schema. Rewriting the objects drops any fields that the schema does not define, \
+                 including renamed fields. Then run the `kubectl patch` command below. It \
+                 temporarily adds the missing versions back to the CRD and rewrites all objects.",
                 vec![save.into(), mend.into()],
             ),
         };

@@ -123,8 +123,8 @@ impl Volumes {
                     pods.of("uses", "use"),
                     pods.of("the pod", "these pods"),
                 ),
-                advice: "Move the data to a CSI volume or, for a gitRepo volume, clone the \
-                     repository in an init container. To list the affected pods:".into(),
+                advice: "Move the data to a CSI volume. For a gitRepo volume, clone the \
+                    repository in an init container instead. To list the affected pods:".into(),
                 commands: vec![
                     ShellCommand::new("kubectl get pods -A")
                         .option("-o", format!("custom-columns=NAMESPACE:.metadata.namespace,NAME:.metadata.name,VOLUME:.spec.volumes[*].{volume}"))

@@ -28,7 +28,7 @@ const INSTEAD: &str =
     "Free up space on the backup disk, or use --backup-dir to back up to a different disk";
 /// How long a backup of the largest etcd takes to read.
 const READ_WITHIN: Duration = Duration::from_secs(300);
-const LOOKING: &str = "looking for the newest backup";
+const LOOKING: &str = "looking for the most recent backup";
 
 /// The newest proven backup, of any cluster, and its directory.
 fn newest(backups: &Path) -> Option<(PathBuf, Record)> {
@@ -151,9 +151,9 @@ pub(super) async fn back_up(
         && !is_of(record, facts)
     {
         bail!(
-            "cannot take a backup: the backup directory contains a backup of a different \
-             cluster ({}); no changes were made. Sharing the directory could cause that \
-             cluster's backups to be pruned; use --backup-dir to choose another one",
+            "cannot take a backup: the backup directory contains a backup of a different cluster \
+             ({}); no changes were made. Sharing the directory could cause that cluster's \
+             backups to be pruned. Use --backup-dir to choose a different directory",
             path.display()
         );
     }

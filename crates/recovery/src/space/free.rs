@@ -153,7 +153,8 @@ impl Run<'_> {
             true => String::new(),
             false => format!(
                 "\nCannot check free disk space on remote members. Defragmentation writes a new \
-                 copy of the database, so check with df before you continue ({}).",
+                 copy of the database, so use df to confirm that each member has enough space \
+                 before you continue ({}).",
                 others.join(", ")
             ),
         };
@@ -292,7 +293,7 @@ impl Run<'_> {
             let repository = Repository::open(&backups).ok()?;
             Some(ChangeLog::of(&repository).read_now(&repository, LOGGED_WITHIN))
         };
-        let read = self.disk.run("reading the newest changes", reading).await;
+        let read = self.disk.run("reading the most recent changes", reading).await;
         let read = read.unwrap_or_else(|hangs| Some(Newest::Unknown(hangs.to_string())));
         if let Some(Newest::Unknown(problem)) = read {
             let place = match self.options.without_backup {
