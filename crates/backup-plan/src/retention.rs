@@ -323,8 +323,8 @@ pub enum NotForgotten {
     )]
     Unknown,
     #[error(
-        "cannot use --forget on a backup of the current cluster, which the retention policy \
-         manages; the flag only removes backups taken before etcd was reset or restored"
+        "cannot use --forget on a backup of the current cluster. The flag only removes backups \
+         taken before etcd was reset or restored"
     )]
     Running,
     #[error("this backup is on hold; release it first with `etcd-lifeboat hold --release NAME`")]

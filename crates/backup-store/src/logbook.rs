@@ -99,9 +99,9 @@ impl Logbook {
                 let is_new = !IS_REPORTED.swap(true, Ordering::Relaxed);
                 is_new.then(|| {
                     format!(
-                        "cannot write to the logbook: {problem}. Backups are not affected, but \
-                         until this is fixed, new events will be missing from database growth \
-                         forecasts and logbook reports"
+                        "cannot write to the logbook: {problem}. Backups are not affected. Until \
+                         this is fixed, logbook reports and database growth forecasts will not \
+                         include new events"
                     )
                 })
             }

@@ -27,8 +27,8 @@ const ADVICE: [(&str, &str); 19] = [
     ),
     (
         "secrets",
-        "if these are Helm release Secrets, delete old revisions (keep the latest and the \
-         deployed one for each release) and set Helm's --history-max",
+        "if these are Helm release Secrets, delete old revisions (keep each release's deployed \
+         and most recent revisions) and set Helm's --history-max",
     ),
     (
         "jobs",

@@ -7,10 +7,10 @@ use crate::platform::Platform;
 /// RKE2 probes `/health?serializable=true` without `exclude=NOSPACE` (rancher/rke2:
 /// `pkg/podtemplate/spec.go`). The probes run every 10 s, so these settings allow an hour.
 pub(super) const RKE2_PROBES: &str = "RKE2 restarts etcd repeatedly while the NOSPACE alarm is \
-    active, because the health probes fail. If etcd is full and its members keep restarting, \
-    relax the probes: add `control-plane-probe-configuration: \
-    [etcd-liveness-failure-threshold=360, etcd-startup-failure-threshold=360]` to \
-    /etc/rancher/rke2/config.yaml and restart rke2-server, one server at a time";
+     active, because the health probes fail. If this happens, relax the probes on one server at \
+     a time. Add `control-plane-probe-configuration: [etcd-liveness-failure-threshold=360, \
+     etcd-startup-failure-threshold=360]` to /etc/rancher/rke2/config.yaml, then restart \
+     rke2-server";
 
 /// The caveats of these steps, each without its final full stop.
 #[must_use]
@@ -36,8 +36,8 @@ pub fn caveats(facts: &Facts, steps: &[Step]) -> Vec<String> {
     if !unmonitored.is_empty() {
         caveats.push(format!(
             "Cannot tell whether a snapshot is in progress on {}. Make sure that no other backup \
-             tool is running: defragmenting during a snapshot leaves the member unresponsive \
-             until the snapshot finishes",
+             tool is running. Defragmenting during a snapshot blocks the member until the \
+             snapshot finishes",
             unmonitored.join(", ")
         ));
     }

@@ -79,17 +79,17 @@ const GROUPS: [Group; 5] = [
 #[non_exhaustive]
 pub enum Stays {
     #[error(
-        "cannot delete {0} while etcd is full, because Kubernetes must update them before it \
-        can remove them; delete them with kubectl once etcd accepts writes again"
+        "cannot delete {0} while etcd is full, because Kubernetes must update these objects \
+         before removing them. Delete them with kubectl once etcd accepts writes again"
     )]
     Later(String),
     #[error("refusing to delete {0}: doing so could break the cluster or destroy data")]
     Never(String),
     #[error(
-        "refusing to delete {0} in bulk: this resource type is not known to be safe to delete. If \
-         you meant Kyverno or Trivy reports, include the API group (for example, \
-         policyreports.wgpolicyk8s.io). Otherwise, delete individual objects with kubectl; \
-         objects without finalizers can be deleted even while etcd is full"
+        "refusing to delete {0} in bulk: this resource type is not known to be safe to delete. \
+         If you meant Kyverno or Trivy reports, include the API group (for example, \
+         policyreports.wgpolicyk8s.io). Otherwise, delete individual objects with kubectl. \
+         Objects without finalizers can be deleted even while etcd is full"
     )]
     Unknown(String),
 }

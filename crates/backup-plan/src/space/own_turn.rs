@@ -33,10 +33,9 @@ pub enum Obstacle {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(
-        "cannot tell whether a snapshot is in progress, and defragmenting during one would stall \
-         the member. Either the member's metrics are unavailable, or it runs etcd 3.6.0 to \
-         3.6.5, whose metrics omit some snapshots. Enable metrics or upgrade etcd as needed, or \
-         defragment manually with `etcd-lifeboat space --free`"
+        "cannot tell whether a snapshot is in progress. Defragmenting during a snapshot would \
+         stall the member. Make sure that etcd metrics are enabled, and upgrade etcd if it is \
+         version 3.6.0 to 3.6.5. To defragment manually, run `etcd-lifeboat space --free`"
     )]
     Unmonitored,
     #[error(
@@ -52,9 +51,9 @@ pub enum Obstacle {
     )]
     TooLong { longest_s: u64 },
     #[error(
-        "defragmentation needs {} free on the etcd data disk, plus a safety margin, but either \
-         the disk is too full or its free space cannot be determined. Check the disk and free \
-         up space if needed", size(*.needed_bytes)
+        "defragmentation needs {} free on the etcd data disk, plus a safety margin. The disk is \
+         too full, or its free space could not be determined. Check the disk and free up space \
+         if needed", size(*.needed_bytes)
     )]
     LittleRoom { needed_bytes: u64 },
     #[error(

@@ -70,15 +70,15 @@ pub enum Refusal {
     #[error("member {member} is being defragmented; wait for that to finish")]
     Defragments { member: String },
     #[error(
-        "member {member} runs etcd {version}, which has known bugs: it can lose data if it \
-         crashes during defragmentation, or reject deletions when full. Upgrade all members to \
-         the latest patch release first; you can upgrade even while etcd is full"
+        "member {member} runs etcd {version}, which has known bugs. It may reject deletions when \
+         full, or lose data if it crashes during defragmentation. Upgrade all members to the \
+         latest patch release first. You can upgrade even while etcd is full"
     )]
     OldVersion { member: String, version: String },
     #[error(
-        "OpenShift defragments etcd automatically, so etcd-lifeboat does so only if etcd is \
-         rejecting writes or the DefragControllerDisabled condition on etcd/cluster is True. To \
-         check the etcd operator, run `oc get clusteroperator etcd`"
+        "OpenShift defragments etcd automatically. On OpenShift, etcd-lifeboat defragments only \
+         if etcd is rejecting writes or the DefragControllerDisabled condition on etcd/cluster \
+         is True. To check the etcd operator, run `oc get clusteroperator etcd`"
     )]
     OpenShift,
     #[error(
@@ -97,9 +97,8 @@ pub enum Refusal {
     },
     #[error(
         "cannot check free disk space on member {member} from this machine. etcd {version} \
-         crashes if the disk fills up during defragmentation, so run df on that node to \
-         confirm that at least {} is free. If every member has enough space, pass \
-         --disks-have-room", size(*.needed_bytes)
+         crashes if the disk fills up during defragmentation. Run `df` on that node to confirm \
+         that at least {} is free. If every member has enough space, pass --disks-have-room", size(*.needed_bytes)
     )]
     UnknownDisk {
         member: String,
@@ -116,9 +115,9 @@ pub enum Refusal {
         allowed_s: u64,
     },
     #[error(
-        "compaction cannot free enough space: etcd holds {} of live data, which is at least 90% \
-         of the {} quota on member {member}. Delete unneeded objects (deletions work even when \
-         etcd is full) and try again, or increase the quota on all members", size(*.live_bytes), size(*.quota_bytes)
+        "compaction cannot free enough space: live data ({}) takes up at least 90% of the {} \
+         quota on member {member}. Delete unneeded objects and try again, or increase the quota \
+         on all members. Deletions work even when etcd is full", size(*.live_bytes), size(*.quota_bytes)
     )]
     LiveData {
         member: String,
@@ -127,8 +126,8 @@ pub enum Refusal {
     },
     #[error(
         "cannot clear the NOSPACE alarm: member {member} still uses {} of its {} quota after \
-         defragmentation, and usage must be below 90%. Delete unneeded objects (deletions work \
-         even when etcd is full) and try again, or increase the quota on all members", size(*.size_bytes), size(*.quota_bytes)
+         defragmentation. Usage must be below 90%. Delete unneeded objects and try again, or \
+         increase the quota on all members. Deletions work even when etcd is full", size(*.size_bytes), size(*.quota_bytes)
     )]
     StillFull {
         member: String,

@@ -133,7 +133,9 @@ impl Step {
     #[must_use]
     pub fn text(&self) -> String {
         match self {
-            Step::BackUp => "take a verified backup, unless the latest one is up to date".into(),
+            Step::BackUp => {
+                "take a verified backup, unless the most recent one is up to date".into()
+            }
             Step::Compact => "compact old revisions (they remain available in the backup)".into(),
             Step::MoveLeader { member, .. } => {
                 format!(

@@ -33,7 +33,9 @@ pub enum ChangeLogError {
     Paused,
     #[error(transparent)]
     Discontinuity(#[from] Discontinuity),
-    #[error("the member is lagging: its data is older than the latest entry in the change log")]
+    #[error(
+        "the member is lagging: its data is older than the most recent entry in the change log"
+    )]
     MemberBehind,
     #[error("the member cannot reach a quorum and may be missing recent changes")]
     NoQuorum,

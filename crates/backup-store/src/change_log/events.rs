@@ -30,8 +30,9 @@ impl fmt::Display for ChangeLogEvent {
         match self {
             ChangeLogEvent::SetAside { segment, problem } => write!(
                 f,
-                "skipping change log segment {segment}: {problem}. Its changes may be unavailable \
-                 for point-in-time recovery. Will retry in 1h; check the backup disk"
+                "skipping change log segment {segment}: {problem}. Its changes may be \
+                 unavailable for point-in-time recovery. The segment will be read again in 1h. \
+                 Check the backup disk"
             ),
             ChangeLogEvent::Readable { segment } => write!(
                 f,
@@ -40,8 +41,8 @@ impl fmt::Display for ChangeLogEvent {
             ChangeLogEvent::Lost { segment, problem } => write!(
                 f,
                 "removed change log segment {segment} because it is still unusable: {problem}. \
-                 Point-in-time recovery may no longer be possible for the period it covered; \
-                 check the backup disk"
+                 Point-in-time recovery may no longer be possible for the period it covered. \
+                 Check the backup disk"
             ),
             ChangeLogEvent::Shortened { since, max_bytes } => write!(
                 f,
@@ -53,9 +54,8 @@ impl fmt::Display for ChangeLogEvent {
             ChangeLogEvent::LeasesUnknown { count, problem } => write!(
                 f,
                 "cannot record the TTL of {} in the change log: {problem}. After a point-in-time \
-                 restore, keys attached to an unrecorded lease will expire in one minute, \
-                 unless the restored backup contains that lease. If this persists, check the \
-                 health of the etcd leader",
+                 restore, the attached keys may expire within a minute. If this error persists, \
+                 check the health of the etcd leader",
                 counted(count, "new lease")
             ),
         }

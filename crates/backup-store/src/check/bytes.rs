@@ -50,8 +50,8 @@ pub(super) fn check_trailer(
         Trailer::Present { data_bytes } => data_bytes,
         Trailer::Absent if is_optional => {
             let detail = "cannot verify that the file is complete: it has no SHA-256 trailer. \
-                This is normal for a database file copied from a stopped member, but a snapshot \
-                without a trailer is truncated";
+                 This is normal for a database file copied from a stopped member. If the file is \
+                 a snapshot, it has been truncated";
             return Check::new(TRAILER, None, detail, start);
         }
         Trailer::Absent => {

@@ -251,7 +251,7 @@ impl Verification {
             if let Some(first) = self.checks.first_mut() {
                 first.errors.push(
                     "the file changed while it was being read and may be in use by a running \
-                     member; verify a snapshot or a copy-on-write clone of the file instead"
+                     member. Verify a snapshot or a copy-on-write clone of the file instead"
                         .into(),
                 );
             }

@@ -41,8 +41,8 @@ pub enum MemberError {
     Stalled { endpoint: String },
     /// A server whose disk fails in the middle of a snapshot sends empty pieces forever.
     #[error(
-        "{endpoint} stopped sending data with {remaining_bytes} bytes remaining: the member \
-         probably cannot read its own database; check its disk and logs"
+        "{endpoint} stopped sending data with {remaining_bytes} bytes remaining. The member \
+         probably cannot read its own database. Check its disk and logs"
     )]
     EmptyPieces {
         endpoint: String,

@@ -32,9 +32,9 @@ pub enum PastError {
     #[error(transparent)]
     Timeline(#[from] TimelineError),
     #[error(
-        "no history is available for {at}: etcd has since been reset or restored, and this disk \
-         no longer has a backup that covers that time. Try another node, or use --from to read \
-         an off-site backup"
+        "no history is available for {at}: this disk no longer has a backup that covers that \
+         time. Since then, etcd has been reset or restored. Try another node, or use --from to \
+         read an off-site backup"
     )]
     NoBackup { at: Timestamp },
     #[error("no history is available: {} has no verified backup; run `etcd-lifeboat list` for \
@@ -45,6 +45,6 @@ pub enum PastError {
          {first}. Another node or an off-site destination may have an older backup"
     )]
     TooEarly { wanted: String, first: Timestamp },
-    #[error("revision {wanted} not found: the newest revision on this disk is {newest}")]
+    #[error("revision {wanted} not found: the most recent revision on this disk is {newest}")]
     TooNew { wanted: i64, newest: i64 },
 }

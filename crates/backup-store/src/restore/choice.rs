@@ -121,9 +121,9 @@ fn of_foreign(foreign: Option<&Candidate>, best: &Candidate) -> String {
     let foreign = foreign.filter(|foreign| foreign.keys > best.keys);
     foreign.map_or_else(String::new, |foreign| {
         format!(
-            ". Backup {} has more keys ({} versus {}), but belongs to a different cluster \
-             or to an earlier installation with different certificates. To restore it \
-             instead, specify it by name",
+            ". Backup {} has more keys ({} versus {}) but was not selected. It belongs to a \
+             different cluster or to an earlier installation with different certificates. To \
+             restore it instead, specify it by name",
             foreign.name, foreign.keys, best.keys
         )
     })
@@ -138,9 +138,8 @@ fn of_unreadable(entries: &[Entry], best: &Candidate) -> String {
     let newer = newest.filter(|name| **name > best.name);
     newer.map_or_else(String::new, |name| {
         format!(
-            ". A newer backup, {name}, is unreadable; run `etcd-lifeboat list` for details. \
-             You can still restore from its snapshot file if that file passes \
-             `etcd-lifeboat verify`"
+            ". A newer backup, {name}, is unreadable. Run `etcd-lifeboat list` for details. You \
+             can still restore from its snapshot file if that file passes `etcd-lifeboat verify`"
         )
     })
 }

@@ -53,8 +53,8 @@ pub enum RestoreError {
     #[error("{path} is not restorable: {refusal}. {}", .refusal.advice())]
     Refused { path: PathBuf, refusal: Refusal },
     #[error(
-        "{path} contains stale data from a member that was removed from the cluster; \
-         restore from a backup or from another member's disk"
+        "{path} contains stale data from a member that was removed from the cluster. Restore \
+         from a backup or from another member's disk"
     )]
     Removed { path: PathBuf },
     #[error("{path} {what}; specify a new or empty directory")]
@@ -79,7 +79,7 @@ pub enum RestoreError {
     NotChecked { path: PathBuf, problem: Failure },
     #[error(
         "not enough space in {path}: the database needs {needed_bytes} bytes, but only \
-         {free_bytes} are free; free up space or use another disk"
+         {free_bytes} are available. Free up space or use another disk"
     )]
     InsufficientSpace {
         path: PathBuf,
@@ -98,16 +98,15 @@ pub enum RestoreError {
     )]
     AutoWithId,
     #[error(
-        "the restore ID does not match {path} or the requested revisions, so this member would be \
-         unable to join the cluster. Use the same snapshot as on the first node, with the flags \
-         printed there. Do not mix off-site and local backups, because their snapshot files \
-         differ. Change logs can also differ between nodes, so if you use --at-revision, save \
-         the recovery point once with `restore --to-snapshot` and restore that file on every \
-         node"
+        "the value of --restore-id does not match {path} or the requested revisions. This member \
+         would be unable to join the cluster. Use the same snapshot file as on the first node, \
+         with the flags printed there. Do not mix off-site and local backups. If you use \
+         --at-revision, create one snapshot with `restore --to-snapshot` and restore that file \
+         on every node"
     )]
     NotAsOnFirstNode { path: PathBuf },
     #[error(
-        "{path} changed while it was being read and may be in use by a running member; restore \
+        "{path} changed while it was being read and may be in use by a running member. Restore \
          from a snapshot or a copy-on-write clone of the file instead"
     )]
     Changed { path: PathBuf },

@@ -21,8 +21,8 @@ pub(super) fn to_change(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Strin
         Some((other, owner)) => {
             let (user, group) = (owner.uid(), owner.gid());
             format!(
-                "root, but {} is owned by UID {user}; if etcd runs as that user, run `{}` \
-                 before starting etcd",
+                "root, but {} is owned by UID {user}. If etcd runs as that user, run `{}` before \
+                 starting etcd",
                 other.display(),
                 chown(&format!("{user}:{group}"))
             )

@@ -37,8 +37,8 @@ impl Proof {
             // A copy of the database of a running member can have lost keys, and still look intact.
             Proof::Content => {
                 "possibly incomplete: all pages and records are intact, but the file has no \
-                 SHA-256 trailer. Use it only if it was copied from a stopped member; a copy from \
-                 a running member can be missing keys"
+                 SHA-256 trailer. Use it only if it was copied from a stopped member. A copy \
+                 from a running member may be missing keys"
             }
             Proof::NotCompared => {
                 "possibly incomplete: all pages and records are intact, but the SHA-256 \

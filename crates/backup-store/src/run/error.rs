@@ -54,8 +54,8 @@ pub enum RunError {
     Damaged { errors: u64, first: String },
     #[error(
         "backup {name} is incomplete: {missing}. The backup is retained but is not marked as \
-         verified. If this keeps happening, the member's database has lost data; keep the older \
-         backups and check this member against the rest of the cluster"
+         verified. If this keeps happening, the member's database has lost data. In that case, \
+         keep the older backups and compare this member's data with that of the other members"
     )]
     Incomplete { name: String, missing: String },
     #[error(
@@ -66,7 +66,7 @@ pub enum RunError {
     NotRestorable { name: String, reason: String },
     #[error(
         "the member is lagging: its snapshot ends at revision {found}, but the cluster had \
-         already reached revision {agreed}; check the member's disk and network"
+         already reached revision {agreed}. Check the member's disk and network"
     )]
     Behind { found: i64, agreed: i64 },
     #[error(
@@ -110,7 +110,7 @@ pub enum RunError {
     #[error(
         "the snapshot does not match the member's data at revision {revision}: HashKV is \
          {found:08x} for the snapshot and {expected:08x} for the member. The snapshot was \
-         discarded; if this keeps happening, check the member for corruption"
+         discarded. If this keeps happening, check the member for corruption"
     )]
     Differs {
         found: u32,
@@ -121,8 +121,8 @@ pub enum RunError {
     Stopped,
     /// The run has panicked.
     #[error(
-        "the backup failed because of a bug in etcd-lifeboat; see the log for details. \
-         Please report the bug, and run `etcd-lifeboat verify` on the newest backup"
+        "the backup failed because of a bug in etcd-lifeboat. See the log for details, and \
+         please report the bug. Run `etcd-lifeboat verify` on the most recent backup"
     )]
     Bug,
 }

@@ -140,8 +140,8 @@ impl MemberFiles<'_> {
 fn caveats(survived: &Survived) -> Vec<String> {
     let count = survived.maybe_unconfirmed_entries;
     let text = format!(
-        "includes {} from the WAL that the cluster may not have committed, so a write that \
-         appeared to fail may take effect",
+        "includes {} from the WAL that the cluster may not have committed. Writes that appeared \
+         to fail may take effect after the restore",
         counted(count, "request")
     );
     Vec::from_iter((count > 0).then_some(text))
