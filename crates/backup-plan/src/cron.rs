@@ -230,8 +230,8 @@ pub fn unexpected(schedule: &str) -> Option<String> {
                 .map(|at| at.to_string())
                 .collect();
             return Some(format!(
-                "{schedule:?} does not run every {step}{unit}: the step restarts every {above} \
-                 and matches only {}; for a fixed interval, use @every {step}{unit}",
+                "{schedule:?} does not run every {step}{unit}. The step restarts every \
+                 {above} and matches only {}. For a fixed interval, use @every {step}{unit}",
                 at.join(", ")
             ));
         }

@@ -292,8 +292,8 @@ fn is_new(parts: &[Part], component: Component, path: &str) -> Result<(), String
     let other = twice.started_by.name();
     Err(match (&twice.started_by, path.starts_with(MANIFESTS)) {
         (StartedBy::Manifest(_), true) => format!(
-            "{name} is also defined in {other}, and the kubelet reads both manifests; keep \
-             the correct one, and move the other out of the manifests directory"
+            "{name} is also defined in {other}, and the kubelet reads both manifests. Keep \
+             the correct one and move the other out of the manifests directory"
         ),
         _ => format!(
             "{name} is also defined in {other}, so it would be started twice; remove the \

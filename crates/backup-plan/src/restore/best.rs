@@ -180,7 +180,7 @@ pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
             ),
         };
         return format!(
-            "the latest backup is {}, at revision {}{larger}",
+            "the most recent backup is {}, at revision {}{larger}",
             best.name, best.revision
         );
     };

@@ -83,8 +83,9 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
         && one.trim_ascii() != other.trim_ascii()
     {
         misfits.warnings.push(
-            "this node's service account key (sa.pub) differs from the one in the backup; pods \
-             with tokens signed by the backed-up key will fail to authenticate to the API server"
+            "this node's service account key (sa.pub) differs from the one in the backup. \
+             Pods with tokens signed by the original key will fail to authenticate to the \
+             API server"
                 .into(),
         );
     }
@@ -97,9 +98,9 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
                      backup's control-plane archive, and try again"
                 ),
                 None => format!(
-                    "this node runs Kubernetes {one}, but the backup was taken on Kubernetes \
-                     {other}. Reinstall Kubernetes {other} first; the backup's control-plane \
-                     archive contains the original manifests"
+                    "this node runs Kubernetes {one}, but the backup was taken on \
+                     Kubernetes {other}. Reinstall Kubernetes {other} first. The original \
+                     manifests are in the backup's control-plane archive"
                 ),
             })
         }
@@ -130,14 +131,14 @@ fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits
     let began_again = node.revision < backup.revision;
     match began_again {
         true => misfits.warnings.push(format!(
-            "{differs}; either this node's etcd was wiped (most likely) or the backup is from a \
-             different cluster"
+            "{differs}. Either this node's etcd was wiped (most likely), or the backup is \
+             from a different cluster"
         )),
         false => misfits.refusals.push(format!(
-            "the backup appears to be from a different cluster: {differs}. If this is the right \
-             backup and this node's etcd was wiped or restored from the wrong one, fence the \
-             node with --stand-down, move its previous data out of the etcd data directory so \
-             that the UIDs are not compared, and try again"
+            "the backup appears to be from a different cluster: {differs}. The UIDs can \
+             also differ if etcd on this node was wiped or restored from the wrong backup. \
+             In that case, fence the node with --stand-down. Then move its previous data \
+             out of the etcd data directory and try again"
         )),
     }
 }
@@ -199,7 +200,7 @@ pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
     };
     Some(format!(
         "the database is {db_bytes} bytes, and {reason}. etcd rejects all writes once the \
-         database exceeds the quota, so start etcd with a larger quota (for example, {}), then \
+         database exceeds the quota. Start etcd with a larger quota (for example, {}), then \
          run `etcdctl defrag` to reclaim space",
         ShellCommand::fragment().option(
             "--quota-backend-bytes=",

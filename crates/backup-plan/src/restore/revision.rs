@@ -58,8 +58,8 @@ pub enum RevisionProblem {
     )]
     Overflow { from: i64, by: i64 },
     #[error(
-        "the revision bump is too small: the cluster would start at revision {target}, but the \
-         snapshot is already at revision {current}; use {} or higher",
+        "the revision bump is too small. The cluster would start at revision {target}, but \
+         the snapshot is already at revision {current}. Use {} or higher",
         ShellCommand::fragment().option("--bump-revision", .current.saturating_sub(*.last_record).saturating_add(1))
     )]
     Falls {

@@ -18,8 +18,8 @@ const CHECK_DIGITS: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "--restore-id {found:?} is not a valid restore ID; use the ID that `restore` printed on \
-     the first node"
+    "--restore-id {found:?} is not a valid restore ID; use the ID that `etcd-lifeboat \
+     restore` printed on the first node"
 )]
 pub struct NotARestoreId {
     found: String,

@@ -65,17 +65,17 @@ pub fn advise(facts: &NodeFacts) -> Advice {
             && let Some(backup) = &facts.backup
         {
             text += &format!(
-                " etcd appears to have been restored to an earlier state: its revision is \
-                 lower than the revision in this cluster's backup {}.",
+                " etcd appears to have been restored to an earlier state. Its revision is \
+                 lower than that of backup {}, which was taken from this cluster.",
                 backup.name
             );
         }
         text += " If Kubernetes objects were deleted or changed by mistake, you can restore them \
-         individually; run `kubectl lifeboat restore namespace/NAME` on your workstation for a \
-         preview. Rolling back the whole cluster discards every change made since the backup, \
-         so do it only if the damage is cluster-wide. To roll back, take a backup of the \
-         current state, fence every node with --stand-down (this node last), and then restore \
-         an older backup on this node.";
+         individually. For a preview, run `kubectl lifeboat restore namespace/NAME` on your \
+         workstation. Rolling back the whole cluster discards every change made since the \
+         backup, so do it only if the damage is cluster-wide. To roll back, take a backup \
+         of the current state and fence every node with --stand-down (this node last). Then \
+         restore an older backup on this node.";
         return Advice {
             situation: Situation::Healthy,
             text,
@@ -98,10 +98,10 @@ pub fn advise(facts: &NodeFacts) -> Advice {
         return Advice {
             situation: Situation::MemberLost,
             text: format!(
-                "The cluster has quorum (reported by {}), but the etcd member on this node is \
-                 unhealthy. Do not restore a backup: doing so would create a second cluster. \
-                 Repair etcd on this node, or use --join to rejoin the cluster and resync its \
-                 data from the other members.",
+                "The cluster has quorum (reported by {}), but the etcd member on this node \
+                 is unhealthy. Do not restore a backup: doing so would create a second \
+                 cluster. Repair etcd on this node, or use --join to rejoin the cluster and \
+                 resync from the other members.",
                 with_quorum.join(", ")
             ),
             next: vec![ours::join()],

@@ -43,8 +43,8 @@ pub(super) fn go_on(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
                 WayBack::GiveUp => {
                     text += " etcd has already been started with the restored data, so this node \
                      cannot return to its previous data. If etcd cannot serve the restored \
-                     data, abandon the restore with --rollback, which leaves the node fenced \
-                     and ready for another restore.";
+                     data, abandon the restore with --rollback. This leaves the node fenced \
+                     (as with --stand-down) and ready for another restore.";
                     next.push(undo);
                 }
                 WayBack::Forget | WayBack::OldMember | WayBack::StandDown => next.push(undo),
@@ -80,10 +80,10 @@ pub fn older_than_backup(facts: &NodeFacts) -> Option<String> {
     };
     (*revision < backup.revision).then(|| {
         format!(
-            "This node's previous data (revision {revision} at most) is older than backup {} \
-             (revision {}), so etcd was probably wiped. Restore the backup instead of using \
-             --rollback; otherwise, Kubernetes may treat running pods and other resources as \
-             orphaned and delete them. ",
+            "This node's previous data is older than backup {} (revision {}), so etcd was \
+             probably wiped. The previous data goes no further than revision {revision}. \
+             Restore the backup instead of using --rollback. Otherwise, Kubernetes may \
+             treat running pods and other resources as orphaned and delete them. ",
             backup.name, backup.revision
         )
     })
@@ -95,16 +95,16 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
     let (mut text, go_on) = match unfinished.next {
         Step::Continue if answers => (
             String::from(
-                "etcd and the API server have been started. The controller manager and scheduler \
-                 on this node are still stopped so that you can inspect the cluster before \
-                 starting them with --continue.",
+                "etcd and the API server have been started. The controller manager and \
+                 scheduler on this node are still stopped so that you can inspect the \
+                 cluster. When you are ready, start them with --continue.",
             ),
             "--continue",
         ),
         Step::Continue => (
             String::from(
                 "The controller manager and scheduler on this node are still stopped so \
-                 that you can inspect the cluster before starting them with --continue.",
+                 that you can inspect the cluster. You can start them with --continue.",
             ),
             "--continue",
         ),
@@ -140,16 +140,17 @@ pub(super) fn suspects_data(facts: &NodeFacts) -> bool {
 fn is_stood_down(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
     let mut next = Vec::new();
     let mut text =
-        "This node is fenced: its control plane is stopped and its etcd data has been moved aside."
+        "This node is fenced (see --stand-down). Its control plane is stopped and its etcd \
+         data has been moved aside."
             .to_string();
     let with_quorum = names(facts, PeerState::Quorum);
     if with_quorum.is_empty() {
         text += " No reachable member has quorum. Restore etcd on one node first (this one or \
          another), then rejoin the remaining nodes.";
         if suspects_data(facts) {
-            text += " The cluster still had quorum when this node was fenced, so you may be \
-             undoing an unwanted change. If so, choose a backup taken before that change; the \
-             latest backup and this node's previous data probably include it.";
+            text += " The cluster still had quorum when this node was fenced, so you may be undoing \
+             an unwanted change. If so, choose a backup taken before that change. The most \
+             recent backup and this node's previous data probably include the change.";
             next.push("etcd-lifeboat list".into());
             next.extend(next_without_quorum(facts, "BACKUP-NAME"));
         } else if let Some(best) = best(&facts.options) {

@@ -49,7 +49,7 @@ pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
 /// Names the best option, and says how to compare it with the other nodes.
 pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
     let mut text = format!(
-        " The latest recovery point on this node is {} (source: {}).",
+        " The most recent recovery point on this node is {} (source: {}).",
         best.recovery_point(),
         best.source
     );

@@ -230,9 +230,9 @@ fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) ->
         }
         (None, Platform::Kops) => kops::restore(&[]),
         _ => vec![Instruction::new(
-            "Export the latest backup as an etcd snapshot, then restore it with the platform's \
-             own tools, as described in the platform's documentation. The command bumps the \
-             revision so that clients discard their stale caches:",
+            "Export the most recent backup as an etcd snapshot, then restore it as \
+             described in your platform's documentation. The following command creates the \
+             snapshot and bumps the revision so that clients discard their stale caches:",
             &["etcd-lifeboat restore latest --bump-revision auto --to-snapshot /root"],
         )],
     };

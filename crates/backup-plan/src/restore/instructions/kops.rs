@@ -70,9 +70,10 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
             ],
         ),
         Instruction::new(
-            "If the Service lists stale addresses, delete the API servers' lease keys from etcd; \
-             running API servers recreate theirs immediately. Run the following on a \
-             control-plane node, using an etcdctl that matches the etcd version:",
+            "If the Service lists stale addresses, delete the API servers' lease keys from \
+             etcd. Any API server that is running recreates its key immediately. Run the \
+             following on a control-plane node, using an etcdctl that matches the etcd \
+             version:",
             &[
                 "etcdctl --endpoints=https://127.0.0.1:4001 --cacert=/srv/kubernetes/kube-apiserver/etcd-ca.crt --cert=/srv/kubernetes/kube-apiserver/etcd-client.crt --key=/srv/kubernetes/kube-apiserver/etcd-client.key del --prefix /registry/masterleases/",
             ],

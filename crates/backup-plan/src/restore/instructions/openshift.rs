@@ -169,8 +169,8 @@ fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
         ));
     } else {
         steps.push(Instruction::new(
-            "Disable the etcd quorum guard so that it does not block the rollout, wait for the \
-             cluster to stabilize (this can take 15 minutes), then re-enable the guard:",
+            "Disable the etcd quorum guard so that it does not block the rollout. Wait for \
+             the cluster to stabilize (this can take 15 minutes), then re-enable the guard:",
             &[&off, wait, &guard("null")],
         ));
     }

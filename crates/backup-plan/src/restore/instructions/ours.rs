@@ -116,9 +116,9 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
     let mut steps = vec![
         Instruction {
             text: format!(
-                "On {first}, inspect the cluster. Power off any running node that is not listed, \
-                 because it joined after the backup was taken and its pods may still be using \
-                 volumes:"
+                "On {first}, inspect the cluster. Power off any running node that is \
+                 missing from the node list. Such a node joined after the backup was taken, \
+                 and its pods may still be using volumes:"
             ),
             commands: look(platform),
         },

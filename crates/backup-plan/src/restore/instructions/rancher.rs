@@ -27,8 +27,9 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     if let Source::Backup(backup) = source {
         steps.push(Instruction {
             text: format!(
-                "On {first}, convert the backup to a snapshot file with a revision bump, so that \
-                 Kubernetes clients refresh their caches after the restore:"
+                "On {first}, convert the backup to a snapshot file. The command also bumps \
+                 the revision so that Kubernetes clients refresh their caches after the \
+                 restore:"
             ),
             commands: vec![
                 ShellCommand::new("raised=$(etcd-lifeboat restore")
@@ -103,8 +104,8 @@ fn stop(server: &Server) -> Instruction {
         .options("RKE2_DATA_DIR=", data_dir)
         .literal("rke2-killall.sh");
     Instruction::new(
-        "On every server, stop the service and run rke2-killall.sh. Stopping the service alone \
-         leaves etcd running; the script kills etcd and every other pod on the server:",
+        "On every server, stop the service and run rke2-killall.sh. Stopping the service \
+         alone leaves etcd running. The script kills etcd and every other pod on the server:",
         &[&stop, &kill_all.to_string()],
     )
 }
