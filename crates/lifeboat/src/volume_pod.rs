@@ -56,10 +56,11 @@ impl VolumePod {
             .map_err(failed)?
         {
             bail!(
-                "cannot safely mount the backup volume: the volume pod is not running, but \
-                 {why}, so the volume may still be mounted there. Mounting it on a second node \
-                 could corrupt it. If {node} has failed, make sure it is powered off, delete its \
-                 Node object or taint it with node.kubernetes.io/out-of-service, and try again"
+                "cannot safely mount the backup volume: the volume pod is not running, but {why}. \
+                 The volume may still be mounted there, and mounting it on a second node could \
+                 corrupt it. If {node} has failed, make sure it is powered off. Then either \
+                 delete its Node object or taint it with node.kubernetes.io/out-of-service, and \
+                 try again"
             );
         }
         report(&format!(

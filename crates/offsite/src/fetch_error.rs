@@ -80,7 +80,7 @@ fn heals(is_marked: bool) -> &'static str {
     match is_marked {
         true => "The node will resend the affected data with its next upload",
         false => {
-            "To keep new backups from reusing the corrupt object, delete it; the node will then \
+            "Delete the corrupt object so that new backups do not reuse it. The node will then \
              resend the data with its next upload"
         }
     }

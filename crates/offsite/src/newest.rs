@@ -146,9 +146,10 @@ impl NodeCopies<'_> {
         }));
         warnings.extend(copied.health.other_server.as_ref().map(|newest| {
             format!(
-                "another server is uploading to {} with the same node name and cluster ID (its \
-                 newest backup is {newest}). If that server belongs to a different cluster, give \
-                 each cluster its own destination to avoid restoring the wrong cluster's data",
+                "another server is uploading to {} with the same node name and cluster ID. Its \
+                 most recent backup is {newest}. If that server belongs to a different cluster, \
+                 give each cluster its own destination to avoid restoring the wrong cluster's \
+                 data",
                 store.name()
             )
         }));
@@ -181,7 +182,7 @@ impl NodeCopies<'_> {
         if !store.refuses_to_overwrite() {
             warnings.push(format!(
                 "{} does not support conditional writes (If-None-Match), so backups can be \
-                 overwritten; use a versioned bucket so that they can be recovered",
+                 overwritten. Use a versioned bucket so that you can recover overwritten backups",
                 store.name()
             ));
         }

@@ -141,7 +141,7 @@ impl Bucket<'_> {
             None => "Grant only the following permissions to the user that uploads backups".into(),
             Some(days) => format!(
                 "If you use `offsite copy --lock`, grant the following permissions instead. They \
-                 allow objects to be locked for up to {days} days; raise that limit if you use \
+                 allow objects to be locked for up to {days} days. Raise that limit if you use \
                  --keep to retain backups for longer than the default"
             ),
         };

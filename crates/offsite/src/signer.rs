@@ -31,8 +31,8 @@ impl Signer {
         let damaged = |error| {
             let path = path.display();
             io::Error::other(format!(
-                "{path} is corrupt ({error}); delete it and a new key will be generated. If you \
-                 use --signer, pass the new key for backups uploaded from then on"
+                "{path} is corrupt ({error}). Delete it, and a new signing key will be generated. \
+                 If you use --signer, specify the new public key for backups uploaded after that"
             ))
         };
         Ok(Signer(Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(damaged)?))

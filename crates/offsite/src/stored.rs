@@ -69,8 +69,8 @@ pub(crate) fn check_archives(store: &dyn Store, objects: &mut [StoredObject]) {
 
 /// Lets the node and everybody who lists copies know that an object is damaged. Returns whether that was possible.
 pub(crate) fn mark_damaged(store: &dyn Store, object: &str) -> bool {
-    let text = "the object with the same name, minus the .damaged suffix, is corrupt: it does \
-     not match what the node uploaded\n";
+    let text = "this file marks the object of the same name (without .damaged) as corrupt. Its \
+        contents do not match what the node uploaded\n";
     let mark = Beside::Damaged.name(object);
     store.put(&mark, text.into()).is_ok()
 }

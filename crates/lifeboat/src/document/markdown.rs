@@ -114,10 +114,10 @@ fn backups(facts: &RunbookFacts) -> String {
     }
     text += &format!(
         "- Off-site, at the URL in the command below. Who to contact for the storage credentials \
-         and private key: {BLANK}\n\nTo download a node's latest off-site backup, set the \
-         storage credentials (such as `AWS_ACCESS_KEY_ID`) in the environment on that node and \
-         save the private key there as `backup.key`. Then run the following, with `--node` set \
-         to that node's name:\n\n"
+         and private key: {BLANK}\n\nTo download a node's most recent off-site backup, log in to \
+         that node. Set the storage credentials (such as `AWS_ACCESS_KEY_ID`) in the environment, \
+         and save the private key as `backup.key`. Then run the following command, with `--node` \
+         set to the node's name:\n\n"
     );
     let node = facts.nodes.first().map_or("NODE", |node| &node.name);
     let commands = facts.copies.iter().map(|place| {

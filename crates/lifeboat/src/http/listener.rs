@@ -74,8 +74,8 @@ pub(crate) async fn bind(address: SocketAddr, flag: &str) -> TcpListener {
         match listen(address).await {
             Ok(listener) => return listener,
             Err(error) => tracing::error!(
-                "cannot listen on {address}: {error}; continuing without this metrics endpoint \
-                 and retrying every minute (use {flag} to choose a different address)"
+                "cannot listen on {address}: {error}. This metrics endpoint is unavailable; \
+                 retrying every minute. Use {flag} to choose a different address"
             ),
         }
         tokio::time::sleep(LISTEN_AGAIN).await;

@@ -181,9 +181,9 @@ fn watch(cgroup: &Cgroup) {
             && must_exit(own, &cgroup.others(), cgroup.limit_bytes)
         {
             output::error(&format!(
-                "out of memory: this command (using {}) was aborted because the backup \
-                 server's container is close to its {} memory limit. Select fewer objects, \
-                 or run etcd-lifeboat directly on the node",
+                "out of memory: this command was aborted while using {}. The backup server's \
+                 container is close to its {} memory limit. Select fewer objects, or run \
+                 etcd-lifeboat directly on the node",
                 output::bytes(own.anonymous_bytes),
                 output::bytes(cgroup.limit_bytes)
             ));

@@ -33,8 +33,8 @@ pub(super) const LAST_FLUSH_WITHIN: Duration = Duration::from_secs(3);
 const MERGE_TIME: Duration = Duration::from_secs(10);
 /// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
 const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
-const UNRECORDED: &str = "etcd was restored or its history was compacted; recording will resume \
-    with the next write to etcd";
+const UNRECORDED: &str = "etcd was restored or its history was compacted; the change log will \
+    resume with the next write to etcd";
 
 /// Tests can shorten the interval in a debug build.
 fn flush_interval() -> Duration {
@@ -368,14 +368,14 @@ async fn answer(wishes: Wishes, problem: Option<String>, disk: &Disk) {
 fn report(taken: &Taken) {
     if taken.is_new_life {
         tracing::warn!(
-            "etcd was restored, reset or replaced by a different cluster; restarting the \
-             change log from the current revision (earlier changes are still available)"
+            "etcd was restored, reset or replaced by a different cluster. The change log will \
+             restart from the current revision. Earlier changes are still available"
         );
     }
     if let Some((after, to)) = taken.gap {
         tracing::warn!(
-            "gap in the change log: revisions {} to {to} were compacted by etcd before they \
-             could be recorded; point-in-time recovery may be unavailable for this range",
+            "gap in the change log: revisions {} to {to} were compacted by etcd before they could \
+             be recorded. Point-in-time recovery may be unavailable for this range",
             after + 1
         );
     }

@@ -74,13 +74,14 @@ impl LastDefragmentation {
     pub(super) fn encode(&self, out: &mut Metrics<'_>) -> fmt::Result {
         out.gauge(
             "last_defragmentation_timestamp_seconds",
-            "Time when the backup server last defragmented this node's etcd member, or 0 if \
+            "Time when the backup server last defragmented the etcd member on this node, or 0 if \
              it has not done so since startup",
             Some(self.ended_at.map_or(0.0, seconds)),
         )?;
         out.gauge(
             "defragmentation_failing",
-            "Whether a required defragmentation of this node's etcd member has failed or is blocked",
+            "Whether a required defragmentation of the etcd member on this node has failed or is \
+             blocked",
             flag(self.problem.is_some()),
         )
     }

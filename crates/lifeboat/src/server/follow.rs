@@ -46,7 +46,7 @@ fn no_backup(name: &str) -> String {
 pub(crate) fn give_way_if_memory_runs_out() {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ) {
         tracing::warn!(
-            "cannot set the OOM score adjustment for this process: {error}; if memory runs out, \
+            "cannot set the OOM score adjustment for this process: {error}. If memory runs out, \
              the kernel may kill etcd instead of the backup server"
         );
     }

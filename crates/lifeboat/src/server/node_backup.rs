@@ -38,8 +38,8 @@ pub(crate) fn client_of_pod() -> Option<Client> {
     operator::connect(config)
         .inspect_err(|error| {
             tracing::error!(
-                "cannot connect to the API server: {error}; backups continue, but their status \
-                 will not be reported in this node's NodeBackup resource"
+                "cannot connect to the API server: {error}. Backups will continue, but their \
+                 status will not be reported in this node's NodeBackup resource"
             );
         })
         .ok()
@@ -370,8 +370,8 @@ fn cluster_changed(view: &View) -> Option<String> {
     let former = view.kept.cluster_changed(Timestamp::now())?;
     Some(format!(
         "etcd was reset or restored. If this was unintended, run `etcd-lifeboat cluster-restore` \
-         on this node to see your recovery options. The last backup of the previous data is {} \
-         ({})",
+         on this node to see your recovery options. The last backup taken before the reset or \
+         restore is {} ({})",
         former.backup, former.life
     ))
 }
@@ -451,7 +451,7 @@ fn archive_problem(view: &View) -> Option<String> {
     let missing = &view.kept.newest.as_ref()?.archive_missing;
     let first = missing.first()?;
     Some(format!(
-        "the newest backup is missing control-plane files that are required to restore on a \
+        "the most recent backup is missing control-plane files that are required to restore on a \
          new machine: {first}"
     ))
 }

@@ -362,8 +362,8 @@ impl Observed {
         Some(match journal.next {
             Step::Continue => {
                 "the controller manager and scheduler on this node are still stopped after a \
-                 restore; check the restored data, then start them by running `etcd-lifeboat \
-                 cluster-restore --continue` on the node"
+                 restore. Check the restored data, then run `etcd-lifeboat cluster-restore \
+                 --continue` on the node to start both components"
                     .into()
             }
             _ => format!(
@@ -452,8 +452,8 @@ impl Observed {
             .filter(|_| before.imported_summary != imported)
         {
             tracing::warn!(
-                "found backups that were not taken by this node: {names}. They do not count \
-                 as local backups and will not be uploaded or copied to a volume"
+                "found backups that were not taken by this node: {names}. They do not count as \
+                 this node's backups and will not be uploaded or copied to a volume"
             );
         }
         if let Some(why) = self.view(now).history_off().filter(|_| !was_off) {
@@ -566,12 +566,11 @@ impl View {
         }
         let has_no_place = self.kept.history_cost == Some(Cost::WholeBackups { fitting: 0 });
         (is_wanted && has_no_place).then_some(
-            "each backup uses more than 10% of the disk, and the filesystem does not support \
-             reflinks, which let backups share data. Use a larger disk, or a filesystem with \
-             reflinks (btrfs or XFS). To retain hourly and daily backups anyway, set \
-             --keep-hourly and --keep-daily (or the lifeboat.etcd.io/keep-hourly and \
-             lifeboat.etcd.io/keep-daily annotations on Backup/default). Set both to 0 to \
-             silence this message",
+            "each backup uses more than 10% of the disk, and the filesystem cannot share data \
+             between backups. Use a larger disk, or a filesystem that supports reflinks (btrfs or \
+             XFS). To retain hourly and daily backups anyway, set --keep-hourly and --keep-daily \
+             (or the lifeboat.etcd.io/keep-hourly and lifeboat.etcd.io/keep-daily annotations on \
+             Backup/default). Set both to 0 to silence this message",
         )
     }
 
@@ -587,7 +586,7 @@ impl View {
         match (&self.kept.newest, self.freshness) {
             (None, _) => Some(with_problem("no verified backup exists")),
             (Some(newest), Some(Freshness::Stale { .. })) => Some(with_problem(&format!(
-                "the newest verified backup (completed at {}) is stale because at least two \
+                "the most recent verified backup (completed at {}) is stale because at least two \
                  scheduled backups have since failed or been missed",
                 newest.finished_at
             ))),

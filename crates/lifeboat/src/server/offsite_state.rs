@@ -105,12 +105,12 @@ impl OffsiteState {
         let zero_if_never = |time: Option<Timestamp>| Some(time.map_or(0.0, seconds));
         out.gauge(
             "offsite_last_copied_timestamp_seconds",
-            "Completion time of the newest off-site backup, or 0 if there is none",
+            "Completion time of the most recent off-site backup, or 0 if there is none",
             zero_if_never(self.last.as_ref().map(|last| last.copied_at)),
         )?;
         out.time(
             "offsite_stale_at_timestamp_seconds",
-            "Time when the newest off-site backup will be considered stale",
+            "Time when the most recent off-site backup will be considered stale",
             stale_at,
         )?;
         out.family(

@@ -178,8 +178,8 @@ impl Server {
                 }
                 Ok(Err(error)) => {
                     tracing::warn!(
-                        "cannot acquire the lock that prevents two backup servers from running \
-                         on this node: {error}; continuing without it and retrying before the \
+                        "cannot acquire the lock that prevents two backup servers from running on \
+                         this node: {error}. Continuing without the lock; will retry before the \
                          next backup"
                     );
                     break;

@@ -84,8 +84,8 @@ pub enum StoreError {
         max_bytes: u64,
     },
     #[error(
-        "{store} has more than {max} objects under {name}; narrow the selection with --node \
-         or --cluster, and delete old backups with `etcd-lifeboat offsite prune`"
+        "{store} has more than {max} objects under {name}. Narrow the selection with --node or \
+         --cluster, and delete old backups with `etcd-lifeboat offsite prune`"
     )]
     TooMany {
         store: String,

@@ -18,7 +18,7 @@ pub(crate) async fn pvc_exists(
 /// The message for a missing PersistentVolumeClaim.
 pub(crate) fn pvc_missing_message(namespace: &str, field: &str, name: &str) -> String {
     format!(
-        "{field}: PersistentVolumeClaim {name:?} not found in namespace {namespace}; create \
-         it, or remove pvcName to store backups on the nodes' local disks"
+        "{field}: PersistentVolumeClaim {name:?} not found in namespace {namespace}. Create it, \
+         or remove pvcName to store backups on the nodes' local disks"
     )
 }

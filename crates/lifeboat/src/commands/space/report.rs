@@ -178,8 +178,8 @@ impl Report {
         text += &self.caveats_text();
         if !self.delete_first.is_empty() {
             text += "\nThe database is full of live objects, so compaction alone will not free \
-                enough space. Run the following command to also delete nonessential objects, \
-                such as events or policy reports (you will be asked to confirm):\n";
+                enough space. The following command also deletes nonessential objects, such as \
+                events or policy reports. It asks for confirmation first:\n";
             let command = ShellCommand::new(free).options("--delete", &self.delete_first);
             text += &format!("  {command}\n");
             return text;
