@@ -27,8 +27,8 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     let survey = survey(&node).await;
     if let MemberState::Quorum { learner: false, .. } = survey.facts.member {
         bail!(
-            "this node's etcd member is healthy and has quorum, so it does not need to rejoin; \
-             no changes were made"
+            "the etcd member on this node is healthy and has quorum, so it does not need to \
+             rejoin; no changes were made"
         );
     }
     let endpoint = match endpoint {
@@ -45,8 +45,8 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
         .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
     let removed = match old {
         true => {
-            " This node's existing etcd member will be removed from the cluster; this cannot be \
-             undone."
+            " The existing etcd member on this node will be removed from the cluster. This cannot \
+             be undone."
         }
         false => "",
     };
@@ -70,8 +70,8 @@ fn only_cluster(survey: &Survey) -> Result<String> {
     let mut endpoints = survey.with_quorum();
     let Some(first) = endpoints.next() else {
         bail!(
-            "cannot join: no reachable member has quorum. Restore one node first, or specify a \
-             member's client URL with --endpoint, such as https://10.0.0.1:2379"
+            "cannot join: no reachable member has quorum. Restore one node first, or set \
+             --endpoint to the client URL of a healthy member (for example, https://10.0.0.1:2379)"
         );
     };
     match endpoints.find(|other| other.cluster_id != first.cluster_id) {
@@ -105,9 +105,9 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     });
     if let Some(peer) = half {
         bail!(
-            "cannot join: existing member {} (peer URL {}) conflicts with this node's member \
-             {name} (peer URL {}); no changes were made. If the existing member used to run on \
-             this node, remove it with `{}`",
+            "cannot join: existing member {} (peer URL {}) conflicts with the etcd configuration \
+             on this node (name {name}, peer URL {}); no changes were made. If the existing \
+             member used to run on this node, remove it with `{}`",
             peer.name,
             peer.peer_urls.join(", "),
             own_urls.join(", "),
@@ -203,15 +203,15 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
     };
     if journal.is_undone {
         bail!(
-            "cannot resume the {}: a rollback has already been started. To finish the \
+            "cannot resume the {} operation because it is being rolled back. To finish the \
              rollback, run `etcd-lifeboat cluster-restore --rollback`",
             journal.operation.name()
         );
     }
     if (journal.operation, journal.next) == (Operation::StandDown, Step::Done) {
         bail!(
-            "nothing to resume: this node is already fenced. Run `etcd-lifeboat \
-             cluster-restore` to see the next step"
+            "nothing to resume: this node has already been fenced with --stand-down. Run \
+             `etcd-lifeboat cluster-restore` to see the next step"
         );
     }
     // Its end would be reported as if everything served.
@@ -220,9 +220,9 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
         && !error.needs_user()
     {
         bail!(
-            "cannot resume: etcd has stopped responding: {error}\nCheck the etcd logs. If \
-             etcd cannot be repaired, fence this node:\n  etcd-lifeboat cluster-restore \
-             --stand-down"
+            "cannot resume because etcd has stopped responding: {error}\nCheck the etcd logs. If \
+             etcd cannot be repaired, stop the control plane on this node:\n  etcd-lifeboat \
+             cluster-restore --stand-down"
         );
     }
     node.lock()?;
@@ -260,11 +260,11 @@ pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -
         (Operation::StandDown, _) => {
             log(node, &journal, false, console);
             console.print(
-                "This node is now fenced. Its control plane will remain stopped, even after a \
-                 reboot.\nNext, restore one control-plane node (this one or another). To get \
-                 the restore command, run:\n  etcd-lifeboat cluster-restore\nIf you restore a \
-                 different node, wait until etcd is serving on it, then rejoin this node:\n  \
-                 etcd-lifeboat cluster-restore --join\n",
+                "This node is now fenced (--stand-down). Its control plane will remain stopped, \
+                 even after a reboot.\nNext, restore one control-plane node (this one or \
+                 another). To get the restore command, run:\n  etcd-lifeboat cluster-restore\nIf \
+                 you restore a different node, wait until etcd is serving on it, then rejoin this \
+                 node:\n  etcd-lifeboat cluster-restore --join\n",
             );
             Ok(())
         }

@@ -63,8 +63,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     for url in node.peer_urls() {
         if !is_here(&url) && !has_own_member(node) {
             bail!(
-                "{} sets the peer URL of member {} to {url}, which is neither an address of \
-                 this node nor the peer URL recorded in the data directory. Check whether the \
+                "{} sets the peer URL of member {} to {url}. That URL does not match any address \
+                 of this node or the peer URL recorded in the data directory. Check whether the \
                  configuration was copied from another node",
                 etcd.started_by.name(),
                 node.name()
@@ -73,8 +73,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     }
     if is_locked(node.data_dir()) && node.etcd_processes()?.is_empty() {
         bail!(
-            "{} is in use by an etcd process that does not match the configuration in {}; \
-             find out how that process was started and stop it",
+            "{} is in use by an etcd process that does not match the configuration in {}. Find \
+             out how that process was started and stop it",
             node.data_dir().display(),
             etcd.started_by.name()
         );
@@ -144,9 +144,9 @@ pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<Stri
         Ok(warnings)
     } else {
         bail!(
-            "etcd or the API server would be unreachable because of invalid certificates; \
-             no changes were made:\n  - {}\nRenew the certificates first (on kubeadm, run \
-             `kubeadm certs renew all`)",
+            "found invalid certificates that would make etcd or the API server unreachable; no \
+             changes were made:\n  - {}\nRenew the certificates first (on kubeadm, run `kubeadm \
+             certs renew all`)",
             refusals.join("\n  - ")
         )
     }
@@ -298,10 +298,10 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
     if has_begun || is_known {
         bail!(
             "cannot restore: this node has already run as a member of the restored cluster \
-             ({id}), and restoring it again would discard writes it has acknowledged; no \
-             changes were made.\nTo rejoin the cluster, run:\n  etcd-lifeboat cluster-restore \
-             --join\nIf no other member is healthy, create a new cluster by repeating the \
-             restore on all nodes, omitting --restore-id on the first node."
+             ({id}); no changes were made. Restoring it again would discard committed writes.\nTo \
+             rejoin the cluster, run:\n  etcd-lifeboat cluster-restore --join\nIf no other member \
+             is healthy, repeat the restore on all nodes to create a new cluster. Omit \
+             --restore-id on the first node."
         );
     }
     Ok(())
@@ -400,8 +400,8 @@ pub(crate) async fn check_backup(
         && record.finished_at > now
     {
         refusals.push(format!(
-            "the system clock ({now}) is behind the backup's timestamp ({}); correct the \
-             clock first, because certificates and leases depend on it",
+            "the system clock ({now}) is behind the backup's timestamp ({}). Correct the clock \
+             before restoring, because certificates and leases depend on it",
             record.finished_at
         ));
     }

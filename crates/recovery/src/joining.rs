@@ -43,10 +43,9 @@ impl Work<'_> {
         let cluster_id = format!("{:x}", cluster.status().await?.cluster_id);
         if self.journal.cluster_id.as_ref() != Some(&cluster_id) {
             bail!(
-                "cannot finish joining: the cluster ID at {endpoint} has changed since the join \
-                 started (expected {}, found {cluster_id}), probably because the cluster was \
-                 restored. Run `etcd-lifeboat cluster-restore --rollback`, then retry with \
-                 --join",
+                "cannot finish joining: the cluster ID at {endpoint} has changed (expected {}, \
+                 found {cluster_id}). The cluster was probably restored in the meantime. Run \
+                 `etcd-lifeboat cluster-restore --rollback`, then retry with --join",
                 self.journal.cluster_id.as_deref().unwrap_or_default()
             );
         }

@@ -90,8 +90,8 @@ fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
     let names: Vec<_> = others.iter().map(|one| one.name.as_str()).collect();
     let mut lines = vec![format!(
         "etcd is unhealthy on this node, but the cluster still has quorum (responding members: \
-         {}). No changes were made. Only this member needs to be repaired. Do not restore the \
-         cluster, because that would discard all changes made since the backup.",
+         {}). No changes were made. Only the etcd member on this node needs to be repaired. Do \
+         not restore the cluster, or you will lose everything written since the backup.",
         names.join(", ")
     )];
     let steps = match server(&HostRoot(Path::new("/")), found.platform)? {
@@ -334,8 +334,8 @@ impl Best {
     fn text(&self, backups: &Path) -> String {
         match self.revision {
             Some(revision) => format!(
-                "The most up-to-date verified backup on this node is {} (revision {revision}). \
-                 Check the other nodes too, in case one of them has a newer backup.",
+                "The most recent verified backup on this node is {} (revision {revision}). Check \
+                 whether another node has a more recent one.",
                 self.path.display()
             ),
             None => format!(
@@ -375,7 +375,7 @@ fn of_server(server: &Server, best: &Best, keeps_disk: bool) -> Vec<Instruction>
     let (source, first) = if keeps_disk {
         (
             rancher::Source::Disk,
-            "the server with the newest data on disk",
+            "the server with the most recent data on disk",
         )
     } else if best.path == Path::new(THEN) {
         (rancher::Source::Backup(&path), "this server")

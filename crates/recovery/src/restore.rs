@@ -28,8 +28,8 @@ use shell_command::ShellCommand;
 use std::path::Path;
 
 const NO_OPTION: &str = "cannot restore: no usable backup or etcd data found on this node; no \
-    changes were made. Copy a backup to this node, or run `etcd-lifeboat cluster-restore` on \
-    the other nodes to check them for usable backups or data";
+                         changes were made. Copy a backup to this node, or run `etcd-lifeboat \
+                         cluster-restore` on the other nodes to find one that can be restored";
 
 /// What to restore.
 pub enum RestoreFrom {
@@ -133,7 +133,7 @@ impl Planning<'_> {
         let mut rows = options.rows(chosen);
         if options.all.iter().any(|one| one.source.backup().is_none()) {
             let text = "changes that exist only in this node's data directory will not be \
-                restored; the directory itself will be kept";
+                        restored, but the directory will be kept";
             rows.push(["note".into(), text.into()]);
         }
         let backup = self.node.backup_path.join(backup);
@@ -144,9 +144,8 @@ impl Planning<'_> {
     async fn this_disk(self) -> Result<()> {
         if !self.node.can_restore_disk() {
             bail!(
-                "cannot restore from this node's disk: replaying the WAL requires a standalone \
-                 etcd binary, which this platform does not provide; no changes were made. \
-                 Restore a backup instead"
+                "cannot restore from this node's disk: this platform has no standalone etcd \
+                 binary to replay the WAL; no changes were made. Restore a backup instead"
             );
         }
         let survey = survey(&self.node).await;
@@ -290,7 +289,7 @@ fn own_option<'o>(node: &Node, options: &'o RecoveryOptions) -> Result<&'o Recov
     match best(&options.all) {
         Some(_) => bail!(
             "cannot restore from this node's disk: {problem}; no changes were made. To restore \
-             the newest usable data, use --newest instead of --from-this-disk"
+             the most recent usable data, use --newest instead of --from-this-disk"
         ),
         None => bail!("cannot restore from this node's disk: {problem}; no changes were made"),
     }
@@ -317,10 +316,9 @@ fn danger_of(survey: &Survey) -> String {
     let all = peers.len() + 1;
     match silent.len() > all / 2 {
         true => format!(
-            "Members {} are not responding, and there are enough of them to form a quorum \
-             without this node. If they are still running behind a network partition, this \
-             restore will cause split brain, and data written to one of the two clusters will \
-             be lost. ",
+            "Members {} are not responding, but they can form a quorum without this node. If they \
+             are still running behind a network partition, this restore will create a second \
+             cluster (split brain). Data written to one of the two clusters will then be lost. ",
             silent.join(", ")
         ),
         false => String::new(),
@@ -419,7 +417,7 @@ fn peer_rows(survey: &Survey, journal: &Journal) -> Vec<[String; 2]> {
             }
             PeerState::Stopped | PeerState::Unreachable => {
                 format!(
-                    "{}; you confirmed it is fenced or permanently gone",
+                    "{}; you confirmed it is fenced (--stand-down) or permanently gone",
                     peer.state.text()
                 )
             }

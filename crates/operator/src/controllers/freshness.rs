@@ -365,7 +365,7 @@ fn evaluate_requests(
     }
     if matches!(freshness, Freshness::Stale { .. }) {
         let last = completed.map_or("no backup has been taken yet".to_string(), |at| {
-            format!("the latest backup completed at {at}")
+            format!("the most recent backup completed at {at}")
         });
         let message = format!(
             "at least two scheduled backups have been missed ({last}); check the CronJob's Jobs \
@@ -377,7 +377,7 @@ fn evaluate_requests(
         Some(_) => judged(
             false,
             StatusReason::AsExpected,
-            "the latest backup is up to date".into(),
+            "backups are up to date".into(),
         ),
         None => judged(
             false,

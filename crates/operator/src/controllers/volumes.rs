@@ -196,9 +196,8 @@ async fn provide(
                     .arg(format!("pvc/{}", volume_claim_name(node)));
                 let message = format!(
                     "cannot change the StorageClass, size or access mode of an existing volume. \
-                     To recreate the volume for node {node}, run `{delete}`. If you do, all \
-                     backups on the volume will be lost; backups on the node's local disk are \
-                     not affected"
+                     To recreate the volume for node {node}, run `{delete}`. This deletes all \
+                     backups on the volume. Backups on the node's local disk are not affected"
                 );
                 note.get_or_insert(message);
                 let known = sets.iter().find(|set| set.name_any() == name);

@@ -132,14 +132,13 @@ impl Move {
             match ownership {
                 Ownership::Ours => self.deleted_crds.push(name),
                 Ownership::Shared(manager) if is_leftover => self.notes.push(format!(
-                    "the CRD {name} and its objects will not be deleted because the CRD is \
-                     managed by {manager:?}. If you no longer need them, run `{}` after the \
-                     migration",
+                    "the CRD {name} is managed by {manager:?}, so it and its objects will not be \
+                     deleted. To delete them yourself, run `{}` after the migration",
                     ShellCommand::new("kubectl delete crd").arg(&name)
                 )),
                 Ownership::Shared(manager) => self.notes.push(format!(
-                    "the CRD {name} and its objects will not be deleted because the CRD is \
-                     managed by {manager:?}"
+                    "the CRD {name} is managed by {manager:?}, so it and its objects will not be \
+                     deleted"
                 )),
                 Ownership::Foreign if is_openshift => self.notes.push(format!(
                     "the CRD {name} was not created by etcd-lifeboat, so it and its objects \

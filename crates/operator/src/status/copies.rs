@@ -39,9 +39,9 @@ pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
 pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let newest = copies.other_server.as_ref()?;
     Some(format!(
-        "{node}: another backup server is uploading to {} under this node's identity (most \
-         recent upload: {newest}). The two servers' backups could be mixed up during a restore; \
-         give each cluster its own bucket or prefix",
+        "{node}: another backup server is uploading to {} as this node (most recent upload: \
+         {newest}). You could restore the wrong server's backup by mistake. Give each cluster its \
+         own bucket or prefix",
         copies.url
     ))
 }
@@ -67,8 +67,8 @@ pub(crate) fn untried_key<'c>(
         None => "yet".into(),
     };
     Some(format!(
-        "decryption of the off-site backups in {url} has not been tested {since}; to confirm \
-         that your private key can decrypt them, run `{}` on the machine that has the key",
+        "decryption of the off-site backups in {url} has not been tested {since}. To test your \
+         private key, run `{}` on the machine that has the key",
         ShellCommand::new("etcd-lifeboat offsite verify")
             .arg(url)
             .flag("--offsite-key FILE")

@@ -46,11 +46,10 @@ impl EtcdWrites {
     pub(super) fn problem(self) -> Option<String> {
         (self == EtcdWrites::Refused).then(|| {
             format!(
-                "etcd is not accepting writes: its revision has not changed in {}s. This \
-                 usually means that etcd has exceeded its storage quota (NOSPACE alarm). Status \
-                 updates cannot be saved, so the status shown here may be out of date. To check \
-                 the quota, run `kubectl lifeboat space`, or run `etcd-lifeboat space` as root \
-                 on a control-plane node",
+                "etcd is not accepting writes: its revision has not changed in {}s. The status \
+                 shown here may be out of date. The usual cause is that etcd has exceeded its \
+                 storage quota (NOSPACE alarm). To check, run `kubectl lifeboat space` (or \
+                 `etcd-lifeboat space` as root on a control-plane node)",
                 MAX_SILENCE.as_secs()
             )
         })
@@ -58,10 +57,9 @@ impl EtcdWrites {
 
     pub(super) fn warning(self) -> Option<String> {
         (self == EtcdWrites::Unknown).then(|| {
-            "cannot determine whether etcd is accepting writes: this check relies on the \
-             operator's Lease, which cannot be read or is not being renewed. The status shown \
-             here may be out of date. Run `kubectl lifeboat space` to check whether etcd has \
-             exceeded its storage quota"
+            "cannot determine whether etcd is accepting writes: the operator's Lease is \
+             unreadable or is not being renewed. The status shown here may be out of date. Run \
+             `kubectl lifeboat space` to check whether etcd has exceeded its storage quota"
                 .into()
         })
     }

@@ -38,8 +38,8 @@ pub enum NodeError {
     },
     /// What should be moved is not there.
     #[error(
-        "cannot move {path}: not found at either the source or the destination; it may have been \
-         deleted"
+        "cannot move {path}: it does not exist and is not already at the destination. It may have \
+         been deleted"
     )]
     Gone {
         /// Where it was expected.
