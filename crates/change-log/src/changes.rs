@@ -36,8 +36,8 @@ pub enum ChangesError {
     #[error("changes after revision {after} are missing from the change log")]
     Missing { after: i64 },
     #[error(
-        "the change log does not match this backup: they come from different clusters, or one of \
-         them is from before etcd was reset or restored"
+        "the change log does not match this backup. Either they come from different clusters, or \
+         etcd was reset or restored between them"
     )]
     OtherLife,
     #[error(

@@ -56,9 +56,9 @@ impl Reason {
         match self {
             Reason::NewNodes => {
                 "Nodes that joined after the backup. The restored cluster has no record of them, \
-                 but their pods may still be writing to volumes, which can corrupt data if those \
-                 volumes are also mounted elsewhere. Before you use --continue, power off these \
-                 nodes, or stop their kubelets and pods"
+                 but their pods may still be writing to volumes. Mounting those volumes on \
+                 another node can corrupt data. Power off these nodes, or stop their kubelets and \
+                 pods, before you run `etcd-lifeboat cluster-restore --continue`"
             }
             Reason::NewMachines => {
                 "Machines created after the backup. The restored cluster has no record of them, \
@@ -76,7 +76,7 @@ impl Reason {
             }
             Reason::NewPods => {
                 "Pods started after the backup. The restored cluster has no record of them, so \
-                 the kubelet will terminate them; until then, they keep running"
+                 they will run only until the kubelet terminates them"
             }
             Reason::DeletedPods => "Pods deleted after the backup. They may start again",
             Reason::OldRights => {

@@ -166,8 +166,8 @@ impl std::fmt::Display for RunEvent {
             RunEvent::RemovalFailed(problem) => {
                 write!(
                     f,
-                    "could not remove an old backup or change log segment to free space: \
-                     {problem}; trying the next one"
+                    "cannot remove an old backup or change log segment to free up space: \
+                     {problem}. Trying the next one"
                 )
             }
             RunEvent::PruneFailed(problem) => write!(
@@ -182,13 +182,13 @@ impl std::fmt::Display for RunEvent {
             ),
             RunEvent::RevisionFell { before, now } => write!(
                 f,
-                "this member's revision dropped from {before} to {now}: its data directory was \
-                 wiped or older data was restored. For a read-only diagnosis, run \
+                "the etcd revision on this node dropped from {before} to {now}. Either the data \
+                 directory was wiped or older data was restored. For a read-only diagnosis, run \
                  `etcd-lifeboat cluster-restore` with no arguments on this node. {OLD_BACKUPS}"
             ),
             RunEvent::OtherData { revision } => write!(
                 f,
-                "etcd appears to have been reset or restored: the cluster ID is unchanged, but \
+                "etcd appears to have been reset or restored. The cluster ID is unchanged, but \
                  the history up to revision {revision} does not match the previous backup. \
                  {OLD_BACKUPS}"
             ),

@@ -80,8 +80,8 @@ impl Overwriting {
             return Some(match programs.is_empty() {
                 true => "unchanged".into(),
                 false if programs.iter().all(|by| *by == PERSON) => {
-                    "only the replica count differs, and reverting it could stop all pods or \
-                     delete PVCs (scale down manually if needed)"
+                    "only the replica count differs. Reverting it could stop all pods or delete \
+                     PVCs, so scale down manually if needed"
                         .into()
                 }
                 false => {

@@ -200,8 +200,9 @@ impl WantedCopy<'_> {
         }
         if clusters.len() > 1 {
             output::note(&format!(
-                "the cluster was restored or rebuilt, so {store} contains backups with several \
-                 cluster IDs: {}. To select one, use `offsite fetch --cluster ID`",
+                "{store} contains backups with different cluster IDs because the cluster was \
+                 restored or rebuilt. To select a cluster, use `offsite fetch --cluster ID`. \
+                 Clusters: {}",
                 described(&clusters)
             ));
         }
@@ -298,8 +299,8 @@ impl WantedCopy<'_> {
             .filter(|copy| copy.key.holder == newest.key.holder && copy.made <= newest.made);
         earlier.find(|copy| copy.revision <= most).ok_or_else(|| {
             anyhow::anyhow!(
-                "cannot use {}: it was taken after the requested revision ({most}), as were all \
-                 earlier backups from the same member. Run `{}` to find another backup, and \
+                "cannot use {}: it is newer than the requested revision ({most}), and the same \
+                 member has no backup that is old enough. Run `{}` to find another backup, then \
                  specify it as URL#NAME",
                 newest.backup,
                 ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
@@ -363,10 +364,10 @@ impl WantedCopy<'_> {
             );
             if let (Some(seen), Err(FetchError::Brought { place })) = (seen, &fetched) {
                 output::note(&format!(
-                    "warning: this backup was downloaded earlier, so its revision bump may be \
-                     too small: other off-site backups show that the cluster reached revision \
-                     {seen}. If the restore plan starts etcd below that revision, watch clients \
-                     can miss changes. In that case, move {} out of the way and download the \
+                    "warning: this backup was already downloaded, and its revision bump may be \
+                     too small. Other off-site backups show that the cluster reached revision \
+                     {seen}. If the restore plan shows a lower starting revision, watch clients \
+                     could miss changes. In that case, move {} out of the way and download the \
                      backup again",
                     place.display()
                 ));

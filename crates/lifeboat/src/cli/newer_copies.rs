@@ -79,9 +79,9 @@ pub(crate) fn of_other_node(
     let newer = newer_than(chosen, &all)?;
     let (node, other) = (&chosen.key.holder.node, &newer.copy.key.holder.node);
     Some(format!(
-        "warning: node {other} has a newer off-site backup, {}. The data from {node} has not \
-         changed since backup {} and may be out of date. To use the newer backup, select its \
-         node with `{}` or URL#NODE",
+        "warning: node {other} has a more recent off-site backup ({}). The data from node {node} \
+         has not changed since backup {} and may be out of date. To use the more recent backup, \
+         specify `{}` or URL#NODE",
         newer.copy.backup,
         newer.unchanged_since.backup,
         ShellCommand::fragment().option("--node", other)
@@ -102,8 +102,8 @@ pub(crate) fn without_manifest(chosen: &Copy, missing: &BTreeSet<Key>) -> Option
     });
     let (revision, backup, node) = later.max()?;
     Some(format!(
-        "warning: a newer backup from {node}, {backup} (revision {revision}), cannot be \
-         used because its manifest is missing. Either the upload did not finish or the \
+        "warning: node {node} has a more recent backup ({backup}, revision {revision}), but it \
+         cannot be used because its manifest is missing. Either the upload did not finish or the \
          manifest was deleted. If the bucket is versioned, you may be able to recover the \
          manifest"
     ))
@@ -139,8 +139,8 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
     let life = brought.record.life.as_ref();
     let advice = match life.and_then(|since| with_more(copy, &all, since)) {
         Some(more) => format!(
-            "Backup {} from {} has more recent data (revision {}). To use it, specify it by name \
-             and omit the node",
+            "Backup {} from {} has more recent data (revision {}). To use that backup, specify \
+             its name without selecting a node",
             more.backup, more.key.holder.node, more.revision
         ),
         None => format!(

@@ -140,8 +140,8 @@ impl FileSource<'_> {
         let index = facts.consistent_index.unwrap_or_default();
         if found > now.revision || (now.applied_index > 0 && index > now.applied_index) {
             return Err(self.unusable(
-                "the file has newer data than the running member and may be from another \
-                 data directory or from before a restore; check --data-dir"
+                "the file contains newer data than the running etcd member. It may belong to \
+                 another data directory or predate a restore. Check --data-dir"
                     .into(),
             ));
         }

@@ -78,10 +78,11 @@ fn attachments(all: &[VolumeAttachment]) -> String {
         more => format!("and {more} more\n"),
     };
     format!(
-        "\nThe following volumes are still marked as attached to lost or fenced nodes, so pods \
-         that use them may be unable to start on other nodes:\n{}{more}If a node is permanently \
-         gone, run `kubectl delete node NODE` to release its volumes. If a VolumeAttachment still \
-         exists after 10 minutes, remove it with `kubectl delete volumeattachment ATTACHMENT`.\n",
+        "\nThe following volumes are still marked as attached to nodes that were lost or fenced \
+         with --stand-down. Pods that use these volumes may be unable to start on other \
+         nodes.\n{}{more}If a node is permanently gone, run `kubectl delete node NODE` to release \
+         its volumes. If a VolumeAttachment still exists after 10 minutes, remove it with \
+         `kubectl delete volumeattachment ATTACHMENT`.\n",
         table(["NODE", "VOLUME", "ATTACHMENT"], rows)
     )
 }

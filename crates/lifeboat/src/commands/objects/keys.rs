@@ -132,10 +132,10 @@ impl Reader {
             }
             if !archives.read_next(keys) {
                 return Err(format!(
-                    "the value is encrypted with {by}, but that key was not found in the \
-                     backups' control-plane archives ({} searched). Run the command on a \
-                     control-plane node with --encryption-config set to an \
-                     EncryptionConfiguration file that contains the key",
+                    "the value is encrypted with {by}, but that key was not found in any \
+                     control-plane archive ({} searched). Run the command on a control-plane \
+                     node, and use --encryption-config to specify an EncryptionConfiguration file \
+                     that contains the key",
                     archives.read
                 ));
             }

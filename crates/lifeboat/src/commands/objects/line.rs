@@ -109,8 +109,8 @@ pub(crate) fn incomplete(of: &[String]) -> String {
         false => format!(" to {}", Vec::from_iter(kinds).join(", ")),
     };
     format!(
-        "results may be incomplete or outdated: some changes{of} around the requested time were \
-         not recorded, so objects deleted shortly after that time may be missing. Another node \
+        "results may be incomplete or outdated because some changes{of} were not recorded around \
+         the requested time. Objects deleted shortly after that time may be missing. Another node \
          may have a complete change log"
     )
 }

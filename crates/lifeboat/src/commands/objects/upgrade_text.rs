@@ -18,8 +18,8 @@ pub(super) fn text(answer: &Answer) -> String {
         releases => format!(" via {}", one_line(&releases.join(", "))),
     };
     let mut text = format!(
-        "Upgrade from Kubernetes {} to {}{through}{etcd}\nBased on the latest backups (from {}) \
-         and changes recorded up to {}\n\n{}\n",
+        "Upgrade from Kubernetes {} to {}{through}{etcd}\nBased on the most recent backups (from \
+         {}) and changes recorded up to {}\n\n{}\n",
         one_line(&answer.from),
         one_line(&answer.to),
         one_line(&answer.nodes.join(", ")),

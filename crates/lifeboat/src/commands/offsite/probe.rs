@@ -40,10 +40,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         let mut lines = match theft.harm() {
             Harm::None => vec![format!("{who} cannot overwrite or delete objects.")],
             Harm::Hidden => vec![format!(
-                "{who} can hide backups by deleting or overwriting them, but cannot destroy them \
-                 because the bucket keeps previous versions. If that happens, recover those \
-                 versions promptly: the rules from `etcd-lifeboat offsite lifecycle` delete \
-                 noncurrent versions after 32 days."
+                "{who} can delete or overwrite backups, but the bucket keeps their previous \
+                 versions. If that happens, recover those versions promptly. The rules from \
+                 `etcd-lifeboat offsite lifecycle` delete noncurrent versions after 32 days."
             )],
             Harm::Destroyed => {
                 let software = store.software();

@@ -216,8 +216,9 @@ async fn look(
             }),
             _ => back.refused.push((
                 id,
-                "the previous state was not found in the change log. It may be on a node that is \
-                 down; if so, try again once that node is back up"
+                "the object's previous state was not found in the change log. If a control-plane \
+                 node is down, try again when it is back up, because its change log may contain \
+                 that state"
                     .into(),
             )),
         }

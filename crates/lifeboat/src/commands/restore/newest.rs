@@ -11,8 +11,8 @@ use backup_store::restore::{
 use std::path::{Path, PathBuf};
 
 /// `restore` never starts another program.
-const NO_REPLAY: &str = "replaying the WAL requires starting etcd, which `restore` never does; \
-    use `etcd-lifeboat cluster-restore --newest` instead";
+const NO_REPLAY: &str = "`restore` cannot replay the WAL because that requires starting etcd; use \
+    `etcd-lifeboat cluster-restore --newest` instead";
 
 pub(super) struct Newest {
     /// A backup directory, or the database of the replaced member.
@@ -50,9 +50,9 @@ pub(super) fn find(
     let chosen = chosen.with_context(|| {
         let root = root.display();
         format!(
-            "found no usable backups in {root} and no usable member data; use --backup-dir to \
-             search another directory, or --replaces to recover from a stopped member's data \
-             directory"
+            "no usable backups found in {root}, and no usable etcd data directory. Use \
+             --backup-dir to search another directory, or --replaces to recover from a stopped \
+             member's data directory"
         )
     })?;
     let path = match (chosen.source.backup(), replaced) {
