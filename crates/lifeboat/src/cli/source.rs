@@ -24,8 +24,9 @@ use {
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Off-site backups")]
 pub(crate) struct SourceArgs {
-    /// Private key file for decrypting off-site backups. To use the newest off-site backup, pass a
-    /// URL such as s3://BUCKET/PREFIX; append #NAME to select a specific backup or node
+    /// Private key file for decrypting off-site backups. To use an off-site backup, specify a URL
+    /// such as s3://BUCKET/PREFIX instead of a backup name. The most recent backup is used unless
+    /// you append #NAME or #NODE
     #[cfg(feature = "offsite")]
     #[arg(long, value_name = "FILE")]
     offsite_key: Option<PathBuf>,

@@ -86,18 +86,19 @@ pub(crate) struct Args {
     kind: Type,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Also keep one backup per hour (the first) for the last N hours; 0 disables hourly retention
-    /// [default: 24 with --type RetentionNumber on btrfs or XFS with reflinks, otherwise 0]
+    /// Also keep the first backup of each hour for N hours. Set to 0 to disable [default: 24 with
+    /// --type RetentionNumber on filesystems with reflinks (btrfs, XFS), otherwise 0]
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_hourly: Option<u64>,
-    /// Also keep one backup per day (the first) for the last N days; 0 disables daily retention. On
-    /// filesystems without reflinks, the default keeps only as many as fit in 10% of the disk, or
-    /// none if --keep-hourly is set [default: 7 with --type RetentionNumber]
+    /// Also keep the first backup of each day for N days. Set to 0 to disable. On filesystems
+    /// without reflinks (copy-on-write clones), the default is limited to what fits in 10% of the
+    /// disk. On those filesystems, setting --keep-hourly changes the default to 0 [default: 7 with
+    /// --type RetentionNumber]
     #[arg(long, value_name = "N", help_heading = "Retention", value_parser = clap::value_parser!(u64).range(..=MAX_PERIODS))]
     keep_daily: Option<u64>,
-    /// Maintenance window for automatic defragmentation of the local member, such as 02:00-05:00
-    /// (in the schedule's time zone). Members are defragmented one at a time, and only if the
-    /// database has reached 80% of its quota and would shrink by at least 10% [default: never]
+    /// Daily window for automatic defragmentation, such as 02:00-05:00. Uses the schedule's time
+    /// zone. The local member is defragmented only if its database has reached 80% of the quota and
+    /// would shrink by at least 10%. Only one member is defragmented at a time [default: never]
     #[arg(long, value_name = "HH:MM-HH:MM", help_heading = None)]
     defragment_between: Option<Window>,
     #[command(flatten)]
@@ -193,7 +194,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                     }
                     None => tracing::error!(
                         "cannot serve metrics over TLS: --secure-listen-address requires a \
-                         Kubernetes service account to authorize requests; continuing \
+                         Kubernetes service account to authorize requests. Continuing \
                          without the TLS endpoint"
                     ),
                 }

@@ -27,7 +27,7 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Take a verified backup now
 ///
-/// A backup consists of a snapshot of this node's etcd member and an archive of the node's
+/// A backup consists of a snapshot of the local etcd member and an archive of the node's
 /// control-plane files. The snapshot is read back from disk and verified. Each backup is stored in
 /// a directory named after the time it was taken.
 #[derive(Debug, clap::Args)]
@@ -40,8 +40,8 @@ pub(crate) struct Args {
     /// Directory in which to create the backup
     #[arg(long, alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_dir: PathBuf,
-    /// Name used to group backups for retention, such as the name of a Backup resource. Retention
-    /// is applied separately to each origin
+    /// Name of the group that this backup belongs to, such as the name of a Backup resource.
+    /// Retention applies to each group separately
     #[arg(long, value_name = "NAME", default_value = ON_DEMAND)]
     origin: String,
     /// Retention policy to apply after the backup; affects only backups with the same --origin

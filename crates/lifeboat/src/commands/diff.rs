@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 /// FROM is the current data, and TO is the data that would replace it. Each can be a backup name,
 /// `latest`, the path to a backup, a snapshot file from any tool, a copy of a member's db file, or
 /// a stopped member's data directory. For a data directory, the WAL is read as well, because it
-/// holds the latest changes. If etcd is running, take a snapshot and compare that instead.
+/// holds the most recent changes. If etcd is running, take a snapshot and compare that instead.
 ///
 /// A key is reported as removed if it exists only in FROM, added if it exists only in TO, and
 /// modified if its values differ (in JSON: `vanishes`, `returns` and `differs`). Values are not
@@ -38,7 +38,7 @@ Examples:
   etcd-lifeboat diff now.db latest --at 2026-11-22T03:15:00Z
 
 With --raw, FROM is a key to compare between two points in time. Set the start with --since and
-the end with --until or --at-revision (default: the latest state available):
+the end with --until or --at-revision (default: the most recent state available):
   diff --raw /gateway/ --prefix --since 1h
 
 Exit codes: 0 success (with or without differences), 1 failure, 2 usage error.")]

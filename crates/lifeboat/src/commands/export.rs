@@ -51,16 +51,17 @@ Examples:
 
 Exit codes: 0 downloaded and verified, 1 failure or corrupt backup, 2 usage error.")]
 pub(crate) struct Args {
-    /// Node and backup name, as shown by `list`. Use NODE/etcd-NAME for the newest backup of an
-    /// additional etcd instance [default: the node's newest verified backup]
+    /// Node and backup name, as shown by `list`. If you omit NAME, the node's most recent verified
+    /// backup is downloaded. For an additional etcd instance, include its directory, as in
+    /// node-1/etcd-events
     #[arg(value_name = "NODE[/NAME]")]
     what: String,
     /// Directory to download the backup into
     #[arg(long, value_name = "DIR", default_value = ".")]
     to: PathBuf,
-    /// Allow exporting a backup that is not listed in the node's NodeBackup, which shows only the
-    /// newest 20. This skips checking the download against the NodeBackup, so its origin is not
-    /// verified
+    /// Skip checking the download against the node's NodeBackup resource. Use this for older
+    /// backups, because a NodeBackup lists only the 20 most recent. Without this check, the source
+    /// of the backup is not verified
     #[arg(long)]
     unlisted: bool,
     /// Read the backup from the node's backup PersistentVolume instead of its local disk. If the
@@ -182,7 +183,7 @@ impl Expected {
                 .collect();
             bail!(
                 "cannot verify the download: NodeBackup/{node} does not list {what} \
-                 (available: {}); pass --unlisted to skip this check",
+                 (available: {}). Pass --unlisted to skip this check",
                 if listed.is_empty() {
                     "none".into()
                 } else {
@@ -192,9 +193,9 @@ impl Expected {
         };
         let Some(sha256) = entry.sha256.clone() else {
             bail!(
-                "NodeBackup/{node} has no SHA-256 for {} to check the download against, because \
-                 the backup server is too old. Upgrade the server, or pass --unlisted to \
-                 download without this check",
+                "cannot verify the download: NodeBackup/{node} has no SHA-256 checksum for {}. \
+                 Upgrade the backup server to a version that reports checksums, or pass \
+                 --unlisted to skip this check",
                 entry.name
             );
         };

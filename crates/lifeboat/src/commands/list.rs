@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 const TIME: &str = "%Y-%m-%d %H:%M UTC";
 
-/// List the backups in a directory, newest first
+/// List the backups in a directory, most recent first
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 /// Show a daily summary of backup and etcd activity on this node
 ///
 /// The summary includes backups, failures, off-site uploads, database size, restores and version
-/// changes for the last 13 months. Days are in UTC and listed newest first.
+/// changes for the last 13 months. Dates are in UTC, and the most recent day is listed first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -28,15 +28,15 @@ pub(crate) struct Args {
     /// Generate manifests for MicroShift, including SecurityContextConstraints
     #[arg(long, conflicts_with = "openshift")]
     microshift: bool,
-    /// Enable Prometheus scraping of the operator and backup servers over TLS, and include alerts
-    /// and a Grafana dashboard; requires the Prometheus Operator CRDs
+    /// Include Prometheus monitoring, alerts and a Grafana dashboard. The operator and backup
+    /// servers are scraped over TLS. Requires the Prometheus Operator CRDs
     #[arg(long)]
     monitoring: bool,
     /// Base URL of the manual, used in each alert's runbook_url annotation [default: docs]
     #[arg(long, value_name = "URL", requires = "monitoring", value_parser = parse_docs_url)]
     docs_url: Option<String>,
-    /// Additional host directory to mount, if the API server uses files outside the default mounts
-    /// (can be repeated)
+    /// Additional host directory to mount (can be repeated). Use this if the API server reads files
+    /// outside the directories that are mounted by default
     #[arg(long, value_name = "DIR", value_parser = node_directory)]
     node_directory: Vec<String>,
     /// Image pull Secret in the operator's namespace (can be repeated)

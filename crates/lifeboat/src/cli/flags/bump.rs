@@ -4,15 +4,15 @@ use backup_plan::restore::revision::Bump;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BumpArgs {
-    /// Bump the revision by N to force watch clients to resync. `auto` picks a revision safely
-    /// above the highest one in the snapshot or any verified backup
+    /// Increase the restored revision by N. This forces watch clients to resync. `auto`
+    /// picks a revision well above the highest one in the snapshot or any verified backup
     #[arg(long, value_name = "N|auto", conflicts_with = "bump_to_revision")]
     bump_revision: Option<String>,
     /// Bump the revision to exactly this value
     #[arg(long, value_name = "REVISION")]
     bump_to_revision: Option<i64>,
-    /// Mark all earlier revisions as compacted; required with --bump-revision N (as in etcdutl) and
-    /// implied by `auto`
+    /// Mark all earlier revisions as compacted. Required with --bump-revision N, as in etcdutl.
+    /// Implied by --bump-revision auto
     #[arg(long)]
     mark_compacted: bool,
 }

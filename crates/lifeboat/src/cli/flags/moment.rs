@@ -8,11 +8,11 @@ use jiff::Zoned;
 #[command(next_help_heading = "Point-in-time recovery")]
 pub(crate) struct MomentArgs {
     /// Use the state at this time, such as 1h (ago), "yesterday 22:00" or 2026-11-22T03:15:00Z.
-    /// With this flag, `latest` means the newest backup before that time
+    /// With this flag, `latest` selects the most recent backup before that time
     #[arg(id = "moment", long = "at", alias = "to", value_name = "TIME")]
     time: Option<String>,
-    /// Use the state at this etcd revision. With this flag, `latest` means the newest backup before
-    /// that revision
+    /// Use the state at this etcd revision. With this flag, `latest` selects the most recent backup
+    /// before that revision
     #[arg(long = "at-revision", alias = "to-revision", value_name = "REVISION", conflicts_with = "moment", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
 }

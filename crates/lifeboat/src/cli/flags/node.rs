@@ -26,8 +26,8 @@ pub(crate) struct NodeRuns {
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Node")]
 pub(crate) struct NodeArgs {
-    /// Endpoint of this node's etcd member; if several are given, the local one is used [default:
-    /// discovered from the node's files]
+    /// Endpoint of the etcd member on this node. If you list several, the local one is used
+    /// [default: discovered from the node's files]
     #[arg(long, value_name = "ENDPOINT[,…]", env = "ETCDCTL_ENDPOINTS")]
     endpoints: Option<String>,
     /// Path at which the node's root filesystem is mounted
@@ -40,11 +40,11 @@ pub(crate) struct NodeArgs {
     /// Node name to record in each backup's metadata [default: the hostname]
     #[arg(long, value_name = "NAME", env = "NODE_NAME")]
     node_name: Option<String>,
-    /// Snapshot method; `file` uses less CPU but triggers the etcdHighNumberOfFailedGRPCRequests
-    /// alert
+    /// How to take the snapshot. `file` uses less CPU, but triggers etcd's
+    /// etcdHighNumberOfFailedGRPCRequests alert
     #[arg(long, value_enum, default_value = "auto")]
     source: Source,
-    /// Data directory of this node's etcd member [default: discovered from the node's files]
+    /// Data directory of the etcd member on this node [default: discovered from the node's files]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Read rate limit for verifying the snapshot, in MiB/s; does not apply to taking the snapshot
@@ -237,7 +237,7 @@ impl NodeArgs {
         main.archive_missing.extend(replaced.map(|path| {
             format!(
                 "{path}: the file was replaced after this pod started, so the archive contains \
-                 the old file; restart the pod to pick up the new one"
+                 the old version. Restart the pod to pick up the new one"
             )
         }));
         main.encryption = found.encryption;

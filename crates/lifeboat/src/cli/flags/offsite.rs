@@ -15,11 +15,12 @@ pub(crate) struct OffsiteArgs {
     /// gs://BUCKET/PREFIX or file:///DIRECTORY
     #[arg(long, value_name = "URL")]
     offsite: Option<StoreUrl>,
-    /// File containing the public keys used to encrypt off-site backups, one per line; generate a
-    /// key pair with `offsite keygen`
+    /// File of public keys for encrypting off-site backups, one per line. Generate a key pair with
+    /// `offsite keygen`
     #[arg(long, value_name = "FILE", requires = "offsite")]
     offsite_recipients: Option<PathBuf>,
-    /// Schedule for uploading the newest backup, in the same time zone as the backup schedule
+    /// Schedule for uploading the most recent backup. Uses the same time zone as the backup
+    /// schedule
     #[arg(
         long,
         value_name = "SCHEDULE",
@@ -30,8 +31,8 @@ pub(crate) struct OffsiteArgs {
     /// Number of hourly, daily, weekly and monthly off-site backups to retain
     #[arg(long, value_name = "PERIODS", default_value_t, requires = "offsite")]
     offsite_keep: Keep,
-    /// Object lock mode, which protects backups from deletion until they expire. Privileged users
-    /// can bypass a governance lock; no one can bypass a compliance lock
+    /// Object lock mode for uploaded backups. A lock prevents deletion until it expires. Privileged
+    /// users can bypass a governance lock, but no one can bypass a compliance lock
     #[arg(long, value_name = "LOCK", default_value_t, requires = "offsite", value_parser = PossibleValuesParser::new(Lock::ALL.map(Lock::name)).try_map(|name| name.parse::<Lock>()))]
     offsite_lock: Lock,
     /// Upload bandwidth limit, in MiB per second
@@ -41,7 +42,7 @@ pub(crate) struct OffsiteArgs {
     /// overrides the environment variable of the same name
     #[arg(long, value_name = "DIR")]
     pub(crate) offsite_credentials: Option<PathBuf>,
-    /// Upload backups as configured by the cluster's OffsiteTarget
+    /// Read the off-site backup settings from the cluster's OffsiteTarget resource
     #[cfg(feature = "kubernetes")]
     #[arg(long, conflicts_with = "offsite")]
     pub(crate) follow_offsite_target: bool,

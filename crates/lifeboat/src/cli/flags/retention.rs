@@ -12,9 +12,9 @@ const DEFAULT_SIZE_GIB: u64 = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "PascalCase")]
 pub(crate) enum Type {
-    /// Keep the newest backups, up to --max-number-of-backups.
+    /// Keep the most recent backups, up to --max-number-of-backups.
     RetentionNumber,
-    /// Keep the newest backups that fit within --max-size-of-backups-gb.
+    /// Keep the most recent backups that fit within --max-size-of-backups-gb.
     RetentionSize,
     /// Keep all backups.
     None,
@@ -27,8 +27,8 @@ pub(crate) struct RetentionArgs {
     /// Number of backups to keep; requires --type RetentionNumber
     #[arg(long, alias = "maxNumberOfBackups", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     max_number_of_backups: Option<u64>,
-    /// Maximum total disk space for backups, in GiB (data shared between backups is counted once);
-    /// requires --type RetentionSize
+    /// Maximum total size of all backups, in GiB. Data shared between backups is counted once.
+    /// Requires --type RetentionSize
     #[arg(long, alias = "maxSizeOfBackupsGb", value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..))]
     max_size_of_backups_gb: Option<u64>,
 }

@@ -51,7 +51,7 @@ pub(crate) struct Args {
     /// as s3://BUCKET/PREFIX#NODE
     #[arg(value_name = "BACKUP", group = "action")]
     backup: Option<String>,
-    /// Restore the newest state that can be recovered from this node's database, WAL, backups and
+    /// Restore the most recent recoverable state. Considers this node's database, WAL, backups and
     /// change log
     #[arg(long, group = "action")]
     newest: bool,
@@ -64,21 +64,22 @@ pub(crate) struct Args {
     /// Join this node to a cluster that has quorum, as a new member with no data
     #[arg(long, group = "action")]
     join: bool,
-    /// Start the controller manager and scheduler once you have inspected the restored cluster
+    /// Finish a restore by starting the controller manager and scheduler. Use this after you have
+    /// inspected the restored cluster
     #[arg(long, group = "action")]
     r#continue: bool,
     /// Resume an interrupted operation
     #[arg(long, group = "action")]
     resume: bool,
-    /// Roll back an unfinished operation. If etcd was already started but is not serving, the node
-    /// is left fenced, as with --stand-down
+    /// Roll back an unfinished operation. If etcd has already been started but is not serving
+    /// requests, the node is left fenced, as with --stand-down
     #[arg(long, group = "action")]
     rollback: bool,
     /// Force --rollback even if clients have already seen the restored data. Starts a new cluster
     /// from this node's pre-restore data and discards all changes made since the restore
     #[arg(long)]
     force: bool,
-    /// Comma-separated list of members that are permanently gone or have been fenced with
+    /// Members to proceed without (comma-separated). Each must be permanently gone or fenced with
     /// --stand-down. With --rollback, list the unreachable members that you know have not been
     /// restored
     #[arg(long, value_name = "NAME[,…]", value_delimiter = ',')]
@@ -87,19 +88,19 @@ pub(crate) struct Args {
     /// listed node with the same backup. Intended only for very large databases
     #[arg(long, value_name = "NAME=URL[,…]")]
     members: Option<String>,
-    /// Restore ID from the first node's output; required on the remaining nodes when using
-    /// --members
+    /// ID of a multi-node restore (see --members). The first node that you restore prints this ID.
+    /// Pass it on each of the remaining nodes
     #[arg(long, value_name = "ID", requires = "bump_to_revision")]
     restore_id: Option<String>,
-    /// Starting revision for the restored cluster, from the first node's output; requires
-    /// --restore-id
+    /// Starting revision of a multi-node restore (see --members). Use the value printed by the
+    /// first node that you restored. Requires --restore-id
     #[arg(long, value_name = "REVISION", requires = "restore_id", value_parser = clap::value_parser!(i64).range(1..))]
     bump_to_revision: Option<i64>,
     /// Run all checks and show the restore plan without changing anything
     #[arg(long = "dry-run", alias = "plan")]
     plan: bool,
-    /// Skip the SHA-256 integrity check (required if BACKUP is a database file from a stopped
-    /// member's data directory)
+    /// Skip the SHA-256 integrity check. Use this if BACKUP is a database file copied from a
+    /// stopped member's data directory, because such files have no checksum
     #[arg(long)]
     skip_hash_check: bool,
     /// Restore even if the data has an active CORRUPT alarm, and clear the alarm
@@ -120,7 +121,8 @@ pub(crate) struct Args {
     /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// Output format for the diagnosis; cannot be used with BACKUP or an action such as --join
+    /// Output format for the node status report. Cannot be used with BACKUP or an action such as
+    /// --join
     #[arg(
         short,
         long,
@@ -378,7 +380,7 @@ fn for_people(node: &Node, facts: &NodeFacts, advice: &Advice) -> String {
             format!("{} {member}", node.name()),
         ],
         [node.data_dir().display().to_string(), disk],
-        ["latest backup".into(), backup],
+        ["most recent backup".into(), backup],
     ];
     if let Some(error) = &facts.etcd_error {
         rows.insert(1, ["last fatal error".into(), error.clone()]);
