@@ -44,17 +44,18 @@ pub(crate) struct Args {
         allow_hyphen_values = true
     )]
     controllers: String,
-    /// Layout of etcd's files on the nodes: static-pod, openshift, kubespray, rancher, microshift,
-    /// kops, kops-container-os, k0s or talos. The lifeboat.etcd.io/node-layout label overrides this
-    /// for an individual node [default: detected from the cluster]
+    /// Layout of etcd's files on the nodes. One of static-pod, openshift, kubespray, rancher,
+    /// microshift, kops, kops-container-os, k0s or talos. The lifeboat.etcd.io/node-layout label
+    /// overrides this for an individual node [default: detected from the cluster]
     #[arg(long, value_name = "LAYOUT")]
     node_layout: Option<String>,
-    /// Additional host directory to mount so that its files can be included in the control-plane
-    /// archive. The installed manifests must allow this directory
+    /// Additional host directory to mount. Its files can then be backed up with the other
+    /// control-plane files. The installed manifests must allow access to this directory
     #[arg(long, value_name = "DIR", value_parser = node_directory)]
     node_directory: Vec<String>,
-    /// Where Backup/default stores backups in addition to the local disks: auto, auto-pvc, hostPath
-    /// or pvc. The lifeboat.etcd.io/storage annotation on Backup/default takes precedence
+    /// Storage mode for Backup/default: auto, auto-pvc, hostPath or pvc. Controls whether backups
+    /// are also copied from the local disks to persistent volumes. The lifeboat.etcd.io/storage
+    /// annotation on Backup/default takes precedence
     #[arg(long, value_name = "STORAGE", default_value = "auto")]
     storage: String,
     /// Listen address for /metrics, /healthz and /readyz; port 0 selects a free port

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 /// Remove backups according to a retention policy
 ///
-/// The policy is applied separately to each backup origin (see `backup --origin`). The newest
+/// The policy is applied separately to each backup origin (see `backup --origin`). The most recent
 /// verified backup, held backups and files that etcd-lifeboat did not create are never removed.
 ///
 /// The last two backups taken before an etcd reset or restore are retained for 13 months, or until
@@ -42,9 +42,9 @@ pub(crate) struct Args {
     kind: Option<Type>,
     #[command(flatten)]
     retention: RetentionArgs,
-    /// Remove the backups retained from before an etcd reset or restore, instead of applying a
-    /// policy. Specify any one of them, as shown by `list`; all backups from the same cluster
-    /// history are removed
+    /// Remove backups retained from before etcd was reset or restored. Specify one backup, as shown
+    /// by `list`. The other backups retained from the same reset or restore are also removed. No
+    /// retention policy is applied
     #[arg(long, value_name = "BACKUP", conflicts_with = "kind", help_heading = None)]
     forget: Option<String>,
     /// Show what would be removed and why, without removing anything

@@ -97,9 +97,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             output::print(&format!("{name}: {}\n", output::one_line(&message)));
             if let Some(url) = copies {
                 output::note(&format!(
-                    "this backup is currently stored only on the nodes. Uploads to {url} \
-                     run on a separate schedule; run `kubectl lifeboat status` to see the \
-                     latest upload"
+                    "this backup is currently stored only on the nodes. Uploads to {url} run on a \
+                     separate schedule. Run `kubectl lifeboat status` to see the most recent \
+                     upload"
                 ));
             }
             Ok(exit_code::DONE)

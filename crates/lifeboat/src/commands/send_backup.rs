@@ -16,7 +16,7 @@ Examples:
   etcd-lifeboat send-backup > newest.tar
   etcd-lifeboat send-backup 2026-11-22_031500 | ssh elsewhere tar x")]
 pub(crate) struct Args {
-    /// Backup name [default: the newest verified backup taken on this node]
+    /// Backup name [default: the most recent verified backup taken on this node]
     name: Option<String>,
     /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
@@ -36,7 +36,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     skipped.retain(|entry| entry.is_secondary && args.name.is_none());
     if let Some(imported) = describe_imported(&skipped) {
         output::note(&format!(
-            "ignoring backups that were not taken on this node: {imported}; to send one of them, \
+            "ignoring backups that were not taken on this node: {imported}. To send one of them, \
              specify its name"
         ));
     }

@@ -20,8 +20,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
 /// Show the backup status of every node and report any problems
 ///
-/// Exits with status 1 if a node's newest verified backup is stale, a Backup reports a problem, or
-/// etcd is rejecting writes.
+/// Exits with status 1 if a node's most recent verified backup is stale, a Backup reports a
+/// problem, or etcd is rejecting writes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

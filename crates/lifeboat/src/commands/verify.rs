@@ -43,7 +43,7 @@ pub(crate) struct Args {
     /// Backup directory
     #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
     backup_path: PathBuf,
-    /// Verification level. To verify a file that has no SHA-256 trailer, explicitly set this to
+    /// Verification level. If the file does not end with a SHA-256 checksum, explicitly set this to
     /// structure, content or member [default: content, or member with --against]
     #[arg(long, value_enum)]
     level: Option<LevelArg>,

@@ -105,7 +105,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     logging::start(args.log_format);
     if let Err(problem) = sandbox::write_only_below(&args.volume_path) {
         tracing::warn!(
-            "cannot enable the filesystem sandbox: {problem}; continuing without it, so this \
+            "cannot enable the filesystem sandbox: {problem}. Continuing without it, so this \
              process can write outside the volume directory"
         );
     }
@@ -261,8 +261,8 @@ fn volume_status(volume: &Path) -> VolumeStatus {
         let damage = entry.record()?.damage.as_ref()?;
         let name = &entry.name;
         Some(format!(
-            "backup {name} on the volume is corrupt and no longer counts as a verified backup: \
-             {damage}; check the underlying disk"
+            "backup {name} on the volume is corrupt: {damage}. It no longer counts as a verified \
+             backup. Check the underlying disk"
         ))
     });
     let (backups, kept) = newest_entries(&entries);

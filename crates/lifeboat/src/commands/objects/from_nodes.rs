@@ -158,8 +158,8 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
         }
         ensure!(
             rest.len() <= MAX_LINE_BYTES,
-            "invalid response from the backup server: line too long; check its pod logs, and \
-             upgrade it if it runs an older version of etcd-lifeboat"
+            "invalid response from the backup server: line too long. Check the pod's logs, and \
+             upgrade the server if it is older than this plugin"
         );
     }
     if status.is_none() {

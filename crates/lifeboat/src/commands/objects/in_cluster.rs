@@ -72,7 +72,7 @@ pub(crate) struct DiffArgs {
     /// Start time, such as 1h (one hour ago), yesterday or "2026-12-20 22:00"
     #[arg(long, alias = "at", value_name = "WHEN")]
     since: String,
-    /// End time [default: the latest known state]
+    /// End time [default: the most recent known state]
     #[arg(long, alias = "to", value_name = "WHEN")]
     until: Option<String>,
     /// Output format
@@ -84,8 +84,8 @@ pub(crate) struct DiffArgs {
 
 /// Show which resources use the most space in etcd and who writes them
 ///
-/// Queries a backup server, which reads its latest backup and the last 24 hours of changes. This
-/// puts no load on etcd.
+/// Queries a backup server, which reads its most recent backup and the last 24 hours of changes.
+/// This puts no load on etcd.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -101,7 +101,7 @@ pub(crate) struct TopArgs {
 
 /// Check the cluster for problems that would break its next upgrade
 ///
-/// Queries the backup servers on all control-plane nodes, which read their latest backups,
+/// Queries the backup servers on all control-plane nodes, which read their most recent backups,
 /// control-plane archives and change logs. Makes no changes. Requires permission to exec into pods
 /// (get and create on pods/exec) and to list pods and DaemonSets in the backup servers' namespace.
 #[derive(Debug, clap::Args)]

@@ -39,8 +39,8 @@ pub(crate) struct Args {
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct LogArgs {
-    /// Show only changes since this time, such as 1h (one hour ago), yesterday or "2026-12-20
-    /// 22:00"
+    /// Show only changes since this time. Accepts values such as 1h (one hour ago), yesterday or
+    /// "2026-12-20 22:00"
     #[arg(long, value_name = "WHEN")]
     pub(crate) since: Option<String>,
     /// Show the net change to each object instead of individual changes
@@ -55,7 +55,7 @@ pub(crate) struct LogArgs {
     /// Include status changes
     #[arg(long)]
     pub(crate) status: bool,
-    /// Maximum number of changes to show, newest first
+    /// Maximum number of changes to show, most recent first
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) limit: u16,
     /// Output format

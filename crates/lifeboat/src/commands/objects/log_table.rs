@@ -198,8 +198,8 @@ fn reach(line: &Line) -> String {
             match left_out {
                 0 => format!("Showing all changes from {since} to {until}\n"),
                 more => format!(
-                    "Showing the most recent changes up to {until}; omitted {more} more dating \
-                     back to {since}. To see older changes, increase --limit\n"
+                    "Showing the most recent changes up to {until} ({more} more not shown). To \
+                     see older changes, back to {since}, increase --limit\n"
                 ),
             }
         }

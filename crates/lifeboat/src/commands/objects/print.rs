@@ -27,8 +27,8 @@ pub(crate) struct ShowArgs {
     /// Output format. Also accepts `jsonpath=TEMPLATE`, as in `kubectl get`
     #[arg(short, long, value_parser = FormatParser, default_value = "table")]
     pub(super) output: ObjectFormat,
-    /// Omit server-populated fields such as uid and status, for use with `kubectl create` or
-    /// `kubectl diff`
+    /// Omit server-populated fields such as uid and status. Use this to pass the output to `kubectl
+    /// create` or `kubectl diff`
     #[arg(long)]
     clean: bool,
 }

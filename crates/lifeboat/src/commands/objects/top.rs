@@ -24,8 +24,8 @@ const SHOWN: usize = 30;
 
 /// Show which resources use the most space in etcd and who writes them
 ///
-/// Reads the latest backup and the last 24 hours of the change log on this node. This puts no load
-/// on etcd.
+/// Reads the most recent backup and the last 24 hours of the change log on this node. This puts no
+/// load on etcd.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -42,16 +42,16 @@ pub(crate) enum UpgradeFormat {
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ToArgs {
-    /// Target version, in your distribution's format: 1.38, v1.33.11+rke2r1, or 4.21 for OpenShift
-    /// [default: the next minor release]
+    /// Kubernetes version to upgrade to. Use your distribution's format, such as 1.38,
+    /// v1.33.11+rke2r1, or 4.21 for OpenShift [default: the next minor release]
     #[arg(long, value_name = "VERSION")]
     pub(crate) to: Option<Version>,
 }
 
 /// Check the cluster for problems that would break its next upgrade
 ///
-/// Reads the latest backup, its control-plane archive and the change log on this node. Makes no
-/// changes and does not query etcd.
+/// Reads the most recent backup, its control-plane archive and the change log on this node. Makes
+/// no changes and does not query etcd.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -47,8 +47,9 @@ pub(crate) const BEFORE_DELETION: &str = "before-deletion";
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct WhenArgs {
-    /// Point in time, such as 1h (one hour ago), yesterday, "yesterday 22:00", "2026-12-20 22:00",
-    /// 2026-12-20T22:00:00Z or before-deletion [default: the latest known state]
+    /// Point in time to read from. Accepts values such as 1h (one hour ago), yesterday, "yesterday
+    /// 22:00", "2026-12-20 22:00" or 2026-12-20T22:00:00Z. Use before-deletion for the state just
+    /// before an object was deleted [default: the most recent known state]
     #[arg(long, value_name = "WHEN")]
     pub(crate) at: Option<String>,
     /// Point in time, given as an etcd revision
@@ -66,8 +67,8 @@ pub(crate) struct PlaceArgs {
     /// Backup directory
     #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
     pub(crate) backup_path: PathBuf,
-    /// Path to the API server's encryption configuration file. Needed only if the keys are not in
-    /// the control-plane archives
+    /// Path to the API server's encryption configuration file. Needed only if the encryption keys
+    /// are not included in the backups
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_config: Option<PathBuf>,
     #[command(flatten)]

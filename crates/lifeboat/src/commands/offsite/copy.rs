@@ -19,12 +19,12 @@ use std::path::PathBuf;
 /// The next backup is due long before.
 const OLD: SignedDuration = SignedDuration::from_hours(48);
 
-/// Upload this node's newest verified backup
+/// Upload this node's most recent verified backup
 ///
 /// Backups that were downloaded, exported or copied into the backup directory are skipped.
 ///
-/// Uploads are incremental: only pages that have changed since the last upload are sent. Object
-/// names include an expiration time, which `prune` uses to delete expired backups.
+/// Uploads are incremental: only database pages that have changed since the last upload are sent.
+/// Object names include an expiration time, which `prune` uses to delete expired backups.
 ///
 /// Credentials and settings are read from the standard environment variables. For S3, set
 /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, plus AWS_ENDPOINT_URL for S3-compatible
@@ -45,7 +45,8 @@ pub(super) struct Args {
     /// administrator access to the cluster
     #[arg(long, conflicts_with = "recipients")]
     unencrypted: bool,
-    /// Number of hourly, daily, weekly and monthly off-site backups to retain
+    /// Number of hourly, daily, weekly and monthly off-site backups to retain. For example,
+    /// h=24,d=7 keeps 24 hourly and 7 daily backups
     #[arg(long, value_name = "PERIODS", default_value_t)]
     keep: Keep,
     /// Object lock mode, which protects backups from deletion until they expire. Privileged users
@@ -164,7 +165,7 @@ fn too_old(backup: &str) -> Option<String> {
     let age = Timestamp::now().duration_since(time_of_name(backup)?);
     (age > OLD).then(|| {
         format!(
-            "the newest backup on this node is {} days old, so backups may have stopped; run \
+            "the most recent backup on this node is {} days old, so backups may have stopped. Run \
              `etcd-lifeboat list` and check the backup logs",
             age.as_hours() / 24
         )
@@ -189,8 +190,8 @@ fn copy_former(node: &NodeCopies<'_>, store: &dyn Store) {
                 match copied {
                     Ok(copied) if copied.copy.backup != name => output::note(&format!(
                         "warning: the last backup taken before etcd was reset or restored \
-                         ({name}) is corrupt; uploaded {} instead (kept until {} UTC). Check \
-                         this node's backup disk for errors",
+                         ({name}) is corrupt. Uploaded {} instead (kept until {} UTC). Check this \
+                         node's backup disk for errors",
                         copied.copy.backup,
                         shown(copied.expires)
                     )),

@@ -32,15 +32,15 @@ pub(super) struct Args {
     name: String,
     #[command(flatten)]
     which: Which,
-    /// Select the newest backup taken at or before this time, such as 1h (ago), "yesterday 22:00"
-    /// or 2026-11-22T03:15:00Z
+    /// Ignore backups taken after this time. Accepts values such as 1h (one hour ago), "yesterday
+    /// 22:00" or 2026-11-22T03:15:00Z
     #[arg(long, value_name = "TIME", value_parser = |text: &str| moment(text, &Zoned::now()))]
     not_after: Option<Timestamp>,
     /// Private key file for decrypting the backup
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Require the backup to be signed with this key. To find a node's key, run `offsite copy
-    /// --output json` on that node
+    /// Require the backup to be signed with this key. To find a node's signing key, run `offsite
+    /// copy --output json` on that node
     #[arg(long, value_name = "KEY")]
     signer: Option<String>,
     /// Directory to download into, created if needed. The backup is saved in its own subdirectory

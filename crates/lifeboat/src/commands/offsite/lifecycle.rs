@@ -33,8 +33,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     output::print(&format!("{:#}\n", lifecycle.rules));
     output::note(&format!(
         "If you recently reduced --keep, applying these rules now would delete objects that \
-         existing backups still need. In that case, first wait for the longest expiration period \
-         in these rules, counting from when you reduced it.\nApplying these rules replaces the \
+         existing backups still need. In that case, wait until the longest expiration period in \
+         these rules has elapsed since you changed --keep.\nApplying these rules replaces the \
          bucket's existing lifecycle rules. Save the output as lifecycle.json, add any existing \
          rules that you want to keep, and then run:\n  {}",
         lifecycle.command

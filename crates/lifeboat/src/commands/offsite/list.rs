@@ -17,7 +17,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// List off-site backups and the nodes that uploaded them, newest first
+/// List off-site backups and the nodes that uploaded them, most recent first
 ///
 /// LAST READ shows when the node last confirmed that the backup's data is intact at the
 /// destination. Each node checks a portion of its uploaded data daily, provided that it has read
@@ -216,8 +216,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let mut copies = copies(&*store, &args.which.whose())?;
     if copies.is_empty() {
         output::note(&format!(
-            "no matching backups found in {}; if you expected some, check the URL and, for a \
-             file:// destination, that the filesystem is mounted",
+            "no matching backups found in {}. Check the URL. For a file:// destination, also \
+             check that the filesystem is mounted",
             store.name()
         ));
     }

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 /// Delete expired off-site backups
 ///
 /// Nodes never delete off-site backups, so run this command on another machine, using credentials
-/// with delete permission. If a node stops uploading, its newest backups are retained even after
-/// they expire; use --forget with --node or --cluster to delete those too.
+/// with delete permission. If a node stops uploading, its most recent backups are retained even
+/// after they expire. Use --forget with --node or --cluster to delete those too.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -16,9 +16,9 @@ use std::path::PathBuf;
 
 /// Verify that off-site backups are intact and can be decrypted
 ///
-/// Reads each node's newest off-site backup without writing anything to disk, and records at the
-/// destination that the private key has been verified. `kubectl lifeboat status` shows a reminder
-/// if the key has not been verified in the last 180 days.
+/// Reads each node's most recent off-site backup without writing anything to disk. On success,
+/// records at the destination that the private key has been verified. `kubectl lifeboat status`
+/// shows a reminder if the key has not been verified in the last 180 days.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -32,11 +32,11 @@ pub(super) struct Args {
     /// Private key file for decrypting the backups
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Require the backups to be signed with this key. To find a node's key, run `offsite copy
-    /// --output json` on that node
+    /// Require the backups to be signed with this key. To find a node's signing key, run `offsite
+    /// copy --output json` on that node
     #[arg(long, value_name = "KEY")]
     signer: Option<String>,
-    /// Verify all unexpired backups, not just each node's newest
+    /// Verify all unexpired backups, not just each node's most recent
     #[arg(long)]
     all: bool,
 }
@@ -104,7 +104,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
         if let Some(newest) = proven_key::not_opened(&*store, cluster, identities.as_ref()) {
             output::note(&format!(
                 "the private key was not marked as verified because it cannot decrypt the \
-                 cluster's newest off-site backup ({} from node {})",
+                 cluster's most recent off-site backup ({} from node {})",
                 newest.backup, newest.key.holder.node
             ));
         } else if let Err(error) = proven_key::note(&*store, cluster, Timestamp::now()) {

@@ -29,7 +29,7 @@ Exit codes: 0 success, 1 failure or some objects not restored, 2 usage error.",
 pub(crate) struct Args {
     #[command(flatten)]
     pub(super) which: WhichArgs,
-    /// Point in time to restore to, such as 1h (one hour ago), "yesterday 22:00" or
+    /// Point in time to restore to. Accepts values such as 1h (one hour ago), "yesterday 22:00" or
     /// 2026-12-20T22:00:00Z [default: just before the deletion]
     #[arg(long, value_name = "WHEN", default_value = BEFORE_DELETION, hide_default_value = true)]
     pub(super) at: String,
@@ -46,20 +46,21 @@ pub(crate) struct Args {
     /// tools are reverted; --overwrite=all also reverts fields written by controllers
     #[arg(long, value_name = "WHAT", num_args = 0..=1, require_equals = true, default_missing_value = "changes")]
     pub(super) overwrite: Option<Overwrite>,
-    /// Restore a kind or API group that is skipped by default because restoring it could rerun
-    /// workloads, provision machines or cloud resources, or start applications without their data
+    /// Also restore this kind or API group. Some kinds are skipped by default because restoring
+    /// them could rerun workloads, provision machines or cloud resources, or start applications
+    /// without their data
     #[arg(long, value_name = "KIND")]
     pub(super) include: Vec<String>,
     /// Also restore the status of custom resources, which some operators use to store state
     #[arg(long)]
     pub(super) with_status: bool,
-    /// Print the objects as manifests, suitable for a Git repository, instead of restoring them.
-    /// Secrets are omitted
+    /// Print the objects as manifests instead of restoring them. The output is suitable for a Git
+    /// repository. Secrets are omitted
     #[arg(short, long, value_name = "FORMAT", conflicts_with = "yes")]
     pub(super) output: Option<Manifests>,
-    /// Undo the last restore run from this machine, or the one recorded in the given undo file.
-    /// Deletes the objects that the restore created and reverts those it modified. Volumes,
-    /// namespaces and custom resources are never deleted
+    /// Undo the most recent restore run from this machine. To undo a different restore, specify its
+    /// undo file. Deletes the objects that the restore created and reverts those it modified.
+    /// Volumes, namespaces and custom resources are never deleted
     #[arg(
         long, value_name = "FILE", num_args = 0..=1, require_equals = true,
         conflicts_with_all = ["what", "namespace", "all_namespaces", "selector", "at", "at_revision", "overwrite", "include", "with_status", "output"]

@@ -118,9 +118,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let uncertain = state.each(&keys, &mut |past| {
         ensure!(
             root_of(past.key).is_none_or(|root| !USUAL_ROOTS.contains(&root)),
-            "cannot restore {}: this is a Kubernetes key, and writing it directly would \
-             bypass the API server; no changes were made. Use `kubectl lifeboat restore` \
-             instead",
+            "cannot restore Kubernetes key {} directly; no changes were made. Use `kubectl \
+             lifeboat restore` instead, which writes through the API server",
             shown(past.key)
         );
         let live = runtime.block_on(etcd.get(past.key))?;
@@ -204,8 +203,8 @@ fn plan_text(
     text += "\nKeys created after the recovery point will not be deleted.\n";
     if counts.contains_key(&Action::Overwrite) {
         text += "No backup is taken before keys are overwritten. Their current values will be \
-            recoverable only from existing backups, the change log, or etcd's own history until \
-            it is compacted.\n";
+         recoverable only from existing backups, the change log, or etcd revisions that have not \
+         yet been compacted.\n";
     }
     text
 }

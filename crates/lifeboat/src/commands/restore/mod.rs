@@ -40,8 +40,8 @@ const DEFAULT_URL: &str = "http://localhost:2380";
 /// Restore a backup or snapshot to a new etcd data directory
 ///
 /// This command accepts the same flags as `etcdutl snapshot restore` and does not require etcd.
-/// SNAPSHOT can be a backup name, `latest`, the path to a backup, a snapshot file from any tool or,
-/// with --skip-hash-check, a stopped member's db file.
+/// SNAPSHOT can be a backup name, `latest`, the path to a backup, or a snapshot file created by any
+/// tool. With --skip-hash-check, it can also be a stopped member's db file.
 ///
 /// A single-member restore uses a random cluster token, so the restored member cannot connect to
 /// the original cluster. To restore several members, run `restore` on one node first; it prints the
@@ -65,7 +65,7 @@ pub(crate) struct Args {
     /// Backup name, `latest`, path to a backup, snapshot file or off-site backup URL
     #[arg(required_unless_present = "newest")]
     snapshot: Option<OsString>,
-    /// Restore the newest state that can be recovered from the backups, the change log and the data
+    /// Restore the most recent recoverable state. Uses the backups, the change log and the data
     /// directory given with --replaces
     #[arg(long, conflicts_with_all = ["snapshot", "moment", "to_revision", "restore_id"])]
     newest: bool,
@@ -100,13 +100,15 @@ pub(crate) struct Args {
     /// Previous WAL directory, if it is outside the data directory given with --replaces
     #[arg(long, value_name = "DIR", requires = "replaces")]
     replaced_wal_dir: Option<PathBuf>,
-    /// ID of a multi-member restore, as printed by the first node
+    /// ID shared by all members restored into the same cluster. Use the value that `restore`
+    /// printed on the first node
     #[arg(long, value_name = "ID")]
     restore_id: Option<String>,
     /// etcd version that will run the restored data, such as 3.6 [default: the snapshot's version]
     #[arg(long, value_name = "VERSION")]
     etcd_version: Option<String>,
-    /// Restore data even if it has a CORRUPT alarm, which etcd raises when members are inconsistent
+    /// Restore even if the snapshot has an active CORRUPT alarm. etcd raises this alarm when
+    /// members are inconsistent
     #[arg(long)]
     allow_corrupt_alarm: bool,
     /// Backup directory
@@ -115,9 +117,9 @@ pub(crate) struct Args {
     /// Show what would be restored without changing anything
     #[arg(long = "dry-run", alias = "plan", conflicts_with = "to_snapshot")]
     plan: bool,
-    /// Write a snapshot file instead of a data directory, for use with another tool such as k3s or
-    /// RKE2. Any revision bump or point-in-time recovery is applied to the snapshot. If the path is
-    /// a directory, a file name that includes the revision is generated
+    /// Write a snapshot file instead of a data directory. Use this to restore with another tool,
+    /// such as k3s or RKE2. Any revision bump or point-in-time recovery is applied to the snapshot.
+    /// If the path is a directory, a file name that includes the revision is generated
     #[arg(long, value_name = "FILE|DIR")]
     to_snapshot: Option<PathBuf>,
     /// Output format

@@ -9,9 +9,9 @@ pub(super) struct HowArgs {
     /// Reclaim space and clear the NOSPACE alarm
     #[arg(long)]
     pub(super) free: bool,
-    /// Also delete all objects of this kind, such as policyreports.wgpolicyk8s.io, through the API
-    /// server. Only reports and events are allowed, since they are just historical records. Objects
-    /// with finalizers are skipped. Can be used before etcd is full
+    /// Also delete all objects of this kind. Only events and reports, such as
+    /// policyreports.wgpolicyk8s.io, can be deleted. Objects are deleted through the API server,
+    /// and those with finalizers are skipped. This flag works even if etcd is not yet full
     #[cfg(feature = "kubernetes")]
     #[arg(
         long,
@@ -30,11 +30,11 @@ pub(super) struct HowArgs {
     /// older etcd versions; the command tells you how much space is required
     #[arg(long)]
     pub(super) disks_have_room: bool,
-    /// Skip the backup, for example if the backup disk is full. Current objects are unaffected, but
-    /// their previous revisions are lost
+    /// Do not take a backup before reclaiming space. Use this if the backup disk is full. Current
+    /// objects are unaffected, but their previous revisions are lost
     #[arg(long, requires = "free")]
     pub(super) without_backup: bool,
-    /// How long to check that the NOSPACE alarm does not recur after freeing space
+    /// How long to watch for a new NOSPACE alarm after reclaiming space
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::cli::duration::parse, requires = "free")]
     pub(super) watch_for: Duration,
     /// Quota to assume for members that do not report one, in bytes [default: the local member's

@@ -184,7 +184,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             _ = tokio::signal::ctrl_c() => {
                 tell_way_back(&floods);
                 bail!(
-                    "interrupted, but the operation is still running on node {}; to check its \
+                    "interrupted, but the operation is still running on node {}. To check its \
                      progress, run: kubectl lifeboat space",
                     asked.node
                 );
