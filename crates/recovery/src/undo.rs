@@ -107,8 +107,10 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
 fn finish_first(stand_down: &Journal) -> &'static str {
     match stand_down.next {
         Step::Done => "",
-        _ => "Finish the interrupted --stand-down operation first:\n  etcd-lifeboat \
-            cluster-restore --resume\n",
+        _ => {
+            "Finish the interrupted --stand-down operation first:\n  etcd-lifeboat \
+            cluster-restore --resume\n"
+        }
     }
 }
 
@@ -140,7 +142,9 @@ async fn start_old_member(
     if let Some(other) = other {
         // The old member may have started already.
         if !is_stand_down || journal.is_undone {
-            console.report(&format!("{other}. Fencing this node instead (as with --stand-down)"));
+            console.report(&format!(
+                "{other}. Fencing this node instead (as with --stand-down)"
+            ));
             return stand_down_again(&mut node, &journal, console).await;
         }
         bail!(

@@ -293,7 +293,10 @@ impl Run<'_> {
             let repository = Repository::open(&backups).ok()?;
             Some(ChangeLog::of(&repository).read_now(&repository, LOGGED_WITHIN))
         };
-        let read = self.disk.run("reading the most recent changes", reading).await;
+        let read = self
+            .disk
+            .run("reading the most recent changes", reading)
+            .await;
         let read = read.unwrap_or_else(|hangs| Some(Newest::Unknown(hangs.to_string())));
         if let Some(Newest::Unknown(problem)) = read {
             let place = match self.options.without_backup {
