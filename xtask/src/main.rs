@@ -4,10 +4,12 @@ mod archive;
 mod bench;
 mod bill_of_materials;
 mod book;
+pub mod command;
 mod demo;
 mod dependencies;
 mod dice;
 mod dist;
+pub mod etcd;
 mod fuzz;
 mod image;
 mod image_layout;
@@ -97,7 +99,14 @@ fn in_cluster_crate(name: &str, passed: &Passed) -> anyhow::Result<()> {
 fn generate_cli_reference() -> anyhow::Result<()> {
     let mut test = xtask::command::cargo();
     // With --workspace, the features are those of a test run, so nothing is built twice.
-    test.args(["test", "--quiet", "--workspace", "--test", "cli_reference"]);
+    test.args([
+        "test",
+        "--quiet",
+        "--workspace",
+        "--test",
+        "node",
+        "cli::reference::",
+    ]);
     xtask::command::run(test.env("LIFEBOAT_UPDATE_DOCS", "1"))
 }
 

@@ -21,7 +21,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     xtask::etcd::run()?;
     let mut tests = cargo();
     tests
-        .args(["test", "-p", "lifeboat", "--test", "recovery"])
+        .args(["test", "-p", "lifeboat", "--test", "node"])
         .args(["--", "--ignored", "--nocapture", "many_seeds"])
         .env("LIFEBOAT_TEST_SEEDS", args.seeds.to_string())
         .env("LIFEBOAT_TEST_FIRST_SEED", args.first.to_string());

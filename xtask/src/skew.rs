@@ -41,8 +41,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     build?;
     run_command(
         cargo()
-            .args(["test", "-p", "lifeboat", "--test", "skew"])
-            .args(["--test", "change_log"])
+            .args([
+                "test", "-p", "lifeboat", "--test", "cluster", "--test", "node",
+            ])
+            .args(["--", "install::version_skew::", "change_log::"])
             .env(
                 "LIFEBOAT_TEST_OTHER_PROGRAM",
                 built.join("debug/etcd-lifeboat"),

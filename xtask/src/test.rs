@@ -11,15 +11,16 @@ use test_support::store_programs::OTHER_STORE;
 use xtask::command::{cargo, root, run as run_command, target_dir};
 use xtask::etcd;
 
-/// Integration tests that need nothing but a program, or one etcd for some seconds.
-const QUICK: [&str; 7] = [
-    "backup_server",
-    "command_line",
-    "beside_real_etcd",
-    "cluster_backup",
-    "repository",
-    "help",
-    "platforms",
+/// The modules of integration tests that need at most one etcd member, for a few seconds.
+const QUICK: [&str; 8] = [
+    "backup::on_demand::",
+    "cli::help::",
+    "cli::spellings::",
+    "discovery::",
+    "repository::contents::",
+    "server::scheduled_backups::",
+    "verify::etcd_versions::",
+    "architecture::",
 ];
 
 #[derive(clap::Args)]
@@ -69,7 +70,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     } else {
         run_tests(runner.tests(&["--workspace"]), &skips)?;
     }
-    run_tests(runner.ignored("rights"), &skips)?;
+    run_tests(runner.permission_audit(), &skips)?;
     println!(
         "\nall tests that can run here passed, in {} s",
         start.elapsed().as_secs()
@@ -85,14 +86,14 @@ fn run_tests(mut tests: Command, skips: &tempfile::NamedTempFile) -> Result<()> 
 
 fn quick(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
     etcd::provide_one()?;
-    let mut quick = vec!["--workspace", "--lib", "--bins", "--test", "house"];
-    quick.extend(QUICK.iter().flat_map(|test| ["--test", test]));
-    let mut tests = runner.tests(&quick);
+    let mut integration = runner.tests(&["--workspace", "--test", "node", "--test", "integration"]);
     if matches!(runner, Runner::Nextest) {
-        // Most of them wait for most of their time.
-        tests.arg("--test-threads=12");
+        // These tests spend most of their time waiting.
+        integration.arg("--test-threads=12");
     }
-    run_tests(tests, skips)?;
+    integration.arg("--").args(QUICK);
+    run_tests(runner.tests(&["--workspace", "--lib", "--bins"]), skips)?;
+    run_tests(integration, skips)?;
     // The tests build the program with Kubernetes only.
     run_command(cargo().args(ON_A_NODE).args(STRICTLY))
 }
@@ -131,10 +132,12 @@ fn all(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
         .filter(|version| *version != Version(3, 6))
     {
         println!("beside etcd {version}:");
-        let files = ["backup_server", "cluster_backup", "killed_at_each_step"];
-        let mut which = vec!["-p", "lifeboat"];
-        which.extend(files.iter().flat_map(|file| ["--test", file]));
-        let mut tests = runner.tests(&which);
+        let mut tests = runner.tests(&["-p", "lifeboat", "--test", "node", "--"]);
+        tests.args([
+            "server::scheduled_backups::",
+            "backup::on_demand::",
+            "backup::crashes::",
+        ]);
         tests.env(USUAL_VERSION, version.to_string());
         run_tests(tests, skips)?;
     }
@@ -147,8 +150,9 @@ fn all(runner: &Runner, skips: &tempfile::NamedTempFile) -> Result<()> {
         "-p",
         "offsite",
         "--test",
-        "a_year",
+        "integration",
         "--",
+        "year_long::",
         "--ignored",
     ]);
     run_tests(year, skips)?;
@@ -167,7 +171,7 @@ fn beside_other_stores(runner: &Runner, skips: &tempfile::NamedTempFile) -> Resu
             continue;
         }
         println!("beside {store}:");
-        let mut tests = runner.tests(&["-p", "offsite", "--test", "stores"]);
+        let mut tests = runner.tests(&["-p", "offsite", "--test", "integration", "stores::"]);
         tests.env(OTHER_STORE, store);
         run_tests(tests, skips)?;
     }
@@ -284,24 +288,24 @@ impl Runner {
     fn all_tests(&self) -> Command {
         let mut tests = self.tests(&["--workspace"]);
         match self {
-            Runner::Nextest => tests
-                .args(["--run-ignored", "all", "-E"])
-                .arg("not (test(/^holds_/) | binary(rights) | binary(a_year))"),
+            Runner::Nextest => tests.args(["--run-ignored", "all", "-E"]).arg(
+                "not (test(/::holds_a_/) | test(/^install::permissions::/) | test(/^year_long::/))",
+            ),
             Runner::Cargo => tests.args(["--", "--include-ignored"]).args([
                 "--skip",
-                "holds_",
+                "::holds_a_",
                 "--skip",
-                "each_right_that_is_granted",
+                "install::permissions::",
                 "--skip",
-                "after_a_year_",
+                "year_long::",
             ]),
         };
         tests
     }
 
-    /// The ignored tests of a file of `lifeboat`.
-    fn ignored(&self, file: &str) -> Command {
-        let mut tests = self.tests(&["-p", "lifeboat", "--test", file]);
+    /// The test that compares the granted permissions with those that the other tests used.
+    fn permission_audit(&self) -> Command {
+        let mut tests = self.tests(&["--workspace", "--test", "cluster", "install::permissions::"]);
         match self {
             Runner::Nextest => tests.args(["--run-ignored", "only"]),
             Runner::Cargo => tests.args(["--", "--ignored"]),

@@ -1,0 +1,84 @@
+//! Which parts of a database a copy can leave out.
+
+use etcd_file::ReadAt;
+use etcd_file::bolt::{Bolt, unused_blocks, unused_blocks_with_few_reads};
+use std::cell::Cell;
+use test_support::bolt_file::{Node, Options, values, write};
+use test_support::etcd_content::Store;
+
+/// A file that counts how often it is read.
+struct Counted(Vec<u8>, Cell<usize>);
+
+impl ReadAt for Counted {
+    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> std::io::Result<()> {
+        self.1.set(self.1.get() + 1);
+        self.0.read_exact_at(buf, offset)
+    }
+
+    fn size_bytes(&self) -> std::io::Result<u64> {
+        Ok(self.0.len() as u64)
+    }
+}
+
+#[test]
+fn the_unused_pages_are_found_without_a_request_to_the_disk_for_each_page() {
+    let mut store = Store::default();
+    for number in 0..2000usize {
+        // Some are longer than what is read at once.
+        let bytes = if number % 500 == 7 {
+            1_200_000
+        } else {
+            number * 4
+        };
+        store.put(&number.to_be_bytes(), &vec![2; bytes]);
+    }
+    for page_size in [1024, 4096, 65536] {
+        let options = Options {
+            page_size,
+            max_elements: 30,
+            unused_pages: 3,
+            ..Options::default()
+        };
+        let file = Counted(write(&store.database(), &options), Cell::new(0));
+        let bolt = Bolt::open(&file).unwrap();
+        file.1.set(0);
+        let expected = unused_blocks(&bolt, 4096).unwrap();
+        let page_by_page = file.1.replace(0);
+        assert_eq!(unused_blocks_with_few_reads(&bolt, 4096).unwrap(), expected);
+        assert!(
+            file.1.get() * 2 < page_by_page,
+            "{:?} {page_by_page}",
+            file.1
+        );
+    }
+}
+
+#[test]
+fn the_pages_of_a_bucket_in_a_bucket_are_in_use_and_a_free_leaf_is_not() {
+    for (big_endian, inline) in [(false, false), (false, true), (true, false)] {
+        let large = || values((0..40u8).map(|key| ([key], vec![key; 900])));
+        let inner = [("a", Node::Value(vec![1])), ("b", large())];
+        let inner = Node::Bucket(inner.map(|(key, node)| (key.into(), node)).into());
+        let tree = [("inner", inner), ("small", values([("k", "v")]))];
+        let options = Options {
+            big_endian,
+            inline,
+            max_elements: 6,
+            unused_pages: 1,
+            ..Options::default()
+        };
+        let mut file = write(&tree.map(|(key, node)| (key.into(), node)).into(), &options);
+        // The last page is free, and looks like the first leaf.
+        let last = file.len() - 4096;
+        file.copy_within(2 * 4096..3 * 4096, last);
+        let id = last as u64 / 4096;
+        let id = match big_endian {
+            true => id.to_be_bytes(),
+            false => id.to_le_bytes(),
+        };
+        file[last..last + 8].copy_from_slice(&id);
+        let unused = unused_blocks_with_few_reads(&Bolt::open(&file).unwrap(), 4096).unwrap();
+        let unused: Vec<_> = unused.iter().map(|one| (one.start, one.end)).collect();
+        assert_eq!(unused, [(last as u64, file.len() as u64)]);
+    }
+}

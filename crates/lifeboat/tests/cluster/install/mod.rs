@@ -1,0 +1,8 @@
+//! Tests of installation and upgrades.
+
+mod chart;
+mod manifests;
+mod monitoring;
+mod namespaces;
+mod permissions;
+mod version_skew;

@@ -1,0 +1,43 @@
+//! A tenant chooses the names that appear in the commands that `restore` recommends.
+
+use super::{ok, wait_for_a_new_backup};
+use crate::support::cluster::Operated;
+use serde_json::json;
+use std::process::Command;
+
+/// The API server accepts any text as the name of a Secret in a volume.
+const NAMES: [&str; 4] = ["a$(injected)", "b&&injected", "c'';injected", "d;injected"];
+
+pub(crate) fn advice_passes_them_to_kubectl_unchanged(cluster: &Operated) {
+    let volumes = NAMES.iter().enumerate();
+    let volumes =
+        volumes.map(|(at, name)| json!({"name": format!("v{at}"), "secret": {"secretName": name}}));
+    let labels = json!({"app": "tenant"});
+    let pod = json!({"containers": [{"name": "app", "image": "app:1"}], "volumes": Vec::from_iter(volumes)});
+    let deployment = json!({
+        "apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": "tenant", "namespace": "shop"},
+        "spec": {
+            "replicas": 0, "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": pod},
+        },
+    });
+    cluster.apply(&deployment.to_string());
+    wait_for_a_new_backup(cluster);
+    let _ = cluster.kubectl_ok(&["-n", "shop", "delete", "deployment", "tenant"]);
+    let plan = ok(cluster, &["put-back", "deployment/tenant", "-n", "shop"]);
+    let advice = plan.lines().find_map(|line| line.split_once(" first: "));
+    let (_, command) = advice.unwrap_or_else(|| panic!("no advice in {plan}"));
+
+    let functions = r#"kubectl() { printf '%s\n' "$@"; }; injected() { echo INJECTED; }"#;
+    let secrets = NAMES.map(|name| format!("secret/{name}")).join("\n");
+    for shell in ["sh", "bash"] {
+        let script = format!("{functions}\n{command}");
+        let output = Command::new(shell).args(["-c", &script]).output().unwrap();
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout),
+            format!("lifeboat\nrestore\n{secrets}\n-n\nshop\n--yes\n"),
+            "{shell}: {command}"
+        );
+    }
+}

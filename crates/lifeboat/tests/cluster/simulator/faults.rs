@@ -1,0 +1,147 @@
+//! The faults of the simulated cluster: that each breaks what it says, and nothing else.
+
+use crate::simulator::{field, options, wait_for_field};
+use crate::support::node::{told, wait_until};
+use std::time::Duration;
+use test_support::kubernetes::cluster::Cluster;
+use test_support::kubernetes::conflict::{ConflictingWriter, Object};
+use test_support::kubernetes::faults::Fault;
+
+#[test]
+#[ignore = "for whoever changes the simulated cluster: takes some minutes"]
+fn each_part_can_be_stopped_frozen_cut_off_and_mended() {
+    let Some(mut cluster) = options(3).as_ref().map(Cluster::start) else {
+        return;
+    };
+    let fault = |cluster: &mut Cluster, fault, part: &str| cluster.fault(fault, part).unwrap();
+    let ready = |cluster: &Cluster, count: usize| {
+        wait_until(&format!("{count} ready nodes"), || {
+            (cluster.ready_nodes() == count).then_some(())
+        });
+    };
+    // A node that loses its power, and one whose kubelet is cut off: both are missed, and come back.
+    fault(&mut cluster, Fault::Stop, "node/node-2");
+    fault(&mut cluster, Fault::Cut, "kubelet/node-3");
+    ready(&cluster, 1);
+    fault(&mut cluster, Fault::Start, "node/node-2");
+    fault(&mut cluster, Fault::Heal, "kubelet/node-3");
+    ready(&cluster, 3);
+    // One member may go; with two there is no quorum, and nothing can be written.
+    fault(&mut cluster, Fault::Freeze, "etcd/node-1");
+    let write = |cluster: &Cluster, name: &str| {
+        let args = ["create", "configmap", name, "--request-timeout=10s"];
+        cluster.kubectl(&args).status.success()
+    };
+    wait_until("a write with two members", || {
+        write(&cluster, "two").then_some(())
+    });
+    fault(&mut cluster, Fault::Stop, "etcd/node-2");
+    assert!(!write(&cluster, "one"));
+    fault(&mut cluster, Fault::Thaw, "etcd/node-1");
+    fault(&mut cluster, Fault::Start, "etcd/node-2");
+    wait_until("a write with three members", || {
+        write(&cluster, "three").then_some(())
+    });
+    // Without the controller manager a Deployment makes nothing.
+    fault(&mut cluster, Fault::Stop, "kube-controller-manager");
+    let image = "--image=lifeboat.test/host";
+    let _ = cluster.kubectl_ok(&[
+        "create",
+        "deployment",
+        "waits",
+        image,
+        "--",
+        "sleep",
+        "infinity",
+    ]);
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(cluster.kubectl_ok(&["get", "pods", "-o", "name"]), "");
+    fault(&mut cluster, Fault::Start, "kube-controller-manager");
+    wait_for_field(
+        &cluster,
+        &["deployment", "waits"],
+        ".status.readyReplicas",
+        "1",
+    );
+    // The API server itself.
+    fault(&mut cluster, Fault::Freeze, "kube-apiserver");
+    assert!(
+        !cluster
+            .kubectl(&["get", "nodes", "--request-timeout=2s"])
+            .status
+            .success()
+    );
+    fault(&mut cluster, Fault::Thaw, "kube-apiserver");
+    ready(&cluster, 3);
+    // What is outside of the cluster loses its way, and only that.
+    let outside = cluster.outside_kubeconfig();
+    let from_outside = |cluster: &Cluster| {
+        let kubeconfig = ["--kubeconfig", outside.to_str().unwrap()];
+        let args = ["get", "nodes", "--request-timeout=2s"];
+        cluster
+            .kubectl(&[&args[..], &kubeconfig].concat())
+            .status
+            .success()
+    };
+    assert!(from_outside(&cluster));
+    fault(&mut cluster, Fault::Cut, "outside");
+    assert!(!from_outside(&cluster));
+    ready(&cluster, 3);
+    fault(&mut cluster, Fault::Heal, "outside");
+    assert!(from_outside(&cluster));
+    let error = cluster.fault(Fault::Stop, "nonsense").unwrap_err();
+    assert!(error.contains("there are kube-apiserver"), "{error}");
+}
+
+#[test]
+#[ignore = "for whoever changes the simulated cluster: takes some minutes"]
+fn watches_expire_and_somebody_else_writes() {
+    let Some(mut cluster) = options(1).as_ref().map(Cluster::start) else {
+        return;
+    };
+    let _ = cluster.kubectl_ok(&["create", "configmap", "contested"]);
+    let version = field(
+        &cluster,
+        &["configmap", "contested"],
+        ".metadata.resourceVersion",
+    );
+    let watch = |cluster: &Cluster| {
+        let path = format!(
+            "/api/v1/namespaces/default/configmaps?watch=true&timeoutSeconds=1&resourceVersion={version}"
+        );
+        told(&cluster.kubectl(&["get", "--raw", &path]))
+    };
+    let before = watch(&cluster);
+    assert!(
+        !before.contains("Expired") && !before.contains("too old"),
+        "{before}"
+    );
+    let object = Object {
+        api_version: "v1",
+        kind: "ConfigMap",
+        namespace: Some("default"),
+        name: "contested",
+    };
+    let patch = serde_json::json!({"data": {"writer": "number $N"}});
+    let client = cluster.client();
+    let writer = cluster.block_on(async { ConflictingWriter::start(client, &object, &patch) });
+    wait_until("twenty writes", || (writer.writes() >= 20).then_some(()));
+    // Whoever writes by what it has read loses against that.
+    let read = cluster.kubectl_ok(&["get", "configmap", "contested", "-o", "json"]);
+    let path = cluster.dir().join("read.json");
+    std::fs::write(&path, read).unwrap();
+    std::thread::sleep(Duration::from_millis(100));
+    let replaced = told(&cluster.kubectl(&["replace", "-f", path.to_str().unwrap()]));
+    assert!(
+        replaced.contains("the object has been modified"),
+        "{replaced}"
+    );
+    drop(writer);
+    assert!(field(&cluster, &["configmap", "contested"], ".data.writer").starts_with("number "));
+    cluster.expire_watches().unwrap();
+    let after = watch(&cluster);
+    assert!(
+        after.contains("Expired") || after.contains("too old resource version"),
+        "{after}"
+    );
+}

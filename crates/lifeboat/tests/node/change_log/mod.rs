@@ -1,0 +1,276 @@
+//! The change log of a backup server, beside a real etcd.
+
+mod unrecorded;
+mod watch;
+
+use crate::support::node::clock::Clock;
+use crate::support::node::{
+    Agent, SmallDisk, fill_with_noise, lifeboat, names, text, told, wait_until,
+};
+use backup_store::change_log::{ChangeLog, Reach};
+use backup_store::repository::Repository;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+use test_support::etcd_binaries::require_usual;
+use test_support::etcd_server::Server;
+use test_support::hanging_dir::HangingDir;
+
+/// The warning of a command that could not get the latest changes.
+const MAY_BE_MISSING: &str =
+    "may be missing because the change log could not be brought up to date";
+
+fn reach(repository: &Path) -> Option<Reach> {
+    let repository = Repository::open(repository).ok()?;
+    ChangeLog::of(&repository).reach().ok()?
+}
+
+/// The revision up to which the log has everything.
+fn logged(repository: &Path) -> Option<i64> {
+    let log = ChangeLog::of(&Repository::open(repository).ok()?);
+    Some(log.stored().unwrap().last()?.name.to.main())
+}
+
+#[test]
+fn a_server_keeps_every_change_also_between_its_backups() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    fill_with_noise(&server, 12);
+    let dir = TempDir::new().unwrap();
+    let repository = dir.path().join("backups");
+    let data_dir = server.data_dir();
+    // The next backup is due in a year.
+    let flags = ["--schedule", "@every 8760h", "--data-dir", text(&data_dir)];
+    let mut agent = Agent::start_as(
+        |command| {
+            command.env("LIFEBOAT_TEST_READ_CHANGES_EVERY_S", "1");
+        },
+        &server,
+        &repository,
+        dir.path(),
+        &flags,
+    );
+    wait_until("the changes of the first backup", || logged(&repository));
+    for number in 0..3 {
+        let revision = server.client().put(b"key", &[number]);
+        server.client().compact(revision - 1);
+        wait_until("a change between the backups", || {
+            (logged(&repository)? >= revision).then_some(())
+        });
+    }
+    assert_eq!(names(&repository, "backup").len(), 1);
+    let (_, metrics) = agent.get("/metrics");
+    assert!(
+        metrics.contains("\netcd_lifeboat_change_log_failing 0"),
+        "{metrics}"
+    );
+    assert_eq!(agent.terminate(), Some(0));
+    let list = lifeboat(&["list", "--backup-path", text(&repository)]);
+    assert!(
+        told(&list).contains("The change log covers 20"),
+        "{}",
+        told(&list)
+    );
+}
+
+#[test]
+fn an_object_that_was_deleted_a_moment_ago_is_known_at_once() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    let dir = TempDir::new().unwrap();
+    let repository = dir.path().join("backups");
+    let map = |server: &Server, value: &str| {
+        let metadata = r#"{"name":"web","namespace":"shop"}"#;
+        let map = format!(
+            r#"{{"kind":"ConfigMap","apiVersion":"v1","metadata":{metadata},"data":{{"v":"{value}"}}}}"#
+        );
+        let key = b"/registry/configmaps/shop/web";
+        server.client().put(key, map.as_bytes());
+    };
+    map(&server, "first");
+    // The next backup is due in a year, and the next reading in minutes.
+    let data_dir = server.data_dir();
+    let flags = ["--schedule", "@every 8760h", "--data-dir", text(&data_dir)];
+    let mut agent = Agent::start(&server, &repository, &flags);
+    wait_until("the changes of the first backup", || logged(&repository));
+    let ask = |args: &[&str]| {
+        let place = ["-n", "shop", "--backup-path", text(&repository)];
+        told(&lifeboat(&[args, &place].concat()))
+    };
+    map(&server, "second");
+    let now = ask(&["get", "configmap/web", "-o", "yaml"]);
+    assert!(now.contains("v: second"), "{now}");
+    server.etcdctl_ok(&["del", "/registry/configmaps/shop/web"]);
+    let before = ["--at", "before-deletion", "-o", "yaml"];
+    let deleted = ask(&[&["get", "configmap/web"][..], &before].concat());
+    assert!(deleted.contains("v: second"), "{deleted}");
+    let log = ask(&["log", "configmap/web"]);
+    assert!(log.contains("deleted"), "{log}");
+    // A member that does not answer is said, with the time of what is known.
+    server.signal("-STOP");
+    let old = ask(&["log", "configmap/web"]);
+    assert!(old.contains(MAY_BE_MISSING), "{old}");
+    assert!(old.contains("deleted"), "{old}");
+    server.signal("-CONT");
+    assert_eq!(agent.terminate(), Some(0));
+    let alone = ask(&["log", "configmap/web"]);
+    assert!(!alone.contains(MAY_BE_MISSING), "{alone}");
+}
+
+#[test]
+fn a_log_that_cannot_be_written_is_reported_and_backups_go_on() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    let dir = TempDir::new().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path(), 100) else {
+        return;
+    };
+    let repository = disk.0.join("backups");
+    std::fs::create_dir(&repository).unwrap();
+    // A file is where the directory of the log should be.
+    std::fs::write(repository.join(".changes"), "mine").unwrap();
+    let mut agent = Agent::start_logging_in(
+        &server,
+        &repository,
+        dir.path(),
+        &["--schedule", "@every 2s"],
+    );
+    agent.wait_for("cannot update the change log");
+    let before = names(&repository, "backup");
+    wait_until("more backups", || {
+        (names(&repository, "backup") != before).then_some(())
+    });
+    let (_, metrics) = agent.get("/metrics");
+    assert!(
+        metrics.contains("\netcd_lifeboat_change_log_failing 1"),
+        "{metrics}"
+    );
+    assert_eq!(agent.terminate(), Some(0));
+    assert_eq!(std::fs::read(repository.join(".changes")).unwrap(), b"mine");
+    assert_eq!(reach(&repository), None);
+}
+
+/// The next backup is due in a year.
+const ONE_BACKUP: [&str; 2] = ["--schedule", "@every 8760h"];
+
+/// A server that makes one backup, and reads the changes after it each second.
+fn start(server: &Server, repository: &Path) -> Agent {
+    let data_dir = server.data_dir();
+    let flags = [&ONE_BACKUP[..], &["--data-dir", text(&data_dir)]].concat();
+    Agent::start_as(
+        |command| {
+            command.env("LIFEBOAT_TEST_READ_CHANGES_EVERY_S", "1");
+        },
+        server,
+        repository,
+        repository.parent().unwrap(),
+        &flags,
+    )
+}
+
+fn wait_for_change(server: &Server, repository: &Path) {
+    let revision = server.client().put(b"key", b"value");
+    wait_until("the newest change in the log", || {
+        (logged(repository)? >= revision).then_some(())
+    });
+}
+
+fn newest_segment(repository: &Path) -> PathBuf {
+    let log = ChangeLog::of(&Repository::open(repository).unwrap());
+    let newest = log.stored().unwrap().pop().unwrap().name;
+    repository.join(".changes").join(newest.to_string())
+}
+
+#[test]
+fn damage_that_is_found_between_two_backups_is_reported_and_the_log_goes_on_at_once() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    let dir = TempDir::new().unwrap();
+    let repository = dir.path().join("backups");
+    server.client().put(b"key", b"value");
+    let mut agent = start(&server, &repository);
+    wait_until("the changes of the first backup", || logged(&repository));
+    wait_for_change(&server, &repository);
+    let newest = newest_segment(&repository);
+    std::fs::write(&newest, "damaged").unwrap();
+    server.client().put(b"key", b"value");
+    let log = agent.wait_for("skipping change log segment");
+    let name = newest.file_name().unwrap().to_str().unwrap();
+    assert!(log.contains(name), "{log}");
+    wait_for_change(&server, &repository);
+    assert_eq!(names(&repository, "backup").len(), 1);
+    assert_eq!(agent.terminate(), Some(0));
+}
+
+#[test]
+fn a_log_that_could_not_be_written_goes_on_as_soon_as_it_can() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    let dir = TempDir::new().unwrap();
+    let repository = dir.path().join("backups");
+    std::fs::create_dir(&repository).unwrap();
+    let in_the_way = repository.join(".changes");
+    std::fs::write(&in_the_way, "mine").unwrap();
+    let mut agent = start(&server, &repository);
+    agent.wait_for("cannot update the change log");
+    std::fs::remove_file(in_the_way).unwrap();
+    wait_for_change(&server, &repository);
+    assert_eq!(agent.terminate(), Some(0));
+}
+
+#[test]
+fn what_has_changed_while_no_server_ran_is_read_as_soon_as_one_starts() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    let dir = TempDir::new().unwrap();
+    let Some(mut clock) = Clock::new(dir.path()) else {
+        return;
+    };
+    let repository = dir.path().join("backups");
+    server.client().put(b"key", b"value");
+    let data_dir = server.data_dir();
+    let flags = [&ONE_BACKUP[..], &["--data-dir", text(&data_dir)]].concat();
+    let start = |clock: &Clock| clock.start(&server, &repository, dir.path(), &flags);
+    let mut agent = start(&clock);
+    wait_until("the changes of the backup", || logged(&repository));
+    assert_eq!(agent.terminate(), Some(0));
+    let revision = server.client().put(b"key", b"later");
+    clock.move_by(600);
+    let mut agent = start(&clock);
+    wait_until("the newest change in the log", || {
+        (logged(&repository)? >= revision).then_some(())
+    });
+    assert_eq!(names(&repository, "backup").len(), 1);
+    assert_eq!(agent.terminate(), Some(0));
+}
+
+#[test]
+fn a_change_log_whose_disk_hangs_holds_up_neither_health_checks_nor_the_way_out() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    let dir = TempDir::new().unwrap();
+    let repository = dir.path().join("backups");
+    let changes = repository.join(".changes");
+    std::fs::create_dir_all(&changes).unwrap();
+    let Some(hanging) = HangingDir::mount(&changes) else {
+        return;
+    };
+    let mut agent = start(&server, &repository);
+    agent.wait_for("cannot update the change log: the backup disk is not responding");
+    assert_eq!(agent.get("/healthz").0, 200);
+    assert_eq!(agent.terminate(), Some(0));
+    drop(hanging);
+}

@@ -1,0 +1,286 @@
+//! What is said about the past where the change log does not know everything.
+
+use crate::support::node;
+use crate::support::node::restore::{read_log_of, restored, revision};
+use crate::support::node::{backup_once, names, text, told};
+use backup_store::change_log::ChangeLog;
+use backup_store::past::{About, Past, Unsure, When};
+use backup_store::repository::Repository;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tempfile::TempDir;
+use test_support::etcd_binaries::require_usual;
+use test_support::etcd_server::Server;
+
+const ALL: &str = "/registry/secrets/shop/";
+const LOST: &str = "/registry/secrets/shop/lost";
+
+/// A cluster in which a key was deleted some time after a moment.
+struct Story {
+    server: Server,
+    dir: TempDir,
+    log: ChangeLog,
+    minutes: i64,
+    /// The revision of the moment.
+    moment: i64,
+}
+
+impl Story {
+    fn repository(&self) -> PathBuf {
+        self.dir.path().join("backups")
+    }
+
+    fn put(&self, name: &str, value: &str) {
+        let key = format!("{ALL}{name}");
+        self.server.etcdctl_ok(&["put", &key, value]);
+    }
+
+    fn back_up(&self) {
+        let output = backup_once(&self.server, &self.repository(), &[]);
+        assert!(output.status.success(), "{}", told(&output));
+    }
+
+    fn read_log(&mut self) {
+        let entries = Repository::open(&self.repository()).unwrap().entries();
+        let entries = entries.unwrap();
+        let record = entries.iter().find_map(|entry| entry.record()).unwrap();
+        let cluster_id = u64::from_str_radix(&record.member.cluster_id, 16).unwrap();
+        let snapshot = self.server.snapshot(&format!("{}.db", self.minutes), &[]);
+        read_log_of(&self.log, cluster_id, &snapshot, self.minutes);
+        self.minutes += 5;
+    }
+
+    /// After it, `lost` and `changed` are as they were at the moment, in a backup and in the log.
+    fn begin(left_out: Option<Vec<String>>) -> Option<Story> {
+        let server = Server::start(&require_usual()?);
+        let dir = TempDir::new().unwrap();
+        let repository = dir.path().join("backups");
+        std::fs::create_dir(&repository).unwrap();
+        let log = ChangeLog::of(&Repository::open(&repository).unwrap());
+        let mut story = Story {
+            server,
+            dir,
+            log: log.without(left_out),
+            minutes: 0,
+            moment: 0,
+        };
+        for name in ["kept", "lost", "changed"] {
+            story.put(name, "then");
+        }
+        story.back_up();
+        story.read_log();
+        story.put("other", "then");
+        story.read_log();
+        story.moment = revision(&story.server);
+        Some(story)
+    }
+
+    fn delete(&self) {
+        self.server.etcdctl_ok(&["del", LOST]);
+        self.put("changed", "later");
+    }
+
+    fn remove_first_backup(&self) {
+        let first = names(&self.repository(), "backup").into_iter().min();
+        std::fs::remove_dir_all(self.repository().join(first.unwrap())).unwrap();
+    }
+}
+
+/// The names of the keys at a revision, with their values.
+fn at(repository: &Path, revision: i64, key: Option<&str>) -> (Vec<String>, Unsure) {
+    let repository = Repository::open(repository).unwrap();
+    let mut found = Vec::new();
+    let mut take = |one: backup_store::past::Found<'_>| {
+        let name = text(Path::new(std::str::from_utf8(one.key).unwrap())).replace(ALL, "");
+        found.push(format!("{name}={}", String::from_utf8_lossy(one.value)));
+        ControlFlow::Continue(())
+    };
+    let when = When::Revision(revision);
+    let prefixes = [ALL.as_bytes().to_vec()];
+    let unsure = match key {
+        Some(key) => {
+            let past = Past::open(&repository, when, About::Key(key.as_bytes())).unwrap();
+            past.one(key.as_bytes(), &mut take).unwrap()
+        }
+        None => {
+            let past = Past::open(&repository, when, About::Prefixes(&prefixes)).unwrap();
+            past.each(&prefixes, &|_| true, &mut take).unwrap()
+        }
+    };
+    (found, unsure)
+}
+
+const THEN: [&str; 4] = ["changed=then", "kept=then", "lost=then", "other=then"];
+
+#[test]
+fn an_object_that_was_deleted_where_changes_are_missing_is_found_in_an_earlier_backup_or_said_to_be_unknown()
+ {
+    let Some(mut story) = Story::begin(None) else {
+        return;
+    };
+    story.delete();
+    // The log does not see the deletion.
+    story.server.client().compact(revision(&story.server));
+    story.put("other", "later");
+    story.read_log();
+    story.back_up();
+    assert_eq!(story.log.reach().unwrap().unwrap().gaps, 1);
+    let repository = story.repository();
+
+    let whole = (THEN.map(String::from).to_vec(), Unsure::default());
+    assert_eq!(at(&repository, story.moment, None), whole);
+    let one = (vec!["lost=then".to_string()], Unsure::default());
+    assert_eq!(at(&repository, story.moment, Some(LOST)), one);
+
+    story.remove_first_backup();
+    let (found, unsure) = at(&repository, story.moment, None);
+    assert_eq!(found, ["kept=then", "other=then"]);
+    assert_eq!(unsure.unknown_count, 1);
+    assert_eq!(unsure.missing, [""]);
+    let (found, unsure) = at(&repository, story.moment, Some(LOST));
+    assert!(found.is_empty() && unsure != Unsure::default());
+    // What has not changed since is known.
+    let kept = format!("{ALL}kept");
+    let known = (vec!["kept=then".to_string()], Unsure::default());
+    assert_eq!(at(&repository, story.moment, Some(&kept)), known);
+}
+
+#[test]
+fn kinds_that_the_log_leaves_out_are_as_the_backup_has_them_and_what_may_be_missing_is_said() {
+    let secrets = vec!["/registry/secrets/".to_string()];
+    let Some(mut story) = Story::begin(Some(secrets.clone())) else {
+        return;
+    };
+    let repository = story.repository();
+    // The newest state that is known of them is that of the backup.
+    let (found, unsure) = at(&repository, story.moment, None);
+    assert_eq!(found, &THEN[..3]);
+    assert_eq!(unsure, Unsure::default());
+
+    story.delete();
+    story.read_log();
+    story.back_up();
+    story.remove_first_backup();
+    let (found, unsure) = at(&repository, story.moment, None);
+    assert_eq!(found, ["kept=then", "other=then"]);
+    assert_eq!(unsure.missing, secrets);
+    let (found, unsure) = at(&repository, story.moment, Some(LOST));
+    assert!(found.is_empty());
+    assert_eq!(unsure.missing, secrets);
+}
+
+#[test]
+fn members_begin_together_only_if_the_logs_of_their_nodes_lead_to_the_same_data() {
+    let Some(mut story) = Story::begin(None) else {
+        return;
+    };
+    let backup = names(&story.repository(), "backup").remove(0);
+    let entries = Repository::open(&story.repository()).unwrap().entries();
+    let cluster_id = &entries.unwrap()[0]
+        .record()
+        .unwrap()
+        .member
+        .cluster_id
+        .clone();
+    let cluster_id = u64::from_str_radix(cluster_id, 16).unwrap();
+    let node = |name: &str| {
+        let own = story.dir.path().join(name);
+        let copied = std::process::Command::new("cp")
+            .arg("-r")
+            .args([story.repository(), own.clone()])
+            .status();
+        assert!(copied.unwrap().success());
+        own
+    };
+    let [one, other, poorer] = ["one", "other", "poorer"].map(node);
+    story.put("late", "then");
+    let snapshot = story.server.snapshot("late.db", &[]);
+    let left_out = Some(vec![format!("{ALL}late")]);
+    for (node, left_out) in [(&one, None), (&other, None), (&poorer, left_out)] {
+        let log = ChangeLog::of(&Repository::open(node).unwrap()).without(left_out);
+        read_log_of(&log, cluster_id, &snapshot, story.minutes);
+    }
+    story.minutes += 5;
+    let revision = revision(&story.server).to_string();
+    let token = |node: &Path| {
+        let id = "0".repeat(32);
+        let data_dir = story.dir.path().join("data");
+        let snapshot = node.join(&backup);
+        let args = [
+            text(&snapshot),
+            "--backup-path",
+            text(node),
+            "--to-revision",
+            &revision,
+            "--plan",
+            "--restore-id",
+            &id,
+            "--name=a",
+            "--initial-cluster=a=http://10.0.0.1:2380,b=http://10.0.0.2:2380",
+            "--initial-advertise-peer-urls=http://10.0.0.1:2380",
+            "--data-dir",
+            text(&data_dir),
+        ];
+        restored(&args)["token"].as_str().unwrap().to_string()
+    };
+    assert_eq!(token(&one), token(&other));
+    assert_ne!(token(&one), token(&poorer));
+}
+
+#[test]
+fn what_is_asked_while_a_backup_is_removed_is_answered_by_another_one() {
+    let Some(story) = Story::begin(None) else {
+        return;
+    };
+    let root = story.repository();
+    while names(&root, "backup").len() < 2 {
+        story.back_up();
+    }
+    let names = names(&root, "backup");
+    let copies = story.dir.path().join("copies");
+    std::fs::create_dir(&copies).unwrap();
+    let copy = |from: &Path, to: &Path| {
+        let made = copies.join("made");
+        std::fs::create_dir(&made).unwrap();
+        for file in from.read_dir().unwrap().flatten() {
+            std::fs::hard_link(file.path(), made.join(file.file_name())).unwrap();
+        }
+        std::fs::rename(made, to).unwrap();
+    };
+    for name in &names {
+        copy(&root.join(name), &copies.join(name));
+    }
+    let repository = Repository::open(&root).unwrap();
+    for round in 0..300 {
+        let name = &names[round % 2];
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // At another step of the reader each time.
+                std::thread::sleep(Duration::from_micros(round as u64 * 20));
+                std::fs::rename(root.join(name), copies.join("removed")).unwrap();
+            });
+            let past = Past::open(&repository, When::Newest, About::Prefixes(&[]));
+            assert!(past.is_ok(), "{}", past.err().unwrap());
+        });
+        std::fs::remove_dir_all(copies.join("removed")).unwrap();
+        copy(&copies.join(name), &root.join(name));
+    }
+}
+
+#[test]
+fn a_damaged_byte_in_the_newest_backup_hides_no_moment_before_it() {
+    let Some(mut story) = Story::begin(None) else {
+        return;
+    };
+    let value = "the value of the newest change";
+    story.put("newest", value);
+    story.back_up();
+    story.read_log();
+    let (root, data_dir) = (story.repository(), story.dir.path().join("data"));
+    node::damage_value(&root, &names(&root, "backup")[0], value.as_bytes());
+    let moment = format!("--to-revision={}", story.moment);
+    let places = ["--backup-path", text(&root), "--data-dir", text(&data_dir)];
+    let restored = restored(&[&["latest", &moment], &places[..]].concat());
+    assert_eq!(restored["revision"], story.moment);
+}

@@ -1,0 +1,558 @@
+//! At each moment of each life of a cluster, `get` and `restore` give what a real etcd had then, or say that it is not known. They never give the state of
+//! another life in silence.
+//!
+//! Each story is a test of its own. Its steps are in `lived`, and its questions in `lived/questions`.
+
+use crate::incarnations::scenario::{DAY, HOUR, Story};
+use jiff::Timestamp;
+
+/// A cluster that has lost `web` and `shop` by a restore of its first backup. `web` was `new` at the returned time.
+fn restored_by_etcdutl(bump: Option<u32>) -> Option<(Story, Timestamp)> {
+    let mut story = Story::begin()?;
+    story.put("web", "old");
+    let first = story.back_up();
+    story.later(HOUR);
+    story.put("web", "new");
+    story.put("shop", "open");
+    story.back_up();
+    let before = story.truth.last_look();
+    story.later(HOUR);
+    story.restore_with_etcdutl(&first, bump);
+    Some((story, before))
+}
+
+/// The new life goes on until it has more revisions than the old one.
+fn pass_the_old_revision(story: &mut Story) {
+    for number in 0..5 {
+        story.put(&format!("later-{number}"), "of the new life");
+    }
+    story.back_up();
+    story.later(HOUR);
+}
+
+#[test]
+fn objects_from_before_a_restore_by_etcdutl_are_shown_as_they_were() {
+    let Some((mut story, before)) = restored_by_etcdutl(None) else {
+        return;
+    };
+    pass_the_old_revision(&mut story);
+    story.ask_get(before);
+    story.end();
+}
+
+#[test]
+fn a_time_before_a_restore_by_etcdutl_is_restored_as_it_was() {
+    let Some((mut story, before)) = restored_by_etcdutl(None) else {
+        return;
+    };
+    pass_the_old_revision(&mut story);
+    story.ask_restore_to(before);
+    story.end();
+}
+
+#[test]
+fn the_log_has_only_changes_that_really_were_after_a_restore_by_etcdutl() {
+    let Some((mut story, _)) = restored_by_etcdutl(None) else {
+        return;
+    };
+    story.put("web", "of the new life");
+    story.delete("web");
+    pass_the_old_revision(&mut story);
+    story.ask_log();
+    story.end();
+}
+
+#[test]
+fn what_happened_before_a_restore_is_still_known_after_it() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    let first = story.back_up();
+    story.put("web", "lost");
+    story.back_up();
+    story.later(HOUR);
+    story.delete("web");
+    story.back_up();
+    story.later(HOUR);
+    story.restore_with_etcdutl(&first, None);
+    pass_the_old_revision(&mut story);
+    let log = story.says(&["log", "configmaps", "-n", "shop"]);
+    let of_web = log.lines().filter(|line| line.contains("shop/web"));
+    assert_eq!(of_web.count(), 2, "{log}");
+    assert!(
+        log.contains("etcd was reset or restored (earlier history:"),
+        "{log}"
+    );
+    let before = ["--at", "before-deletion"];
+    let get = ["get", "configmap/web", "-n", "shop", "-o", "yaml"];
+    let web = story.says(&[&get[..], &before].concat());
+    assert!(web.contains("is: lost"), "{web}");
+    story.end();
+}
+
+/// A cluster that was restored with our own program, with these flags.
+fn restored_by_lifeboat(flags: &[&str]) -> Option<(Story, Timestamp)> {
+    let mut story = Story::begin()?;
+    story.put("web", "old");
+    let first = story.back_up();
+    story.later(HOUR);
+    story.put("web", "new");
+    story.put("shop", "open");
+    story.back_up();
+    let before = story.truth.last_look();
+    story.later(HOUR);
+    story.restore_with_lifeboat(&[&[first.as_str()], flags].concat());
+    pass_the_old_revision(&mut story);
+    Some((story, before))
+}
+
+#[test]
+fn objects_from_before_our_own_restore_are_shown_as_they_were() {
+    let Some((mut story, before)) = restored_by_lifeboat(&["--bump-revision", "auto"]) else {
+        return;
+    };
+    story.ask_get(before);
+    story.end();
+}
+
+#[test]
+fn a_time_before_our_own_restore_is_restored_as_it_was() {
+    let Some((mut story, before)) = restored_by_lifeboat(&["--bump-revision", "auto"]) else {
+        return;
+    };
+    story.ask_restore_to(before);
+    story.end();
+}
+
+#[test]
+fn objects_from_before_our_own_restore_with_the_old_token_are_shown_as_they_were() {
+    let flags = ["--initial-cluster-token", "etcd-cluster"];
+    let Some((mut story, before)) = restored_by_lifeboat(&flags) else {
+        return;
+    };
+    story.ask_get(before);
+    story.end();
+}
+
+#[test]
+fn get_and_restore_mean_the_same_revision_by_a_time() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "0");
+    story.back_up();
+    let mut times = Vec::new();
+    for minute in 1..4 {
+        story.later(1);
+        story.put("web", &minute.to_string());
+        times.push(story.now());
+    }
+    story.later(1);
+    story.read_changes();
+    story.back_up();
+    for at in times {
+        let shown = story.get_all(at).state.unwrap();
+        let restored = story.restored(&["--to", &at.to_string()]);
+        story.must_know(&restored, &shown);
+    }
+    story.end();
+}
+
+#[test]
+fn the_latest_backup_is_that_of_the_running_cluster_after_a_life_with_higher_revisions() {
+    let Some((mut story, _)) = restored_by_etcdutl(Some(1_000_000)) else {
+        return;
+    };
+    story.put("web", "of the second life");
+    let second = story.back_up();
+    story.ask_restore_latest();
+    story.later(HOUR);
+    story.put("web", "given up");
+    story.back_up();
+    story.later(HOUR);
+    story.restore_with_etcdutl(&second, None);
+    story.put("web", "of the third life");
+    story.back_up();
+    story.ask_restore_latest();
+    story.end();
+}
+
+#[test]
+fn the_latest_backup_is_that_of_the_running_cluster_after_a_restore_from_before_a_higher_revision()
+{
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "first");
+    let first = story.back_up();
+    story.later(HOUR);
+    story.restore_with_etcdutl(&first, Some(1_000_000));
+    story.put("web", "wrong");
+    story.back_up();
+    story.later(HOUR);
+    story.restore_with_etcdutl(&first, None);
+    for day in 0..3 {
+        story.put("web", &format!("right on day {day}"));
+        story.back_up();
+        story.later(DAY);
+    }
+    story.ask_restore_latest();
+    story.end();
+}
+
+#[test]
+fn a_revision_that_two_lives_had_is_not_restored_in_silence() {
+    let Some((mut story, _)) = restored_by_etcdutl(None) else {
+        return;
+    };
+    let twice = story.truth.now().revision + 1;
+    pass_the_old_revision(&mut story);
+    story.ask_restore_to_revision(twice);
+    story.ask_restore_to_revision(twice + 1);
+    story.end();
+}
+
+#[test]
+fn a_revision_that_an_emptied_etcd_had_again_is_not_restored_in_silence() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "old");
+    story.put("shop", "open");
+    story.back_up();
+    let twice = story.truth.now().revision;
+    story.later(HOUR);
+    story.empty_etcd();
+    pass_the_old_revision(&mut story);
+    story.ask_restore_to_revision(twice);
+    story.end();
+}
+
+#[test]
+fn a_new_cluster_with_as_many_changes_as_the_lost_one_is_told_apart_from_it() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "of the lost cluster");
+    story.back_up();
+    let before = story.truth.last_look();
+    story.empty_etcd();
+    story.put("web", "of the running cluster");
+    story.back_up();
+    story.ask_get(before);
+    story.ask_get(story.truth.last_look());
+    story.end();
+}
+
+/// An etcd was emptied, and everything in it was written again and compacted before its first backup. Gives the last backup of the lost cluster, too.
+fn emptied_and_compacted() -> Option<(Story, Timestamp, String)> {
+    let mut story = Story::begin()?;
+    story.put("web", "old");
+    story.put("shop", "open");
+    let lost = story.back_up();
+    let before = story.truth.last_look();
+    story.later(HOUR);
+    story.empty_etcd();
+    for number in 0..4 {
+        story.put("web", &format!("{number} of the new life"));
+    }
+    story.write_all_again();
+    story.compact();
+    story.back_up();
+    story.later(HOUR);
+    Some((story, before, lost))
+}
+
+#[test]
+fn a_lost_cluster_is_known_after_all_old_keys_of_the_new_one_are_compacted() {
+    let Some((mut story, before, _)) = emptied_and_compacted() else {
+        return;
+    };
+    story.ask_get(before);
+    story.ask_restore_to(before);
+    story.ask_restore_latest();
+    story.end();
+}
+
+/// Makes as many backups of the running life as retention keeps, and some more.
+fn replace_all_backups(story: &mut Story) {
+    for day in 0..4 {
+        story.put("web", &format!("day {day}"));
+        story.back_up_with(&["--type=RetentionNumber", "--max-number-of-backups=2"]);
+        story.later(DAY);
+    }
+}
+
+#[test]
+fn the_last_backup_of_a_lost_cluster_stays_after_all_old_keys_of_the_new_one_are_compacted() {
+    let Some((mut story, _, lost)) = emptied_and_compacted() else {
+        return;
+    };
+    replace_all_backups(&mut story);
+    story.must_have(&lost);
+    story.end();
+}
+
+/// A copy of the data directory is put back, after `web` was changed and a backup was made.
+fn with_a_copy_put_back() -> Option<(Story, Timestamp, String)> {
+    let mut story = Story::begin()?;
+    story.put("web", "old");
+    story.back_up();
+    let copy = story.copy_data_dir();
+    story.later(HOUR);
+    story.put("web", "new");
+    story.put("shop", "open");
+    let given_up = story.back_up();
+    let before = story.truth.last_look();
+    story.later(HOUR);
+    story.put_copy_back(&copy);
+    pass_the_old_revision(&mut story);
+    Some((story, before, given_up))
+}
+
+#[test]
+fn objects_from_before_an_old_data_directory_was_put_back_are_shown_as_they_were() {
+    let Some((mut story, before, _)) = with_a_copy_put_back() else {
+        return;
+    };
+    story.ask_get(before);
+    story.end();
+}
+
+#[test]
+fn a_time_before_an_old_data_directory_was_put_back_is_restored_as_it_was() {
+    let Some((mut story, before, _)) = with_a_copy_put_back() else {
+        return;
+    };
+    story.ask_restore_to(before);
+    story.ask_restore_latest();
+    story.end();
+}
+
+#[test]
+fn the_last_backup_before_an_old_data_directory_was_put_back_stays() {
+    let Some((mut story, _, given_up)) = with_a_copy_put_back() else {
+        return;
+    };
+    replace_all_backups(&mut story);
+    story.must_have(&given_up);
+    story.end();
+}
+
+#[test]
+fn the_last_backup_before_an_old_data_directory_was_put_back_stays_after_a_compaction() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "old");
+    let copy = story.copy_data_dir();
+    story.put("shop", "open");
+    let given_up = story.back_up();
+    story.put_copy_back(&copy);
+    story.write_all_again();
+    story.compact();
+    replace_all_backups(&mut story);
+    story.must_have(&given_up);
+    story.end();
+}
+
+#[test]
+fn the_last_backup_before_a_restore_by_etcdutl_stays_after_a_compaction() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "old");
+    let first = story.back_up();
+    story.put("shop", "open");
+    let given_up = story.back_up();
+    story.restore_with_etcdutl(&first, None);
+    story.write_all_again();
+    story.compact();
+    replace_all_backups(&mut story);
+    story.must_have(&given_up);
+    story.end();
+}
+
+#[test]
+fn the_latest_backup_is_that_of_a_new_cluster_after_one_with_higher_revisions() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "first");
+    let first = story.back_up();
+    story.restore_with_etcdutl(&first, Some(1_000_000));
+    story.put("web", "lost");
+    story.back_up();
+    story.empty_etcd();
+    replace_all_backups(&mut story);
+    story.ask_restore_latest();
+    story.end();
+}
+
+#[test]
+fn without_kubernetes_the_latest_backup_is_that_of_the_running_cluster() {
+    let Some(mut story) = Story::begin_without_kubernetes() else {
+        return;
+    };
+    story.put("web", "first");
+    let first = story.back_up();
+    story.restore_with_etcdutl(&first, Some(1_000_000));
+    story.put("web", "given up");
+    story.back_up();
+    story.restore_with_etcdutl(&first, None);
+    replace_all_backups(&mut story);
+    let right = story.truth.now().state.clone();
+    let latest = story.restored(&["--bump-revision", "auto"]);
+    story.must_know(&latest, &right);
+    story.end();
+}
+
+#[test]
+fn the_log_has_only_changes_that_really_were_after_etcd_was_emptied() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "old");
+    story.put("shop", "open");
+    story.back_up();
+    story.empty_etcd();
+    story.put("shop", "of the new life");
+    story.read_changes();
+    story.put("web", "of the new life");
+    story.put("shop", "closed");
+    story.back_up();
+    story.ask_log();
+    story.end();
+}
+
+#[test]
+fn the_times_that_the_list_names_can_be_restored_in_each_life() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    let mut first: Option<String> = None;
+    for life in 0..3 {
+        if let Some(first) = &first {
+            story.restore_with_etcdutl(first, None);
+        }
+        for hour in 0..3 {
+            story.put("web", &format!("life {life}, hour {hour}"));
+            let backup = story.back_up();
+            first.get_or_insert(backup);
+            story.later(HOUR);
+        }
+    }
+    story.ask_list();
+    story.end();
+}
+
+#[test]
+fn the_newest_backups_of_two_former_lives_stay_for_thirteen_months() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    let keep = ["--type=RetentionNumber", "--max-number-of-backups=2"];
+    let mut former = Vec::new();
+    for life in ["first", "second", "running"] {
+        story.put("web", life);
+        let older = story.back_up_with(&keep);
+        story.later(HOUR);
+        story.put("web", &format!("{life}, and later"));
+        if life != "running" {
+            former.push((story.back_up_with(&keep), story.truth.last_look()));
+            story.later(DAY);
+            story.restore_with_etcdutl(&older, None);
+        }
+    }
+    for month in 0..14 {
+        story.later(28 * DAY);
+        story.put("web", &format!("month {month}"));
+        story.back_up_with(&keep);
+        story.prune(&keep);
+        for (backup, _) in &former {
+            story.must_have(backup);
+        }
+    }
+    for (_, at) in former {
+        story.ask_get(at);
+        story.ask_restore_to(at);
+    }
+    story.end();
+}
+
+#[test]
+fn the_last_backup_of_the_first_cluster_stays_after_two_restores_in_one_evening() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "0");
+    let first = story.back_up();
+    story.put("web", "1");
+    story.put("order", "important");
+    let lost = story.back_up();
+    story.later(HOUR);
+    story.restore_with_etcdutl(&first, None);
+    // As many changes as the first cluster had, and one more, but only of one object.
+    for number in 0..3 {
+        story.put("web", &format!("of the second {number}"));
+    }
+    story.compact();
+    let second = story.back_up();
+    story.put("web", "wrong again");
+    story.back_up();
+    story.later(HOUR);
+    story.restore_with_etcdutl(&second, None);
+    // Nothing is written before the next backup.
+    story.back_up();
+    replace_all_backups(&mut story);
+    story.must_have(&lost);
+    story.end();
+}
+
+#[test]
+fn a_lost_cluster_comes_back_although_the_disk_has_damaged_its_last_backup() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "old");
+    let before = story.back_up();
+    let last = story.back_up();
+    let snapshot = story.repository().join(&last);
+    let snapshot = snapshot.join(format!("snapshot_{last}.db"));
+    let mut damaged = std::fs::read(&snapshot).unwrap();
+    damaged[8192..20480].fill(7);
+    std::fs::write(&snapshot, damaged).unwrap();
+    story.empty_etcd();
+    replace_all_backups(&mut story);
+    let data_dir = story.repository().with_file_name("restored");
+    let restore = ["restore", &last, "--data-dir", data_dir.to_str().unwrap()];
+    let refused = story.says(&restore);
+    let named = format!("Try the previous backup, {before}");
+    assert!(refused.contains(&named), "{refused}");
+    let restore = ["restore", &before, "--data-dir", data_dir.to_str().unwrap()];
+    assert!(!story.refuses(&restore));
+    story.end();
+}
+
+#[test]
+fn a_former_cluster_is_forgotten_only_when_a_person_names_it() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "old");
+    let lost = story.back_up();
+    story.empty_etcd();
+    story.put("web", "new");
+    let running = story.back_up();
+    let listed = story.list();
+    let expected = format!("{lost} is the last backup taken before etcd was reset or restored");
+    assert!(listed.contains(&expected), "{listed}");
+    let dir = story.repository();
+    story.prune(&["--forget", &lost, "--dry-run"]);
+    assert!(dir.join(&lost).exists());
+    story.prune(&["--forget", &lost]);
+    assert!(!dir.join(&lost).exists());
+    assert!(story.refuses(&["prune-backups", "--forget", &running]));
+    assert!(dir.join(&running).exists());
+    story.end();
+}

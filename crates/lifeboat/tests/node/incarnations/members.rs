@@ -1,0 +1,60 @@
+//! Several members of one cluster have one life, although each node has backups of its own.
+
+use crate::incarnations::scenario::{HOUR, Story};
+
+#[test]
+fn two_nodes_with_backups_of_their_own_know_one_life_although_one_is_behind() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "1");
+    story.back_up();
+    story.on_other_node();
+    story.back_up();
+    story.on_other_node();
+    for value in ["2", "3"] {
+        story.later(HOUR);
+        story.put("web", value);
+        story.back_up();
+    }
+    story.ask_restore_latest();
+    let ahead = story.truth.looks();
+    story.on_other_node();
+    for at in &ahead {
+        story.ask_get(*at);
+        story.ask_restore_to(*at);
+    }
+    // It goes on where it was.
+    story.put("web", "4");
+    story.back_up();
+    story.ask_restore_latest();
+    for at in ahead {
+        story.ask_get(at);
+        story.ask_restore_to(at);
+    }
+    story.end();
+}
+
+#[test]
+fn another_member_in_the_place_of_the_old_one_begins_no_new_life() {
+    let Some(mut story) = Story::begin() else {
+        return;
+    };
+    story.put("web", "old");
+    story.back_up();
+    let before = story.truth.last_look();
+    story.later(HOUR);
+    story.replace_member();
+    story.put("web", "new");
+    story.back_up();
+    let now = story.truth.last_look();
+    for (at, value) in [(before, "old"), (now, "new")] {
+        let right = [("web".to_string(), value.to_string())].into();
+        let shown = story.get_all(at);
+        story.must_know(&shown, &right);
+        let restored = story.restored(&["--to", &at.to_string()]);
+        story.must_know(&restored, &right);
+    }
+    story.ask_restore_latest();
+    story.end();
+}

@@ -1,0 +1,398 @@
+//! The life of a cluster as steps, on a real etcd and a clock that is moved. `questions` then asks the program about it.
+//!
+//! A life is one history of changes. It ends when etcd begins again with nothing or with older data.
+
+mod ground_truth;
+mod queries;
+pub(crate) mod random;
+
+use crate::support::node::clock::Clock;
+use crate::support::node::on_disk::snapshot;
+use crate::support::node::restore::take_into_log;
+use crate::support::node::{backup_command, command, text, told, wait_until};
+use backup_store::change_log::{ChangeLog, Reading, taken_at};
+use backup_store::repository::Repository;
+use ground_truth::{Looks, State, Truth};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tempfile::TempDir;
+use test_support::etcd_binaries::require_usual;
+use test_support::etcd_server::Server;
+
+const MAPS: &str = "/registry/configmaps/shop/";
+pub(crate) const HOUR: i64 = 60;
+pub(crate) const DAY: i64 = 24 * HOUR;
+
+/// A cluster of one member with all that has happened to it.
+pub(crate) struct Story {
+    pub server: Server,
+    pub truth: Truth,
+    clock: Clock,
+    dir: TempDir,
+    /// The name of the member, and its URL for other members.
+    member: [String; 2],
+    /// The other node of this cluster, and what its program has read.
+    other: Option<(Server, Looks)>,
+    is_on_other: bool,
+    /// For whoever reads what is wrong.
+    steps: Vec<String>,
+    answers: Vec<String>,
+    faults: Vec<String>,
+}
+
+/// A namespace as the API server stores it. Its uid shows a cluster that was made anew.
+fn namespace(uid: &str) -> Vec<u8> {
+    let field = |number: u8, content: &[u8]| {
+        let head = [number << 3 | 2, content.len() as u8];
+        [&head[..], content].concat()
+    };
+    let kind = [field(1, b"v1"), field(2, b"Namespace")].concat();
+    let metadata = [field(1, b"kube-system"), field(5, uid.as_bytes())].concat();
+    let object = field(1, &metadata);
+    [b"k8s\0".to_vec(), field(1, &kind), field(2, &object)].concat()
+}
+
+impl Story {
+    /// `None` if etcd or a library is missing, and the test is skipped.
+    pub(crate) fn begin() -> Option<Story> {
+        let mut story = Story::begin_without_kubernetes()?;
+        story.install_kubernetes();
+        Some(story)
+    }
+
+    pub(crate) fn begin_without_kubernetes() -> Option<Story> {
+        let dir = TempDir::new().unwrap();
+        let clock = Clock::new(dir.path())?;
+        let server = Server::start(&require_usual()?);
+        let member = member_of(&server);
+        std::fs::create_dir(dir.path().join("backups")).unwrap();
+        let mut story = Story {
+            server,
+            truth: Truth::default(),
+            clock,
+            dir,
+            member,
+            other: None,
+            is_on_other: false,
+            steps: Vec::new(),
+            answers: Vec::new(),
+            faults: Vec::new(),
+        };
+        story.begin_life();
+        Some(story)
+    }
+
+    /// Each node has a repository of its own.
+    pub(crate) fn repository(&self) -> PathBuf {
+        self.dir.path().join(match self.is_on_other {
+            false => "backups",
+            true => "backups-of-other",
+        })
+    }
+
+    pub(crate) fn now(&self) -> jiff::Timestamp {
+        self.clock.now()
+    }
+
+    fn step(&mut self, what: &str) {
+        let revision = self.server.client().member_id_and_revision().1;
+        let at = self.now();
+        self.steps
+            .push(format!("{at} {what} -> revision {revision}"));
+    }
+
+    /// What the API server writes into an empty etcd.
+    fn install_kubernetes(&mut self) {
+        let uid = format!("uid-{}", self.truth.now().life);
+        let client = self.server.client();
+        client.put(b"/registry/namespaces/kube-system", &namespace(&uid));
+        self.step("Kubernetes is installed");
+    }
+
+    fn begin_life(&mut self) {
+        let revision = self.server.client().member_id_and_revision().1;
+        let state = self.read_etcd();
+        self.truth.begin_life(self.now(), revision, state);
+    }
+
+    /// What etcd itself has.
+    fn read_etcd(&self) -> State {
+        let all = ["get", MAPS, "--prefix", "--print-value-only"];
+        let all = self.server.etcdctl_ok(&all);
+        let maps = all.lines().filter(|line| !line.is_empty());
+        maps.map(|map| content_of(&serde_json::from_str(map).unwrap()))
+            .collect()
+    }
+
+    pub(crate) fn later(&mut self, minutes: i64) {
+        self.clock.move_by(minutes * 60);
+    }
+
+    /// Writes a ConfigMap, as the API server does.
+    pub(crate) fn put(&mut self, name: &str, value: &str) {
+        let at = self.now();
+        let map = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {
+                "name": name,
+                "namespace": "shop",
+                "managedFields": [{"manager": "kubectl", "operation": "Update", "time": at}],
+            },
+            "data": {"is": value},
+        });
+        let key = format!("{MAPS}{name}");
+        let client = self.server.client();
+        let revision = client.put(key.as_bytes(), map.to_string().as_bytes());
+        self.truth.change(at, revision, name, Some(value));
+        self.step(&format!("put {name}={value}"));
+    }
+
+    pub(crate) fn delete(&mut self, name: &str) {
+        let at = self.now();
+        self.server.etcdctl_ok(&["del", &format!("{MAPS}{name}")]);
+        let revision = self.server.client().member_id_and_revision().1;
+        self.truth.change(at, revision, name, None);
+        self.step(&format!("delete {name}"));
+    }
+
+    /// Writes everything again as it is. After a compaction, nothing then shows how old it is.
+    pub(crate) fn write_all_again(&mut self) {
+        for (name, value) in self.truth.now().state.clone() {
+            self.put(&name, &value);
+        }
+        self.install_kubernetes();
+    }
+
+    /// Removes all history from etcd, as the API server does every five minutes.
+    pub(crate) fn compact(&mut self) {
+        let revision = self.server.client().member_id_and_revision().1.to_string();
+        let compacted = self.server.etcdctl(&["compact", "--physical", &revision]);
+        // Without a change since the last time, there is nothing to do.
+        let is_done = told(&compacted).contains("has been compacted");
+        assert!(
+            compacted.status.success() || is_done,
+            "{}",
+            told(&compacted)
+        );
+        self.step("compact");
+    }
+
+    /// Makes a backup, which also goes into the change log. Returns its name.
+    pub(crate) fn back_up(&mut self) -> String {
+        self.back_up_with(&[])
+    }
+
+    pub(crate) fn back_up_with(&mut self, flags: &[&str]) -> String {
+        self.later(1);
+        let repository = self.repository();
+        let mut backup = backup_command(&self.server, &repository, flags);
+        self.clock.show_to(&mut backup);
+        let output = backup.output().unwrap();
+        assert!(output.status.success(), "{}", told(&output));
+        let opened = Repository::open(&repository).unwrap();
+        let entries = opened.entries().unwrap();
+        let newest = entries.iter().max_by_key(|entry| &entry.name).unwrap();
+        let record = newest.record().unwrap();
+        let reading = Reading {
+            cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap(),
+            at: taken_at(record),
+        };
+        let log = ChangeLog::of(&opened);
+        take_into_log(&log, &snapshot(&repository, &newest.name), &reading);
+        self.truth.look(reading.at);
+        self.step(&format!("back up as {}", newest.name));
+        self.later(1);
+        newest.name.clone()
+    }
+
+    pub(crate) fn prune(&mut self, policy: &[&str]) {
+        let mut prune = self.program(&[&["prune-backups"], policy].concat());
+        let output = prune.output().unwrap();
+        assert!(output.status.success(), "{}", told(&output));
+        self.step("prune");
+    }
+
+    /// The change log reads the member, as a backup server lets it do every few minutes.
+    pub(crate) fn read_changes(&mut self) {
+        self.later(1);
+        let status = ["endpoint", "status", "-w", "json"];
+        let status: Value = serde_json::from_str(&self.server.etcdctl_ok(&status)).unwrap();
+        let reading = Reading {
+            cluster_id: status[0]["Status"]["header"]["cluster_id"]
+                .as_u64()
+                .unwrap(),
+            at: self.now(),
+        };
+        let read = self.server.snapshot("changes.db", &[]);
+        let log = ChangeLog::of(&Repository::open(&self.repository()).unwrap());
+        take_into_log(&log, &read, &reading);
+        self.truth.look(reading.at);
+        self.step("read the changes");
+        self.later(1);
+    }
+
+    /// Stops etcd, lets `make` make another data directory, and starts it again, with the same name and URLs. A new life begins, unless `make` refuses.
+    fn begin_with(&mut self, what: &str, make: impl FnOnce(&Story, &Path) -> Result<(), String>) {
+        self.later(1);
+        self.server.stop();
+        let data_dir = self.server.data_dir();
+        let old = data_dir.with_extension("old");
+        std::fs::rename(&data_dir, &old).unwrap();
+        let made = make(self, &data_dir);
+        if made.is_err() {
+            std::fs::rename(&old, &data_dir).unwrap();
+        } else {
+            std::fs::remove_dir_all(&old).unwrap();
+        }
+        let binaries = self.server.binaries.clone();
+        self.server.start_again(&binaries);
+        match made {
+            Ok(()) => {
+                self.begin_life();
+                self.step(&format!("NEW LIFE: {what}"));
+            }
+            Err(said) => self.step(&format!("{what}: refused: {said}")),
+        }
+    }
+
+    /// A new life: etcd starts with an empty data directory.
+    pub(crate) fn empty_etcd(&mut self) {
+        self.begin_with("the data directory is emptied", |_, _| Ok(()));
+        self.install_kubernetes();
+    }
+
+    /// A new life: `etcdutl snapshot restore` of a backup, with the token that is its default.
+    pub(crate) fn restore_with_etcdutl(&mut self, backup: &str, bump: Option<u32>) {
+        let bump = bump.map(|bump| format!("--bump-revision={bump} --mark-compacted"));
+        let bump = bump.unwrap_or_default();
+        let what = format!("etcdutl snapshot restore {backup} {bump}");
+        self.begin_with(&what, |story, data_dir| {
+            let etcdutl = story.server.binaries.etcdutl.as_ref().unwrap();
+            let mut restore = Command::new(etcdutl);
+            restore.args(["snapshot", "restore"]);
+            restore.arg(snapshot(&story.repository(), backup));
+            restore.args(story.member_flags(data_dir));
+            let output = restore.args(bump.split_whitespace()).output().unwrap();
+            assert!(output.status.success(), "{}", told(&output));
+            Ok(())
+        });
+    }
+
+    /// A new life: our own restore, with these arguments. It can refuse, and the old life goes on.
+    pub(crate) fn restore_with_lifeboat(&mut self, args: &[&str]) {
+        let what = format!("etcd-lifeboat restore {}", args.join(" "));
+        self.begin_with(&what, |story, data_dir| {
+            let mut restore = story.program(&[&["restore"], args].concat());
+            let output = restore.args(story.member_flags(data_dir)).output().unwrap();
+            match output.status.success() {
+                true => Ok(()),
+                false => Err(told(&output)),
+            }
+        });
+    }
+
+    /// Copies the data directory of the stopped member, which then goes on.
+    pub(crate) fn copy_data_dir(&mut self) -> PathBuf {
+        self.server.stop();
+        let copy = self.dir.path().join(format!("copy-{}", self.steps.len()));
+        copy_dir(&self.server.data_dir(), &copy);
+        let binaries = self.server.binaries.clone();
+        self.server.start_again(&binaries);
+        self.step("the data directory is copied");
+        copy
+    }
+
+    /// A new life: the member begins again with the copy.
+    pub(crate) fn put_copy_back(&mut self, copy: &Path) {
+        self.begin_with("the copy of the data directory is put back", |_, to| {
+            copy_dir(copy, to);
+            Ok(())
+        });
+    }
+
+    /// Not a new life: another member takes the place of this one.
+    pub(crate) fn replace_member(&mut self) {
+        let learner = Server::start_learner(&self.server);
+        self.server.promote(&learner);
+        let (id, _) = self.server.client().member_id_and_revision();
+        let old = std::mem::replace(&mut self.server, learner);
+        let id = format!("{id:x}");
+        // For five seconds, etcd does not trust a new member.
+        wait_until("the old member is removed", || {
+            let removed = self.server.etcdctl(&["member", "remove", &id]);
+            removed.status.success().then_some(())
+        });
+        drop(old);
+        self.member = member_of(&self.server);
+        self.step("another member takes the place of the old one");
+    }
+
+    /// From now on, the other node is asked and makes backups. It joins the cluster at the first time. No new life can begin then.
+    pub(crate) fn on_other_node(&mut self) {
+        let (other, looks) = self.other.take().unwrap_or_else(|| {
+            let learner = Server::start_learner(&self.server);
+            self.server.promote(&learner);
+            std::fs::create_dir(self.dir.path().join("backups-of-other")).unwrap();
+            (learner, Looks::new())
+        });
+        let own = std::mem::replace(&mut self.server, other);
+        let own_looks = std::mem::replace(&mut self.truth.looks, looks);
+        self.other = Some((own, own_looks));
+        self.is_on_other = !self.is_on_other;
+        self.step("on the other node");
+    }
+
+    fn member_flags(&self, data_dir: &Path) -> [String; 4] {
+        let [name, url] = &self.member;
+        [
+            format!("--data-dir={}", text(data_dir)),
+            format!("--name={name}"),
+            format!("--initial-cluster={name}={url}"),
+            format!("--initial-advertise-peer-urls={url}"),
+        ]
+    }
+
+    /// The program on the clock of the story, with its repository.
+    fn program(&self, args: &[&str]) -> Command {
+        let mut command = command(args);
+        command.arg("--backup-path").arg(self.repository());
+        self.clock.show_to(&mut command);
+        command
+    }
+
+    /// What has happened, and which answers were wrong.
+    fn wrong(&self) -> Option<String> {
+        let (steps, faults) = (self.steps.join("\n"), self.faults.join("\n\n"));
+        (!self.faults.is_empty()).then(|| format!("\n{steps}\n\n{faults}\n"))
+    }
+
+    /// Fails the test if an answer was wrong.
+    pub(crate) fn end(self) {
+        println!("{}\n\n{}", self.steps.join("\n"), self.answers.join("\n\n"));
+        if let Some(wrong) = self.wrong() {
+            panic!("{wrong}");
+        }
+    }
+}
+
+/// The name and the content of a ConfigMap.
+fn content_of(map: &Value) -> (String, String) {
+    let text = |value: &Value| value.as_str().unwrap().to_string();
+    (text(&map["metadata"]["name"]), text(&map["data"]["is"]))
+}
+
+fn member_of(server: &Server) -> [String; 2] {
+    let members = server.etcdctl_ok(&["member", "list", "-w", "json"]);
+    let members: Value = serde_json::from_str(&members).unwrap();
+    let id = server.client().member_id_and_revision().0;
+    let members = members["members"].as_array().unwrap();
+    let own = members.iter().find(|one| one["ID"] == id).unwrap();
+    [&own["name"], &own["peerURLs"][0]].map(|value| value.as_str().unwrap().into())
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status();
+    assert!(copied.unwrap().success());
+}

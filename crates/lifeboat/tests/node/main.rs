@@ -1,0 +1,24 @@
+//! Tests of the commands that run on a node. They use real etcd members, but no API server.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
+
+mod backup;
+mod change_log;
+mod cli;
+mod discovery;
+mod history;
+mod incarnations;
+mod offsite;
+mod recovery;
+mod repository;
+mod restore;
+mod server;
+mod space;
+#[path = "../support/mod.rs"]
+mod support;
+mod upgrade_check;
+mod verify;

@@ -1,0 +1,395 @@
+//! What the commands for copies off the node say is all of the truth, and their advice leads on.
+
+use crate::offsite::fixture::{HOUR, Stage};
+use crate::support::node;
+use crate::support::node::{command, lifeboat, text, told};
+use backup_plan::record::Record;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use tempfile::TempDir;
+use test_support::http_server::{HttpServer, answer};
+use test_support::object_stores::{BUCKET, PLAIN_BUCKET, S3};
+
+const MEMBERS: [&str; 3] = [
+    "--name=m1",
+    "--initial-cluster=m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380",
+    "--initial-advertise-peer-urls=https://10.0.0.1:2380",
+];
+
+/// Restores on a machine that has no backups, and returns whether that was possible, and what was said.
+fn restore(stage: &Stage, source: &str, more: &[&str]) -> (bool, String) {
+    let (key, data_dir, none) = (stage.at("private"), stage.at("data"), stage.at("none"));
+    std::fs::create_dir_all(&none).unwrap();
+    let own = ["--offsite-key", &key, "--data-dir", &data_dir];
+    let args = [&["restore", source, "--backup-path", &none], &own[..], more];
+    let output = stage.output_of(command(&args.concat()));
+    let _ = std::fs::remove_dir_all(data_dir);
+    (output.status.success(), told(&output))
+}
+
+#[test]
+fn who_wants_a_moment_and_has_only_copies_is_sent_to_the_copy_before_it() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.write(3);
+    let first = stage.back_up();
+    stage.copy();
+    stage.clock.move_by(HOUR);
+    let between = format!("{:.0}", stage.clock.now());
+    stage.clock.move_by(HOUR);
+    stage.write(3);
+    stage.back_up();
+    stage.copy();
+    let url = stage.url();
+    let (is_done, said) = restore(&stage, &url, &["--to", &between]);
+    assert!(!is_done && said.contains(&format!("URL#{first}")), "{said}");
+    let (is_done, said) = restore(&stage, &url, &["--to-revision=5"]);
+    assert!(!is_done && said.contains(&format!("URL#{first}")), "{said}");
+    let (is_done, said) = restore(&stage, &url, &["--to-revision=4"]);
+    assert!(is_done && said.contains(&first), "{said}");
+    let (is_done, said) = restore(&stage, &format!("{url}#{first}"), &["--to-revision=4"]);
+    assert!(is_done, "{said}");
+}
+
+#[test]
+fn probe_says_if_a_directory_is_on_the_disk_of_the_system() {
+    let device = |path: &Path| path.metadata().unwrap().dev();
+    for above in ["/var/tmp", "/dev/shm"] {
+        let dir = TempDir::new_in(above).unwrap();
+        let url = format!("file://{}", text(dir.path()));
+        let said = told(&lifeboat(&["offsite", "probe", &url]));
+        let is_of_system = device(dir.path()) == device(Path::new("/"));
+        assert_eq!(
+            said.contains("check that it is mounted"),
+            is_of_system,
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
+    let dir = TempDir::new().unwrap();
+    let Some(store) = S3::start(dir.path()) else {
+        return;
+    };
+    let behind = store.address.clone();
+    // As a policy that allows everything, and denies to delete.
+    let line = HttpServer::start(move |request| {
+        let body = request.body();
+        match request.what.starts_with("DELETE") {
+            true => answer(403, ""),
+            false => request.pass_on(&behind, &body),
+        }
+    });
+    let mut probe = command(&["offsite", "probe", "s3://backups/etcd"]);
+    probe.envs(store.settings());
+    probe.env("AWS_ENDPOINT_URL", format!("http://{}", line.address));
+    let said = told(&probe.output().unwrap());
+    assert!(said.contains("can hide backups"), "{said}");
+    assert!(
+        said.contains("does not test whether these credentials can change"),
+        "{said}"
+    );
+}
+
+#[test]
+fn prune_says_that_a_bucket_with_versions_keeps_what_it_removes() {
+    let dir = TempDir::new().unwrap();
+    let Some(store) = S3::start(dir.path()) else {
+        return;
+    };
+    for bucket in [BUCKET, PLAIN_BUCKET] {
+        let old = "lifeboat1/h/manifest/0000000000000001/n-0000000000000001/20200102T000000Z/2020-01-01_000000-r7.age";
+        store.administer(&format!("PUT /{bucket}/{old}"), &[], "x");
+        let url = format!("s3://{bucket}");
+        let mut prune = command(&["offsite", "prune", &url, "--forget", "--node=n"]);
+        let said = told(&prune.envs(store.settings()).output().unwrap());
+        assert!(said.contains("deleted 1 object "), "{said}");
+        assert_eq!(
+            said.contains("deleted objects continue to use space"),
+            bucket == BUCKET,
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn a_snapshot_of_another_tool_can_have_any_characters_in_its_name() {
+    let Some(stage) = Stage::set() else { return };
+    let Some(store) = S3::start(stage.dir.path()) else {
+        return;
+    };
+    store.administer("PUT /backups/k%C3%B6ln/snap~1.db", &[], "no database");
+    let mut verify = command(&["verify", "s3://backups/köln/snap~1.db"]);
+    verify.current_dir(stage.dir.path());
+    let said = told(&verify.envs(store.settings()).output().unwrap());
+    assert!(said.contains("snap~1.db: NOT OK"), "{said}");
+}
+
+#[test]
+fn list_says_that_it_does_not_know_whether_a_copy_comes_back_and_knows_an_empty_manifest() {
+    let Some(stage) = Stage::set() else { return };
+    stage.back_up();
+    stage.copy();
+    let list = || told(&stage.run(&["offsite", "list", &stage.url()]));
+    let mut find = std::process::Command::new("find");
+    let found = find.arg(stage.path("store")).args(["-name", "*.needs"]);
+    let needs = String::from_utf8(found.output().unwrap().stdout).unwrap();
+    let needs = needs.trim();
+    assert!(!list().contains("cannot determine"), "{}", list());
+    // As with credentials that cannot read.
+    std::fs::remove_file(needs).unwrap();
+    assert!(list().contains("cannot determine"), "{}", list());
+    // As after a `cp` that was interrupted.
+    let manifest = needs.strip_suffix(".needs").unwrap();
+    std::fs::remove_file(manifest).unwrap();
+    std::fs::write(manifest, "").unwrap();
+    assert!(list().contains("NOT RESTORABLE"), "{}", list());
+}
+
+#[test]
+fn the_other_members_are_told_which_copy_the_first_one_has_taken_also_if_two_nodes_have_backed_up_in_one_second()
+ {
+    let Some(stage) = Stage::set() else { return };
+    stage.write(3);
+    let name = stage.back_up();
+    let record = stage.path("backups").join(&name).join("backup.json");
+    for node in ["a", "b"] {
+        let mut of_node = Record::from_json(&std::fs::read(&record).unwrap()).unwrap();
+        of_node.node = node.into();
+        std::fs::write(&record, of_node.to_json().unwrap()).unwrap();
+        stage.copy();
+    }
+    let (is_done, said) = restore(&stage, &format!("{}#a", stage.url()), &MEMBERS);
+    let named = format!("{}#a/{name}-r4", stage.url());
+    assert!(is_done && said.contains(&named), "{said}");
+    let (is_done, said) = restore(&stage, &named, &MEMBERS);
+    assert!(is_done && said.contains(&named), "{said}");
+}
+
+#[test]
+fn a_key_that_opens_only_the_copies_of_a_retired_node_does_not_count_as_proven() {
+    let Some(stage) = Stage::set() else { return };
+    let copy_as = |node: &str| {
+        let backups = stage.path("backups");
+        let backup = node::backup_command(&stage.server, &backups, &["--node-name", node]);
+        assert!(stage.output_of(backup).status.success());
+        stage.copy();
+    };
+    copy_as("retired");
+    let new = stage.run(&["offsite", "keygen", &stage.at("new")]);
+    std::fs::write(stage.path("public"), new.stdout).unwrap();
+    copy_as("running");
+    let is_proven_by = |key: &str, node: &str| {
+        let (url, key) = (stage.url(), stage.at(key));
+        stage.run(&["offsite", "verify", &url, "--key", &key, "--node", node]);
+        stage.path("store/lifeboat1/decrypted").exists()
+    };
+    assert!(!is_proven_by("private", "retired"));
+    assert!(is_proven_by("new", "running"));
+}
+
+#[test]
+fn a_revision_that_only_a_former_cluster_has_a_copy_of_does_not_bring_that_one_back_unasked() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.create_cluster("first", "2026-05-03T10:00:00Z");
+    stage.write(2);
+    let former = stage.back_up();
+    stage.copy();
+    stage.clock.move_by(HOUR);
+    stage.build_again();
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    stage.create_cluster("second", "2026-06-12T10:00:00Z");
+    stage.write(30);
+    for pause in [0, 48 * HOUR] {
+        stage.clock.move_by(pause);
+        stage.back_up();
+        stage.copy();
+    }
+    let (is_done, said) = restore(&stage, &stage.url(), &["--to-revision=4"]);
+    assert!(!is_done && !said.contains(&former), "{said}");
+}
+
+/// Adds an object of the node `b` to the manifests of a cluster, or of the one that is there.
+fn of_node_b(stage: &Stage, cluster: Option<&str>, name: &str) {
+    let classes = stage.path("store/lifeboat1").read_dir().unwrap().flatten();
+    let mut dirs = classes.map(|class| class.path().join("manifest"));
+    let manifests = dirs.find(|dir| dir.exists()).unwrap();
+    let own = || {
+        manifests
+            .read_dir()
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap()
+            .path()
+    };
+    let cluster = cluster.map_or_else(own, |cluster| manifests.join(cluster));
+    let dir = cluster.join("b-0000000000000001/20990102T000000Z");
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(dir.join(name), "x").unwrap();
+}
+
+#[test]
+fn a_restore_from_the_copy_of_one_node_begins_above_what_the_others_reached_after_a_restore() {
+    let Some(stage) = Stage::set() else { return };
+    stage.write(3);
+    let backup = node::backup_command(&stage.server, &stage.path("backups"), &["--node-name=a"]);
+    assert!(stage.output_of(backup).status.success());
+    stage.copy();
+    of_node_b(&stage, None, "2020-01-01_000000-r3.age");
+    of_node_b(
+        &stage,
+        Some("0000000000000002"),
+        "2020-01-02_000000-r1000000841.age",
+    );
+    let flags = ["--bump-revision=auto", "--output=json"];
+    let url = format!("{}#a", stage.url());
+    let (is_done, said) = restore(&stage, &url, &flags);
+    assert!(
+        is_done && said.contains(r#""revision": 2000000841"#),
+        "{said}"
+    );
+    assert!(said.contains(&format!(r#""url": "{url}/"#)), "{said}");
+}
+
+#[test]
+fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_copy_that_stays() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.create_cluster("first", "2026-05-03T10:00:00Z");
+    stage.write(30);
+    let before = stage.back_up();
+    let value = b"the value of the newest change";
+    stage.server.client().put(b"newest", value);
+    let last = stage.back_up();
+    let snapshot = stage.path(&format!("backups/{last}/snapshot_{last}.db"));
+    let whole = std::fs::read(&snapshot).unwrap();
+    node::damage_value(&stage.path("backups"), &last, value);
+    stage.clock.move_by(HOUR);
+    stage.build_again();
+    stage.create_cluster("second", "2026-06-12T10:00:00Z");
+    stage.back_up();
+    // A block that both share.
+    let of_before = stage.path(&format!("backups/{before}/snapshot_{before}.db"));
+    let whole_before = std::fs::read(&of_before).unwrap();
+    node::damage_value(&stage.path("backups"), &before, b"kube-system");
+    assert!(stage.copy().contains("no intact earlier backup"));
+    std::fs::write(&of_before, whole_before).unwrap();
+    let said = stage.copy();
+    assert!(
+        said.contains(&format!("uploaded {before} instead")),
+        "{said}"
+    );
+    let corrupt = format!("before etcd was reset or restored ({last}) is corrupt");
+    assert!(said.contains(&corrupt), "{said}");
+    // Each try would send objects that stay for 13 months.
+    assert!(!stage.copy().contains("before etcd was reset or restored"));
+    assert_eq!(stage.fetch(&before).0, before);
+    // A server can repair it later.
+    std::fs::write(&snapshot, whole).unwrap();
+    // A copy does not need these.
+    std::fs::write(snapshot.with_file_name("blocks.b3"), "").unwrap();
+    assert!(stage.copy().contains(&format!("also uploaded {last}")));
+}
+
+#[test]
+fn who_wants_the_latest_copy_learns_that_the_manifest_of_a_later_one_is_gone() {
+    let Some(stage) = Stage::set() else { return };
+    let [first, second] = [(); 2].map(|()| {
+        stage.write(1);
+        let name = stage.back_up();
+        stage.copy();
+        name
+    });
+    assert!(!stage.fetch("latest").1.contains("manifest"));
+    let mut find = std::process::Command::new("find");
+    let manifest = ["-name", &format!("{second}-r*.age"), "-delete"];
+    let removed = find.arg(stage.path("store")).args(manifest).status();
+    assert!(removed.unwrap().success());
+    let (fetched, said) = stage.fetch("latest");
+    assert_eq!(fetched, first);
+    assert!(
+        said.contains(&second) && said.contains("manifest"),
+        "{said}"
+    );
+    assert!(!stage.fetch(&first).1.contains(&second));
+    // Another node can have come further.
+    of_node_b(&stage, None, "2099-01-01_000000-r9.age.needs");
+    assert!(stage.fetch("latest").1.contains("a newer backup from b, "));
+}
+
+#[test]
+fn fetch_says_if_it_cannot_look_for_higher_revisions_in_the_other_copies() {
+    let Some(stage) = Stage::set() else { return };
+    let Some(store) = S3::start(stage.dir.path()) else {
+        return;
+    };
+    stage.write(1);
+    let backups = stage.path("backups");
+    assert!(
+        node::backup_once(&stage.server, &backups, &[])
+            .status
+            .success()
+    );
+    let (url, public) = ("s3://backups/etcd", stage.at("public"));
+    let mut copy = command(&["offsite", "copy", url, "--recipients", &public]);
+    copy.arg("--backup-path").arg(&backups);
+    assert!(
+        copy.envs(store.settings())
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    let behind = store.address.clone();
+    // As a policy that lets somebody list only what is below one cluster.
+    let line = HttpServer::start(move |request| {
+        let body = request.body();
+        match request.what.contains("delimiter=") {
+            true => answer(403, ""),
+            false => request.pass_on(&behind, &body),
+        }
+    });
+    let name = node::names(&backups, "backup").remove(0);
+    let record = std::fs::read(backups.join(name).join("backup.json")).unwrap();
+    let cluster = Record::from_json(&record).unwrap().member.cluster_id;
+    for (address, is_warned) in [(&store.address, false), (&line.address, true)] {
+        let to = TempDir::new().unwrap();
+        let mut fetch = command(&["offsite", "fetch", url, "latest", "--cluster", &cluster]);
+        fetch.args(["--key", &stage.at("private"), "--to", text(to.path())]);
+        fetch.envs(store.settings());
+        fetch.env("AWS_ENDPOINT_URL", format!("http://{address}"));
+        let output = fetch.output().unwrap();
+        let said = told(&output);
+        assert!(output.status.success(), "{said}");
+        assert_eq!(said.contains("--bump-to-revision"), is_warned, "{said}");
+    }
+}
+
+#[test]
+fn a_copy_that_does_not_fit_beside_the_data_directory_can_come_to_another_disk() {
+    let Some(stage) = Stage::set() else { return };
+    let Some(disk) = node::SmallDisk::mount(stage.dir.path(), 1) else {
+        return;
+    };
+    node::fill_with_noise(&stage.server, 2);
+    let name = stage.back_up();
+    stage.copy();
+    let mut restore = command(&[
+        "restore",
+        &stage.url(),
+        "--offsite-key",
+        &stage.at("private"),
+    ]);
+    restore.arg("--data-dir").arg(disk.0.join("data"));
+    let said = told(&stage.output_of(restore));
+    assert!(said.contains("offsite fetch --to"), "{said}");
+    assert_eq!(disk.0.read_dir().unwrap().count(), 0);
+    assert_eq!(stage.fetch("latest").0, name);
+}

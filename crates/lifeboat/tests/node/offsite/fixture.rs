@@ -1,0 +1,189 @@
+//! One etcd whose backups are copied to a directory, on a clock that a test moves.
+
+use crate::support::node::clock::Clock;
+use crate::support::node::{backup_command, command, names, text, told};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::SystemTime;
+use tempfile::TempDir;
+use test_support::etcd_binaries::{Binaries, require_usual};
+use test_support::etcd_server::Server;
+
+pub(crate) const HOUR: i64 = 3600;
+
+pub(crate) struct Stage {
+    pub(crate) binaries: Binaries,
+    pub(crate) server: Server,
+    pub(crate) clock: Clock,
+    pub(crate) dir: TempDir,
+}
+
+impl Stage {
+    pub(crate) fn set() -> Option<Stage> {
+        let binaries = require_usual()?;
+        let dir = TempDir::new().unwrap();
+        let mut clock = Clock::new(dir.path())?;
+        // The first copy of a day stays longer, so no day may begin within the first hours of a test.
+        let hour = clock.now().as_second() / HOUR % 24;
+        if hour >= 18 {
+            clock.move_by((24 - hour) * HOUR);
+        }
+        let stage = Stage {
+            server: Server::start(&binaries),
+            clock,
+            binaries,
+            dir,
+        };
+        std::fs::create_dir(stage.path("store")).unwrap();
+        let key = stage.run(&["offsite", "keygen", &stage.at("private")]);
+        std::fs::write(stage.path("public"), key.stdout).unwrap();
+        Some(stage)
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(crate) fn at(&self, name: &str) -> String {
+        text(&self.path(name)).into()
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("file://{}", self.at("store"))
+    }
+
+    pub(crate) fn output_of(&self, mut command: Command) -> Output {
+        self.clock.show_to(&mut command);
+        command.output().unwrap()
+    }
+
+    pub(crate) fn run(&self, args: &[&str]) -> Output {
+        let output = self.output_of(command(args));
+        assert!(output.status.success(), "{args:?}: {}", told(&output));
+        output
+    }
+
+    pub(crate) fn write(&self, keys: usize) {
+        for key in 0..keys {
+            self.server.client().put(&key.to_be_bytes(), b"value");
+        }
+    }
+
+    /// Gives the cluster the namespace by which it is known.
+    pub(crate) fn create_cluster(&self, uid: &str, created: &str) {
+        let created: jiff::Timestamp = created.parse().unwrap();
+        let metadata = [
+            field(1, b"kube-system"),
+            field(5, uid.as_bytes()),
+            field(
+                8,
+                &[&[1 << 3], &varint(created.as_second() as u64)[..]].concat(),
+            ),
+        ];
+        let namespace = field(2, &field(1, &metadata.concat()));
+        let key = b"/registry/namespaces/kube-system";
+        let value = [b"k8s\0", &namespace[..]].concat();
+        self.server.client().put(key, &value);
+    }
+
+    /// Returns the name of the backup.
+    pub(crate) fn back_up(&self) -> String {
+        let made = self.output_of(backup_command(&self.server, &self.path("backups"), &[]));
+        assert!(made.status.success(), "{}", told(&made));
+        names(&self.path("backups"), "backup").remove(0)
+    }
+
+    pub(crate) fn copy_command(&self) -> Command {
+        let (public, backups) = (self.at("public"), self.at("backups"));
+        let flags = ["--recipients", &public, "--backup-path", &backups];
+        command(&[&["offsite", "copy", &self.url()], &flags[..]].concat())
+    }
+
+    pub(crate) fn copy(&self) -> String {
+        let before = SystemTime::now();
+        let copied = self.output_of(self.copy_command());
+        assert!(copied.status.success(), "{}", told(&copied));
+        // The filesystem does not know the clock of the test.
+        date(&self.path("store"), before, self.clock.now().into());
+        told(&copied)
+    }
+
+    /// The names of what came back, and what was said.
+    pub(crate) fn fetch(&self, name: &str) -> (String, String) {
+        self.fetch_with(&[name])
+    }
+
+    pub(crate) fn fetch_with(&self, wanted: &[&str]) -> (String, String) {
+        let dir = TempDir::new().unwrap();
+        // A new machine has no such directory.
+        let to = dir.path().join("backups");
+        let (url, key) = (self.url(), self.at("private"));
+        let flags = ["--key", &key, "--to", text(&to)];
+        let fetched = self.run(&[&["offsite", "fetch", &url], wanted, &flags].concat());
+        (names(&to, "backup").concat(), told(&fetched))
+    }
+
+    /// The same flags make the same ids again.
+    pub(crate) fn build_again(&mut self) {
+        self.server.stop();
+        std::fs::remove_dir_all(self.server.data_dir()).unwrap();
+        self.server.start_again(&self.binaries);
+    }
+
+    /// Each site has its own data and backups.
+    pub(crate) fn go_to_the_other_site(&mut self) {
+        self.server.stop();
+        for dir in [self.server.data_dir(), self.path("backups")] {
+            let other = dir.with_extension("other");
+            let kept = dir.with_extension("kept");
+            let _ = std::fs::rename(&other, &kept);
+            std::fs::rename(&dir, &other).unwrap();
+            let _ = std::fs::rename(&kept, &dir);
+        }
+        self.server.start_again(&self.binaries);
+    }
+
+    /// A cluster whose last backup has only a copy for a short time, and a new one with little data in its place. Returns that backup.
+    pub(crate) fn lose_a_cluster(&mut self) -> String {
+        self.create_cluster("first", "2026-05-03T10:00:00Z");
+        self.write(30);
+        self.back_up();
+        self.copy();
+        self.write(1);
+        let last = self.back_up();
+        self.copy();
+        self.clock.move_by(HOUR);
+        self.build_again();
+        self.create_cluster("second", "2026-06-12T10:00:00Z");
+        self.back_up();
+        last
+    }
+}
+
+/// Gives the files that are new since a time another one.
+fn date(dir: &Path, since: SystemTime, time: SystemTime) {
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            date(&path, since, time);
+        } else if path.metadata().unwrap().modified().unwrap() >= since {
+            File::open(&path).unwrap().set_modified(time).unwrap();
+        }
+    }
+}
+
+/// Bytes or a message, as protobuf has them.
+fn field(number: u8, value: &[u8]) -> Vec<u8> {
+    [&[number << 3 | 2], &varint(value.len() as u64)[..], value].concat()
+}
+
+fn varint(mut number: u64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while number > 0x7f {
+        bytes.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    bytes.push(number as u8);
+    bytes
+}

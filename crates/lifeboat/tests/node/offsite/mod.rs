@@ -1,0 +1,10 @@
+//! Tests of off-site backups.
+#![cfg(feature = "offsite")]
+
+mod advice;
+mod fixture;
+mod lost_objects;
+mod manual;
+mod previous_cluster;
+mod round_trip;
+mod server;

@@ -1,0 +1,557 @@
+//! Copies of a cluster that was built again: those of the former one stay, and `latest` means what it means on a node.
+
+mod imported;
+
+use crate::offsite::fixture::{HOUR, Stage};
+use crate::support::node;
+use crate::support::node::{fill_with_noise, names, text, told};
+use serde_json::Value;
+use std::process::Command;
+use test_support::etcd_server::{Options, Prepared, Server};
+
+const DAY: i64 = 24 * HOUR;
+/// Part of both questions that ask the user to choose between two clusters.
+const QUESTION: &str = "do you want";
+const SENT: &str = "also uploaded";
+
+#[test]
+fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let last = stage.lose_a_cluster();
+    let said = stage.copy();
+    assert!(said.contains(&format!("{SENT} {last}")), "{said}");
+    // Once, also if the node has lost its state.
+    assert!(!stage.copy().contains(SENT));
+    std::fs::remove_dir_all(stage.path("backups/.offsite")).unwrap();
+    assert!(!stage.copy().contains(SENT));
+
+    let (fetched, said) = stage.fetch("latest");
+    assert_eq!(fetched, last, "{said}");
+    assert!(
+        said.contains("cluster created 3 May 2026, 31 keys"),
+        "{said}"
+    );
+    assert!(said.contains("To use the other backup"), "{said}");
+    let (url, key) = (stage.url(), stage.at("private"));
+    let restore = ["restore", &url, "--offsite-key", &key, "--data-dir"];
+    let restored = stage.run(&[&restore[..], &[&stage.at("restored")]].concat());
+    assert!(told(&restored).contains("To use the other backup"));
+
+    // The copy of the next hour stays for two days.
+    for pause in [HOUR, 2 * DAY, 2 * DAY, 2 * DAY] {
+        stage.clock.move_by(pause);
+        stage.write(1);
+        stage.back_up();
+        stage.copy();
+    }
+    let pruned = told(&stage.run(&["offsite", "prune", &url]));
+    assert!(!pruned.starts_with("deleted 0"), "{pruned}");
+    assert_eq!(stage.fetch(&last).0, last);
+    // The new one has lived for a day.
+    let newest = names(&stage.path("backups"), "backup").remove(0);
+    assert_eq!(stage.fetch("latest").0, newest);
+
+    let listed = told(&stage.run(&["offsite", "list", &url]));
+    let line = |name: &str| listed.lines().find(|line| line.contains(name)).unwrap();
+    assert!(line(&last).contains("previous cluster, ended"), "{listed}");
+    assert!(!line(&newest).contains("previous"), "{listed}");
+    let known = told(&stage.run(&["offsite", "list", &url, "--key", &key]));
+    assert!(
+        known.contains("previous cluster, created 3 May 2026, ended"),
+        "{known}"
+    );
+    let listed = stage.run(&["offsite", "list", &url, "--output", "json"]);
+    let listed: Vec<Value> = serde_json::from_slice(&listed.stdout).unwrap();
+    let former = listed.iter().filter(|line| line["name"] == *last);
+    let former: Vec<_> = former.map(|line| &line["copies"][0]).collect();
+    assert_eq!(former.len(), 1);
+    assert!(former[0]["former_cluster"]["ended_at"].is_string());
+}
+
+#[test]
+fn a_failure_with_the_copy_of_a_lost_cluster_is_a_warning_and_the_next_run_makes_it() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let last = stage.lose_a_cluster();
+    let mut warnings = 0;
+    for step in 1.. {
+        let mut copying = stage.copy_command();
+        copying.env("LIFEBOAT_TEST_FAILS_AT_STEP", format!("{step}:ENOSPC"));
+        let output = stage.output_of(copying);
+        if !output.status.success() {
+            continue;
+        }
+        // The last step that fails is one after the copy exists.
+        if !told(&output).contains("warning: cannot upload the last backup taken before") {
+            break;
+        }
+        warnings += 1;
+    }
+    assert!(warnings > 0);
+    assert_eq!(stage.fetch(&last).0, last);
+    assert!(!stage.copy().contains(SENT));
+}
+
+#[test]
+fn a_backup_server_keeps_the_last_copy_of_a_lost_cluster_too() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    fill_with_noise(&stage.server, 1);
+    let last = stage.lose_a_cluster();
+    let (url, public) = (stage.url(), stage.at("public"));
+    let flags = [
+        "--offsite",
+        &url,
+        "--offsite-recipients",
+        &public,
+        "--offsite-schedule=@every 1s",
+    ];
+    let backups = stage.path("backups");
+    let agent = stage
+        .clock
+        .start(&stage.server, &backups, stage.dir.path(), &flags);
+    let log = agent.wait_for("uploaded a backup taken before etcd was reset or restored");
+    assert!(log.contains(&last), "{log}");
+    assert_eq!(stage.fetch(&last).0, last);
+}
+
+#[test]
+fn of_three_clusters_on_one_node_the_one_that_ran_until_now_is_the_latest() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let lose_all = |stage: &mut Stage| {
+        stage.build_again();
+        std::fs::remove_dir_all(stage.path("backups")).unwrap();
+        stage.clock.move_by(HOUR);
+    };
+    // The oldest one had the most data, and somebody gave it up.
+    stage.write(150);
+    stage.back_up();
+    stage.copy();
+    lose_all(&mut stage);
+    let mut meant = String::new();
+    for _ in 0..3 {
+        stage.write(10);
+        meant = stage.back_up();
+        stage.copy();
+        stage.clock.move_by(7 * DAY);
+    }
+    lose_all(&mut stage);
+    stage.write(1);
+    let running = stage.back_up();
+    stage.copy();
+    let (latest, said) = stage.fetch("latest");
+    assert_eq!(latest, meant, "{said}");
+    assert!(said.contains(&running), "{said}");
+}
+
+#[test]
+fn an_old_copy_that_comes_back_among_newer_backups_is_not_the_latest_one() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let make = |stage: &mut Stage, count| {
+        let made = (0..count).map(|_| {
+            stage.clock.move_by(HOUR);
+            stage.write(1);
+            stage.back_up()
+        });
+        made.collect::<Vec<_>>()
+    };
+    let before = make(&mut stage, 3);
+    stage.copy();
+    // The disk of the backups was replaced, so their numbers begin again.
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    let after = make(&mut stage, 2);
+    let (url, key, backups) = (stage.url(), stage.at("private"), stage.at("backups"));
+    let to = ["--key", &key, "--to", &backups];
+    stage.run(&[&["offsite", "fetch", &url, &before[2]], &to[..]].concat());
+    let listed = stage.run(&["list", "--backup-path", &backups, "--output", "json"]);
+    let listed: Value = serde_json::from_slice(&listed.stdout).unwrap();
+    let listed = listed.as_array().unwrap().iter();
+    let listed: Vec<_> = listed.map(|one| one["name"].as_str().unwrap()).collect();
+    assert_eq!(listed, [&after[1], &after[0], &before[2]]);
+}
+
+#[test]
+fn what_somebody_has_fetched_to_look_at_it_is_not_sent_as_a_former_cluster() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let of_others = stage.lose_a_cluster();
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    stage.write(5);
+    stage.back_up();
+    let (url, key, backups) = (stage.url(), stage.at("private"), stage.at("backups"));
+    let to = ["--key", &key, "--to", &backups];
+    stage.run(&[&["offsite", "fetch", &url, &of_others], &to[..]].concat());
+    stage.clock.move_by(HOUR);
+    stage.back_up();
+    std::fs::rename(stage.path("store"), stage.path("other store")).unwrap();
+    std::fs::create_dir(stage.path("store")).unwrap();
+    let said = stage.copy();
+    assert!(!said.contains(SENT), "{said}");
+}
+
+#[test]
+fn a_new_disk_for_the_backups_makes_nobody_choose_between_two_clusters() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.write(3);
+    stage.back_up();
+    stage.copy();
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    stage.clock.move_by(60);
+    stage.write(1);
+    let newest = stage.back_up();
+    stage.copy();
+    let (latest, said) = stage.fetch("latest");
+    assert_eq!(latest, newest);
+    assert!(!said.contains(QUESTION), "{said}");
+}
+
+#[test]
+fn a_clock_that_was_wrong_for_a_while_does_not_make_the_latest_copy_an_old_one() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.write(3);
+    stage.back_up();
+    stage.copy();
+    stage.clock.move_by(300 * DAY);
+    stage.back_up();
+    stage.clock.move_by(-300 * DAY);
+    stage.write(1);
+    // Its name comes after the one that the wrong clock made.
+    let ahead = stage.back_up();
+    stage.copy();
+    assert_eq!(stage.fetch("latest").0, ahead);
+    let listed = told(&stage.run(&["offsite", "list", &stage.url()]));
+    let mut lines = listed.lines();
+    let line = lines.find(|line| line.starts_with(&ahead)).unwrap();
+    let came = stage.clock.now().strftime("uploaded at %Y-%m-%d %H:%M");
+    let (_, rest) = line.split_once(&came.to_string()).expect(&listed);
+    assert!(rest.contains("(the node's clock was wrong)"), "{listed}");
+}
+
+#[test]
+fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    // Another site was built from the same image, so its etcd has the same addresses, and IDs.
+    stage.create_cluster("first", "2026-05-03T10:00:00Z");
+    stage.write(30);
+    stage.back_up();
+    stage.copy();
+    stage.clock.move_by(HOUR);
+    stage.go_to_the_other_site();
+    stage.create_cluster("second", "2026-06-12T10:00:00Z");
+    stage.write(30);
+    stage.back_up();
+    assert!(!stage.copy().contains("another server"));
+    let mut newest = String::new();
+    for _ in 0..3 {
+        stage.clock.move_by(DAY);
+        stage.go_to_the_other_site();
+        stage.write(1);
+        let before = std::mem::replace(&mut newest, stage.back_up());
+        let said = stage.copy();
+        let warning = format!("node name and cluster ID (its newest backup is {before}");
+        assert!(said.contains(&warning), "{said}");
+    }
+    let (fetched, said) = stage.fetch("latest");
+    assert_eq!(fetched, newest);
+    assert!(said.contains("To use the other backup"), "{said}");
+    assert!(said.contains("cluster created 12 June 2026"), "{said}");
+    assert!(said.contains("cluster created 3 May 2026"), "{said}");
+    // The same holds for any time before.
+    let time = stage.clock.now() - jiff::SignedDuration::from_hours(12);
+    let (fetched, said) = stage.fetch_with(&["latest", "--not-after", &time.to_string()]);
+    assert!(
+        fetched < newest && said.contains("To use the other backup"),
+        "{said}"
+    );
+}
+
+#[test]
+fn who_comes_after_the_weekend_learns_of_the_cluster_that_was_lost_before_it() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let last = stage.lose_a_cluster();
+    for (pause, is_named) in [(3 * DAY, true), (40 * DAY, false)] {
+        stage.copy();
+        stage.clock.move_by(pause);
+        stage.write(1);
+        let newest = stage.back_up();
+        stage.copy();
+        let (fetched, said) = stage.fetch("latest");
+        assert_eq!(fetched, newest);
+        assert_eq!(said.contains(&last), is_named, "{said}");
+    }
+}
+
+#[test]
+fn a_server_that_was_set_back_as_a_whole_does_not_hide_its_newer_copies() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.write(3);
+    stage.back_up();
+    stage.copy();
+    stage.server.stop();
+    // A snapshot of the virtual machine.
+    for dir in [stage.server.data_dir(), stage.path("backups")] {
+        let other = dir.with_extension("other");
+        let copied = Command::new("cp").arg("-a").args([dir, other]).status();
+        assert!(copied.unwrap().success());
+    }
+    stage.server.start_again(&stage.binaries);
+    stage.clock.move_by(3 * DAY);
+    stage.write(30);
+    let lost = stage.back_up();
+    stage.copy();
+    stage.clock.move_by(HOUR);
+    stage.go_to_the_other_site();
+    stage.write(1);
+    let running = stage.back_up();
+    stage.copy();
+    let (fetched, said) = stage.fetch("latest");
+    assert_eq!(fetched, lost, "{said}");
+    assert!(said.contains(&running), "{said}");
+}
+
+#[test]
+fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_another_id() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.create_cluster("first", "2026-05-03T10:00:00Z");
+    stage.write(3);
+    let before = stage.back_up();
+    stage.copy();
+    let member = Prepared::new(&stage.binaries);
+    let (backup, data_dir) = (stage.path("backups").join(&before), member.data_dir());
+    let flags = member.flags();
+    let mut restore = vec!["restore", text(&backup), "--data-dir", text(&data_dir)];
+    restore.extend(["--bump-revision", "auto"]);
+    restore.extend(flags.iter().map(String::as_str));
+    stage.run(&restore);
+    stage.server = Prepared::start(vec![member]).remove(0);
+    for pause in [HOUR, 2 * DAY] {
+        stage.clock.move_by(pause);
+        stage.write(1);
+        let newest = stage.back_up();
+        stage.copy();
+        let (fetched, said) = stage.fetch("latest");
+        assert_eq!(fetched, newest, "{said}");
+        assert!(said.contains("backups with several cluster IDs"), "{said}");
+    }
+    // On a new machine, only the copies show where the first restore has begun.
+    let seen = stage.server.client().member_id_and_revision().1;
+    let (url, key, new) = (stage.url(), stage.at("private"), stage.at("new"));
+    let fetch = ["offsite", "fetch", &url, &before, "--key", &key, "--to"];
+    stage.run(&[&fetch[..], &[&new]].concat());
+    let (nothing, data_dir) = (stage.at("nothing"), stage.at("data"));
+    for source in [format!("{url}#{before}"), format!("{new}/{before}")] {
+        let planned = stage.run(&[
+            "restore",
+            &source,
+            &format!("--offsite-key={key}"),
+            &format!("--backup-path={nothing}"),
+            &format!("--data-dir={data_dir}"),
+            "--bump-revision=auto",
+            "--plan",
+            "--output=json",
+        ]);
+        let planned: Value = serde_json::from_slice(&planned.stdout).unwrap();
+        let age_margin = (2 * DAY + HOUR) * 10_000;
+        let revision = planned["revision"].as_i64().unwrap();
+        assert!(revision >= seen + age_margin, "{planned}");
+    }
+    // What was there before knows nothing of it.
+    let there = stage.at("backups");
+    let again = stage.output_of(node::command(&[&fetch[..], &[&there]].concat()));
+    let wanted = format!("the cluster reached revision {seen}");
+    assert!(told(&again).contains(&wanted), "{}", told(&again));
+}
+
+#[test]
+fn a_lost_cluster_is_not_forgotten_because_the_next_one_has_passed_its_revision() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    stage.write(30);
+    stage.back_up();
+    stage.copy();
+    stage.clock.move_by(2 * DAY);
+    stage.back_up();
+    stage.copy();
+    stage.clock.move_by(60);
+    stage.write(1);
+    let lost = stage.back_up();
+    stage.copy();
+    stage.build_again();
+    // As `rm -r DIRECTORY/*` does it: the state of the copies stays.
+    for name in names(&stage.path("backups"), "backup") {
+        std::fs::remove_dir_all(stage.path("backups").join(name)).unwrap();
+    }
+    for pause in [HOUR, 2 * DAY, 2 * DAY, 2 * DAY] {
+        stage.clock.move_by(pause);
+        (0..40).for_each(|_| stage.write(1));
+        stage.back_up();
+        stage.copy();
+        let (_, said) = stage.fetch("latest");
+        assert!(
+            pause > HOUR || said.contains(&format!("Defaulting to {lost}")),
+            "{said}"
+        );
+    }
+    stage.run(&["offsite", "prune", &stage.url()]);
+    assert_eq!(stage.fetch(&lost).0, lost);
+}
+
+#[test]
+fn of_a_lost_cluster_the_last_copy_that_comes_back_stays() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let (mut made, mut before) = (Vec::new(), Vec::new());
+    let packs = |stage: &Stage| {
+        let mut find = Command::new("find");
+        find.arg(stage.path("store"))
+            .args(["-path", "*/data/*.age"]);
+        told(&find.output().unwrap())
+            .lines()
+            .map(String::from)
+            .collect::<Vec<_>>()
+    };
+    for _ in 0..3 {
+        before = packs(&stage);
+        stage.clock.move_by(HOUR);
+        stage.write(10);
+        made.push(stage.back_up());
+        stage.copy();
+    }
+    for pack in packs(&stage).iter().filter(|pack| !before.contains(pack)) {
+        std::fs::remove_file(pack).unwrap();
+    }
+    stage.build_again();
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    for _ in 0..9 {
+        stage.clock.move_by(2 * DAY);
+        stage.write(1);
+        stage.back_up();
+        stage.copy();
+    }
+    stage.run(&["offsite", "prune", &stage.url()]);
+    assert_eq!(stage.fetch(&made[1]).0, made[1]);
+}
+
+#[test]
+fn a_damaged_last_manifest_does_not_let_the_empty_cluster_after_it_win() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let made = [30, 1].map(|keys| {
+        stage.write(keys);
+        stage.clock.move_by(HOUR);
+        let name = stage.back_up();
+        stage.copy();
+        name
+    });
+    let mut find = Command::new("find");
+    find.arg(stage.path("store"));
+    let found = find
+        .args(["-name", &format!("{}-r*.age", made[1])])
+        .output();
+    std::fs::write(told(&found.unwrap()).trim(), "damaged").unwrap();
+    stage.build_again();
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    stage.clock.move_by(HOUR);
+    stage.write(1);
+    stage.back_up();
+    stage.copy();
+    assert_eq!(stage.fetch("latest").0, made[0]);
+}
+
+#[test]
+fn a_cleanup_soon_after_a_new_key_or_disk_is_not_taken_for_a_loss() {
+    for lost in ["backups/.offsite", "backups"] {
+        let Some(mut stage) = Stage::set() else {
+            return;
+        };
+        // Without it, nothing shows that the cluster has outlived its backups.
+        if lost == "backups" {
+            stage.create_cluster("first", "2026-05-03T10:00:00Z");
+        }
+        stage.write(30);
+        stage.back_up();
+        stage.copy();
+        std::fs::remove_dir_all(stage.path(lost)).unwrap();
+        stage.clock.move_by(HOUR);
+        for key in 0..28_usize {
+            stage.server.client().delete(&key.to_be_bytes(), b"");
+        }
+        let newest = stage.back_up();
+        stage.copy();
+        let (fetched, said) = stage.fetch("latest");
+        assert!(fetched == newest && !said.contains(QUESTION), "{said}");
+    }
+}
+
+#[test]
+fn the_copy_of_a_later_cluster_does_not_have_what_a_member_without_a_quorum_has_missed() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let mut members = Server::start_cluster(&stage.binaries, &Options::default(), 3);
+    stage.server = members.remove(0);
+    let back_up = |stage: &Stage, node: &str| {
+        let backups = stage.path("backups");
+        let backup = node::backup_command(&stage.server, &backups, &["--node-name", node]);
+        assert!(stage.output_of(backup).status.success());
+        stage.copy();
+        names(&backups, "backup").remove(0)
+    };
+    stage.create_cluster("first", "2026-05-03T10:00:00Z");
+    members.iter_mut().for_each(Server::crash);
+    let alone = back_up(&stage, "a");
+    stage.clock.move_by(HOUR);
+    std::fs::remove_dir_all(stage.path("backups")).unwrap();
+    Server::build_again(members.iter_mut().chain([&mut stage.server]).collect());
+    stage.create_cluster("second", "2026-06-12T10:00:00Z");
+    stage.write(30);
+    back_up(&stage, "b");
+    let (_, said) = stage.fetch(&alone);
+    assert!(said.contains("a had no quorum"), "{said}");
+    assert!(!said.contains("has more recent data"), "{said}");
+}
+
+#[test]
+fn the_last_copy_of_a_lost_cluster_is_sent_again_each_time_that_the_store_loses_it() {
+    let Some(mut stage) = Stage::set() else {
+        return;
+    };
+    let last = stage.lose_a_cluster();
+    for _ in 0..3 {
+        let said = stage.copy();
+        assert!(said.contains(&format!("{SENT} {last}")), "{said}");
+        assert!(!stage.copy().contains(SENT));
+        let listed = told(&stage.run(&["offsite", "list", &stage.url()]));
+        assert!(!listed.contains("cannot determine"), "{listed}");
+        assert_eq!(stage.fetch(&last).0, last);
+        let mut find = Command::new("find");
+        let packs = ["-path", "*/data/*", "-type", "f", "-delete"];
+        let removed = find.arg(stage.path("store")).args(packs).status();
+        assert!(removed.unwrap().success());
+        stage.clock.move_by(60);
+    }
+}

@@ -1,0 +1,12 @@
+//! The diagnosis of `cluster-restore` proposes a command that works, and that loses the least data.
+
+mod advice;
+mod bug_reports;
+mod damage;
+mod interrupted;
+mod machine;
+mod plain_keys;
+mod platforms;
+mod property;
+mod systemd;
+mod workload;

@@ -1,0 +1,428 @@
+//! `cluster-restore` on machines with the real systemd and a real etcd, and with the files of platforms that cannot be had here. In the place
+//! of MicroShift's own process, a script starts etcd, in the same scope.
+
+use crate::support::node::told;
+use std::path::Path;
+use std::process::Output;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use test_support::etcd_binaries::require_usual;
+use test_support::node_trees::Kind;
+use test_support::pki::{CertificateAuthority, Pki, Subject};
+use test_support::private_network::PrivateNetwork;
+use test_support::requirement::{patience, skip};
+use test_support::scratch_dir::ScratchDir;
+use test_support::systemd_machine::SystemdMachine;
+
+const SIGNER: &str = "/var/lib/microshift/certs/etcd-signer";
+const BACKUPS: &str = "/var/lib/etcd-auto-backup";
+
+/// openshift/microshift: `packaging/systemd/microshift.service`, `pkg/controllers/etcd.go`, `etcd/cmd/microshift-etcd/run.go`.
+const UNIT: &str = "[Unit]
+Description=MicroShift
+DefaultDependencies=no
+[Service]
+ExecStart=/programs/microshift run
+Restart=always
+User=root
+";
+const MICROSHIFT: &str = "#!/bin/bash
+signer=/var/lib/microshift/certs/etcd-signer
+mkdir -p /var/lib/microshift/etcd
+systemd-run --uid=root --scope --collect --unit microshift-etcd \\
+  --property Before=microshift.service --property BindsTo=microshift.service \\
+  /programs/etcd --data-dir=/var/lib/microshift/etcd --name=edge \\
+  --initial-cluster=edge=https://127.0.0.1:2380 --initial-advertise-peer-urls=https://127.0.0.1:2380 \\
+  --listen-peer-urls=https://0.0.0.0:2380 \\
+  --advertise-client-urls=https://127.0.0.1:2379 --listen-client-urls=https://0.0.0.0:2379 \\
+  --cert-file=$signer/etcd-serving/peer.crt --key-file=$signer/etcd-serving/peer.key \\
+  --trusted-ca-file=$signer/ca.crt --client-cert-auth \\
+  --peer-cert-file=$signer/etcd-peer/peer.crt --peer-key-file=$signer/etcd-peer/peer.key \\
+  --peer-trusted-ca-file=$signer/ca.crt --peer-client-cert-auth > /var/etcd.log 2>&1
+";
+
+fn client() -> String {
+    format!("{SIGNER}/apiserver-etcd-client/client")
+}
+
+/// A `VolumeAttachment` as the API server stores it (kubernetes/kubernetes: `generated.proto` of `k8s.io/api/storage/v1`).
+fn attachment(node: &str) -> Vec<u8> {
+    let field = |number: u8, content: &[u8]| {
+        let length = u8::try_from(content.len()).unwrap();
+        [&[number << 3 | 2, length], content].concat()
+    };
+    let volume = field(2, &field(1, b"pvc-1"));
+    let spec = [
+        field(1, b"disk.example.com"),
+        volume,
+        field(3, node.as_bytes()),
+    ]
+    .concat();
+    [b"k8s\0".to_vec(), field(1, b""), field(2, &field(2, &spec))].concat()
+}
+
+struct Edge {
+    machine: SystemdMachine,
+    _programs: ScratchDir,
+}
+
+/// A machine that is switched off, with the programs.
+fn machine() -> Option<(SystemdMachine, ScratchDir)> {
+    let binaries = require_usual()?;
+    let Some(network) = PrivateNetwork::create() else {
+        skip("no network of its own can be made here: run as root");
+        return None;
+    };
+    let programs = ScratchDir::create("lifeboat-programs-");
+    let lifeboat = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"));
+    let etcdutl = binaries.etcdutl.as_ref().expect("etcdutl");
+    for (program, name) in [
+        (binaries.etcd.as_path(), "etcd"),
+        (binaries.etcdctl.as_path(), "etcdctl"),
+        (etcdutl.as_path(), "etcdutl"),
+        (lifeboat, "etcd-lifeboat"),
+    ] {
+        std::fs::copy(program, programs.path().join(name)).unwrap();
+    }
+    let machine = SystemdMachine::create(&Arc::new(network), programs.path(), &[])?;
+    machine.write("/etc/hosts", b"127.0.0.1 localhost\n");
+    Some((machine, programs))
+}
+
+impl Edge {
+    fn microshift() -> Option<Edge> {
+        let (mut machine, programs) = machine()?;
+        let script = programs.path().join("microshift");
+        std::fs::write(&script, MICROSHIFT).unwrap();
+        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+        std::fs::set_permissions(&script, mode).unwrap();
+        let authority = CertificateAuthority::new();
+        machine.write(&format!("{SIGNER}/ca.crt"), authority.pem().as_bytes());
+        for pair in [
+            "apiserver-etcd-client/client",
+            "etcd-serving/peer",
+            "etcd-peer/peer",
+        ] {
+            let (cert, key) = authority.issue(Subject {
+                name: "edge",
+                organization: None,
+                hosts: &["localhost", "127.0.0.1"],
+            });
+            machine.write(&format!("{SIGNER}/{pair}.crt"), cert.as_bytes());
+            machine.write(&format!("{SIGNER}/{pair}.key"), key.as_bytes());
+        }
+        machine.write("/etc/microshift/config.yaml.default", b"");
+        machine.write("/var/lib/microshift/.nodename", b"edge");
+        machine.write("/etc/systemd/system/microshift.service", UNIT.as_bytes());
+        machine.switch_on();
+        let edge = Edge {
+            machine,
+            _programs: programs,
+        };
+        edge.is_version("4.18.2");
+        edge.ok("systemctl start --no-block microshift");
+        edge.wait_until_healthy(&format!("{SIGNER}/ca.crt"), &client());
+        Some(edge)
+    }
+
+    /// The files of another platform, and an etcd that a unit of this test starts.
+    fn of_kind(kind: Kind) -> Option<Edge> {
+        let (mut machine, programs) = machine()?;
+        let dir = ScratchDir::create("lifeboat-pki-");
+        let pki = Pki::create(dir.path());
+        std::fs::create_dir_all(machine.root()).unwrap();
+        kind.lay_out(&machine.root(), "https://127.0.0.1:2379", &pki);
+        for (from, name) in [
+            (&pki.ca, "ca.crt"),
+            (&pki.server_cert, "server.crt"),
+            (&pki.server_key, "server.key"),
+            (&pki.client_cert, "client.crt"),
+            (&pki.client_key, "client.key"),
+        ] {
+            machine.write(&format!("/pki/{name}"), &std::fs::read(from).unwrap());
+        }
+        let unit = format!(
+            "[Unit]\nDefaultDependencies=no\n[Service]\nType=notify\nExecStart=/programs/etcd --data-dir={} --listen-client-urls=https://127.0.0.1:2379 --advertise-client-urls=https://127.0.0.1:2379 --cert-file=/pki/server.crt --key-file=/pki/server.key --trusted-ca-file=/pki/ca.crt --client-cert-auth\n",
+            kind.data_dir()
+        );
+        machine.write("/etc/systemd/system/its-etcd.service", unit.as_bytes());
+        machine.switch_on();
+        let edge = Edge {
+            machine,
+            _programs: programs,
+        };
+        edge.ok("systemctl start its-etcd");
+        edge.wait_until_healthy("/pki/ca.crt", "/pki/client");
+        Some(edge)
+    }
+
+    fn is_version(&self, version: &str) {
+        let text = format!(r#"{{"version":"{version}","boot_id":"f0"}}"#);
+        self.machine
+            .write("/var/lib/microshift/version", text.as_bytes());
+    }
+
+    fn ok(&self, script: &str) -> String {
+        let output = self.machine.run(script);
+        let said = told(&output);
+        println!("{script}: {said}");
+        assert!(output.status.success(), "{script}: {said}");
+        said
+    }
+
+    fn refused(&self, flags: &str) -> String {
+        let output = self
+            .machine
+            .run(&format!("etcd-lifeboat cluster-restore --yes {flags}"));
+        let said = told(&output);
+        println!("{flags}: {said}");
+        assert_eq!(output.status.code(), Some(1), "{flags}: {said}");
+        said
+    }
+
+    fn etcdctl(&self, command: &str) -> Output {
+        self.etcdctl_with(&format!("{SIGNER}/ca.crt"), &client(), command)
+    }
+
+    fn etcdctl_with(&self, ca: &str, client: &str, command: &str) -> Output {
+        self.machine.run(&format!(
+            "etcdctl --endpoints=https://localhost:2379 --cacert={ca} --cert={client}.crt --key={client}.key --command-timeout=3s {command}"
+        ))
+    }
+
+    fn put(&self, key: &str) {
+        let put = self.etcdctl(&format!("put {key} value"));
+        assert!(put.status.success(), "{}", told(&put));
+    }
+
+    fn has(&self, key: &str) -> bool {
+        let got = self.etcdctl(&format!("get --print-value-only {key}"));
+        assert!(got.status.success(), "{}", told(&got));
+        got.stdout == b"value\n"
+    }
+
+    fn wait_until_healthy(&self, ca: &str, client: &str) {
+        let deadline = Instant::now() + patience(Duration::from_secs(60));
+        loop {
+            let healthy = self.etcdctl_with(ca, client, "endpoint health");
+            if healthy.status.success() {
+                return;
+            }
+            let log = "systemctl --no-pager status microshift its-etcd; tail -n 20 /var/etcd.log";
+            assert!(
+                Instant::now() < deadline,
+                "{}{}",
+                told(&healthy),
+                told(&self.machine.run(log))
+            );
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
+
+#[test]
+fn microshift_is_stopped_for_a_restore_and_serves_the_backup_afterwards() {
+    let Some(mut edge) = Edge::microshift() else {
+        return;
+    };
+    edge.put("before-the-backup");
+    // A volume is attached to a node that is lost, and one to a node that works.
+    for (name, node) in [("csi-1", "lost-node"), ("csi-2", "edge")] {
+        edge.machine.write("/root/object", &attachment(node));
+        let put = edge.etcdctl(&format!(
+            "put /registry/volumeattachments/{name} < /root/object"
+        ));
+        assert!(put.status.success(), "{}", told(&put));
+    }
+    edge.put("/registry/minions/edge");
+    edge.ok(&format!(
+        "etcd-lifeboat cluster-backup --backup-dir {BACKUPS}"
+    ));
+    edge.put("after-the-backup");
+    let said = edge.refused("latest");
+    assert!(said.contains("the cluster has quorum"), "{said}");
+
+    // The data is wrong: it is stood down, and does not start by itself.
+    edge.ok("etcd-lifeboat cluster-restore --yes --stand-down");
+    edge.machine.lose_power();
+    edge.machine.switch_on();
+    let started = edge.machine.run("systemctl start microshift");
+    assert!(!started.status.success(), "{}", told(&started));
+    let said = edge.refused("--from-this-disk");
+    assert!(said.contains("Restore a backup instead"), "{said}");
+    edge.is_version("4.17.9");
+    let said = edge.refused("latest");
+    assert!(
+        said.contains("written by MicroShift 4.17, but the backup was taken on MicroShift 4.18"),
+        "{said}"
+    );
+    edge.is_version("4.18.3");
+
+    // A package brought it, and nobody uses it.
+    let unused = "[Service]\nExecStart=/programs/etcd --data-dir=/var/lib/etcd\n";
+    edge.machine
+        .write("/etc/systemd/system/etcd.service", unused.as_bytes());
+    // Killed in the middle, and resumed.
+    let killed = edge.machine.run(
+        "LIFEBOAT_TEST_KILLED_AT_STEP=60 etcd-lifeboat cluster-restore --yes latest || exit $?",
+    );
+    assert_eq!(killed.status.code(), Some(134), "{}", told(&killed));
+    let said = edge.ok("etcd-lifeboat cluster-restore --resume");
+    assert!(said.contains("wrote the full list of changes to"), "{said}");
+    assert!(
+        said.contains("kubectl delete node") && said.contains("csi-1") && !said.contains("csi-2"),
+        "{said}"
+    );
+    assert!(edge.has("before-the-backup") && !edge.has("after-the-backup"));
+    edge.ok("systemctl is-active microshift microshift-etcd.scope");
+    edge.ok("etcd-lifeboat cluster-restore");
+
+    // Back to what was there before.
+    edge.ok("etcd-lifeboat cluster-restore --yes --stand-down");
+    edge.ok("etcd-lifeboat cluster-restore --yes --rollback");
+    edge.wait_until_healthy(&format!("{SIGNER}/ca.crt"), &client());
+    assert!(edge.has("before-the-backup") && !edge.has("after-the-backup"));
+}
+
+#[test]
+fn k3s_and_rke2_get_the_commands_for_their_own_reset_and_whether_the_token_fits() {
+    for (kind, data_dir) in [
+        (Kind::K3s, "/var/lib/rancher/k3s"),
+        (Kind::Rke2, "/data/rke2"),
+    ] {
+        let Some(edge) = Edge::of_kind(kind) else {
+            return;
+        };
+        let token = format!("{data_dir}/server/token");
+        edge.ok(&format!("printf 'K10c0ffee::server:secret\\n' > {token}"));
+        // `printf secret | sha256sum`
+        let put = edge.etcdctl_with(
+            "/pki/ca.crt",
+            "/pki/client",
+            "put /bootstrap/2bb80d537b1d x",
+        );
+        assert!(put.status.success(), "{}", told(&put));
+        edge.ok(&format!(
+            "etcd-lifeboat cluster-backup --backup-dir {BACKUPS}"
+        ));
+        let said = edge.refused("latest");
+        assert!(
+            said.contains("has quorum, so no restore is needed. No changes were made"),
+            "{said}"
+        );
+        edge.ok("systemctl stop its-etcd");
+        let said = edge.refused("latest");
+        for expected in [
+            "No changes were made",
+            "(revision 2).",
+            "is at revision 2 and is no newer than the backup",
+            "matches the backup",
+            " --cluster-reset --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false",
+            "https://10.0.0.5:",
+        ] {
+            assert!(said.contains(expected), "{expected}: {said}");
+        }
+        let raised = said.split_once("raised=").unwrap().1;
+        let raised = raised.lines().next().unwrap();
+        let status = edge.ok(&format!(
+            "raised={raised} && etcdutl snapshot status \"$raised\" -w json"
+        ));
+        assert!(status.contains("\"revision\":1000000"), "{status}");
+        // For a moment, the node first makes a backup of it. All printed commands up to the reset work.
+        let said = edge.refused("latest --to-revision 2");
+        let commands = said.lines().map(str::trim);
+        let wanted = ["install -d", "etcd-lifeboat restore", "cp ", "raised="];
+        let commands: Vec<_> = commands
+            .filter(|line| wanted.iter().any(|begin| line.starts_with(begin)))
+            .collect();
+        assert_eq!(commands.len(), wanted.len(), "{said}");
+        assert!(commands[3].contains("restore /root/etcd-then "), "{said}");
+        edge.ok(&format!(
+            "rm /root/snapshot-* && {} && etcdutl snapshot status \"$raised\"",
+            commands.join(" && ")
+        ));
+
+        edge.ok(&format!("printf other > {token}"));
+        let said = edge.refused("latest");
+        assert!(said.contains("does not match the backup"), "{said}");
+        edge.ok(&format!("rm {token}"));
+        let said = edge.refused("");
+        assert!(
+            said.contains("Cannot read the cluster token from"),
+            "{said}"
+        );
+        // The disk has more than the backup.
+        edge.ok("systemctl start its-etcd");
+        edge.wait_until_healthy("/pki/ca.crt", "/pki/client");
+        let put = edge.etcdctl_with("/pki/ca.crt", "/pki/client", "put newer x");
+        assert!(put.status.success(), "{}", told(&put));
+        edge.ok("systemctl stop its-etcd");
+        let said = edge.refused("");
+        assert!(
+            said.contains("and is newer than the backup") && said.contains(" --cluster-reset\n"),
+            "{said}"
+        );
+        let name = edge.ok(&format!("ls {BACKUPS}"));
+        let said = edge.refused(name.trim());
+        assert!(said.contains("--cluster-reset-restore-path="), "{said}");
+        if kind == Kind::K3s {
+            // Nothing is left but the unit.
+            edge.ok(&format!("rm -rf {data_dir}/server"));
+            let said = edge.refused("");
+            assert!(said.contains("this node runs k3s"), "{said}");
+        }
+    }
+}
+
+#[test]
+fn openshift_gets_the_directory_that_its_script_takes_and_two_nodes_with_pacemaker_are_refused() {
+    let Some(edge) = Edge::of_kind(Kind::OpenShift) else {
+        return;
+    };
+    let put = edge.etcdctl_with("/pki/ca.crt", "/pki/client", "put a b");
+    assert!(put.status.success(), "{}", told(&put));
+    edge.ok(&format!(
+        "etcd-lifeboat cluster-backup --backup-dir {BACKUPS}"
+    ));
+    let name = edge.ok(&format!("ls {BACKUPS}"));
+    let name = name.trim();
+    let command = format!("cluster-restore.sh {BACKUPS}/{name}");
+    // With a quorum, the newest backup is as wrong as the data.
+    let said = edge.refused("latest");
+    assert!(
+        said.contains("BACKUP-NAME") && !said.contains(&command),
+        "{said}"
+    );
+    assert!(edge.refused(name).contains(&command));
+    edge.ok("etcd-lifeboat cluster-restore");
+    edge.ok("systemctl stop its-etcd");
+    let said = edge.refused("latest");
+    assert!(said.contains(&command), "{said}");
+    // The scripts of 4.18 to 4.20 wait for every container that has the name of our own server, which goes on.
+    let script = "#!/bin/bash\nnames=(\"etcd\" \"etcd-backup-server\")\nfor name in \"${names[@]}\"; do while [[ -n $(crictl ps $name) ]]; do sleep 1; done; done\necho ended $1\n";
+    let crictl = "#!/bin/bash\n[[ $2 != etcd-backup-server ]] || echo runs\n";
+    edge.machine.write("/root/script", script.as_bytes());
+    edge.machine.write("/root/crictl", crictl.as_bytes());
+    edge.ok("cd /usr/local/bin && mount -t tmpfs none . && cd . && install /root/crictl /usr/local/bin/ && for name in cluster-restore quorum-restore; do install /root/script /usr/local/bin/$name.sh; done");
+    let said = edge.refused("latest");
+    let mut lines = said.lines().map(str::trim);
+    let printed = lines.find(|line| line.contains("cluster-restore.sh"));
+    let printed = printed.expect("the script").as_bytes();
+    edge.machine.write("/root/printed", printed);
+    let run = edge.ok("PATH=$PATH:/usr/local/bin timeout 20 bash /root/printed");
+    assert_eq!(run.trim(), format!("ended {BACKUPS}/{name}"));
+    let said = edge.refused("latest --to 1h");
+    let of_script = said
+        .lines()
+        .find(|line| line.contains("cluster-restore.sh"));
+    assert!(of_script.unwrap().ends_with("/root/etcd-then"), "{said}");
+    // As after the first step.
+    edge.ok("mv /etc/kubernetes/manifests/etcd-pod.yaml /root/ && rm /usr/local/bin/*.sh");
+    assert!(edge.refused("latest").contains(&command));
+    edge.machine.write("/etc/corosync/corosync.conf", b"");
+    let said = edge.refused("latest");
+    assert!(
+        said.contains("Pacemaker") && !said.contains(&command),
+        "{said}"
+    );
+}

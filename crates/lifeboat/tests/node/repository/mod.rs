@@ -1,0 +1,4 @@
+//! Tests of the backup directory.
+
+mod contents;
+mod corruption;

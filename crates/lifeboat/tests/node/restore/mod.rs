@@ -1,0 +1,5 @@
+//! Tests of `restore`.
+
+mod data_dir;
+mod faults;
+mod sources;

@@ -1,0 +1,116 @@
+//! A default installation on a kubeadm cluster, watched by Prometheus with etcd's own alerts.
+
+use crate::server::etcd_alerts::FAILURE_CODES;
+use crate::server::etcd_alerts::prometheus::{Config, Prometheus, require_mixin};
+use crate::support::kubeadm::steps::newest_is_proven;
+use crate::support::kubeadm::{Nodes, REPOSITORY, wait_until};
+use crate::support::node::told;
+use backup_store::change_log::ChangeLog;
+use backup_store::repository::Repository;
+use jiff::{SignedDuration, Timestamp};
+use std::path::Path;
+use std::time::{Duration, Instant};
+use test_support::real_nodes::Filesystem;
+
+const MINUTES: &str = "LIFEBOAT_TEST_MINUTES";
+const NODES: [&str; 3] = ["node1", "node2", "node3"];
+const ROUND: Duration = Duration::from_secs(40);
+/// The default interval of five minutes, and one minute for staggering and for the backup itself.
+const MAX_AGE: SignedDuration = SignedDuration::from_mins(6);
+
+#[test]
+#[ignore = "takes 30 minutes, or as many as LIFEBOAT_TEST_MINUTES says"]
+fn a_default_installation_makes_verified_backups_and_fires_no_etcd_alert() {
+    let minutes = std::env::var(MINUTES).map_or(30, |text| text.parse().expect(MINUTES));
+    let Some(mixin) = require_mixin() else {
+        return;
+    };
+    let Some(nodes) = Nodes::start(NODES.len(), Filesystem::Ext4) else {
+        return;
+    };
+    let pki = nodes.node("node1").root().join("etc/kubernetes/pki/etcd");
+    let tls = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
+    let address = |node| format!("{}:2379", nodes.node(node).address());
+    let config = Config {
+        rule_files: vec![mixin],
+        targets: NODES.map(address).into(),
+        tls: tls.map(|name| pki.join(name)),
+        interval: "15s",
+    };
+    let launcher = |program: &Path| nodes.cluster.command(program).unwrap();
+    let prometheus = Prometheus::start(&launcher, &config);
+
+    nodes.install(&[]);
+    nodes.wait_until_well(NODES.len());
+    nodes.step("every node has a verified backup");
+    let end = Instant::now() + Duration::from_secs(60 * minutes);
+    for round in 1.. {
+        let (started, started_at) = (Instant::now(), Timestamp::now());
+        delete_and_restore_an_object(&nodes, round);
+        for node in NODES {
+            assert_backup_is_recent(&nodes, node);
+            assert_change_log_is_complete(&nodes, node, started_at - MAX_AGE);
+        }
+        run(&nodes, &["status"]);
+        prometheus.assert_empty(r#"last_over_time(ALERTS{alertstate="firing"}[1d])"#);
+        nodes.step(&format!("round {round} passed"));
+        if Instant::now() >= end {
+            break;
+        }
+        std::thread::sleep(ROUND.saturating_sub(started.elapsed()));
+    }
+
+    prometheus.wait_for_scrape();
+    let handled = "grpc_server_handled_total";
+    let failed = format!(r#"increase({handled}{{grpc_code=~"{FAILURE_CODES}"}}[1d]) > 0"#);
+    let snapshots = format!(r#"{handled}{{grpc_method="Snapshot",grpc_code="OK"}} > 0"#);
+    // The API server and the load on the machine also contribute to the first two.
+    for expression in ["count_over_time(ALERTS[1d])", &failed, &snapshots] {
+        println!("{expression}");
+        for series in prometheus.query(expression) {
+            println!("  {} {}", series["metric"], series["value"][1]);
+        }
+    }
+    assert_eq!(prometheus.query(&snapshots).len(), NODES.len());
+    prometheus.assert_empty(&format!(
+        r#"{handled}{{grpc_method="Snapshot",grpc_code!="OK"}} > 0"#
+    ));
+    prometheus.assert_empty(r#"last_over_time(ALERTS{alertstate="firing"}[1d])"#);
+}
+
+/// Runs `kubectl lifeboat` and returns its output.
+fn run(nodes: &Nodes, args: &[&str]) -> String {
+    let plugin = nodes.cluster.dir().join("kubectl-lifeboat");
+    if !plugin.exists() {
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_etcd-lifeboat"), &plugin).unwrap();
+    }
+    let mut command = nodes.cluster.command(&plugin).unwrap();
+    let output = command.args(args).output().unwrap();
+    assert!(output.status.success(), "{args:?}: {}", told(&output));
+    told(&output)
+}
+
+fn delete_and_restore_an_object(nodes: &Nodes, round: u32) {
+    let name = format!("round-{round}");
+    let object = format!("configmap/{name}");
+    nodes.kubectl_ok(&["create", "configmap", &name, "--from-literal=key=value"]);
+    nodes.kubectl_ok(&["delete", &object]);
+    let log = run(nodes, &["log", &object, "-n", "default"]);
+    assert!(log.contains("deleted"), "{log}");
+    run(nodes, &["put-back", &object, "-n", "default", "--yes"]);
+    assert_eq!(nodes.get(&[&object]).unwrap()["data"]["key"], "value");
+}
+
+fn assert_backup_is_recent(nodes: &Nodes, node: &str) {
+    let record = newest_is_proven(nodes, node);
+    let finished_at: Timestamp = record["finished_at"].as_str().unwrap().parse().unwrap();
+    assert!(finished_at > Timestamp::now() - MAX_AGE, "{node}: {record}");
+}
+
+fn assert_change_log_is_complete(nodes: &Nodes, node: &str, at_least_until: Timestamp) {
+    let path = nodes.node(node).root().join(&REPOSITORY[1..]);
+    let log = ChangeLog::of(&Repository::open(&path).unwrap());
+    let reach = wait_until("the change log", || log.reach().ok()?);
+    assert_eq!(reach.gaps, 0, "{node}: {reach:?}");
+    assert!(reach.until > at_least_until, "{node}: {reach:?}");
+}

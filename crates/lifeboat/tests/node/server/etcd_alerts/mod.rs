@@ -1,0 +1,214 @@
+//! With default settings, backups and commands trigger no alert of etcd's monitoring mixin.
+
+mod kubeadm;
+mod prometheus;
+
+use crate::support::node::{
+    Agent, backup_command, backup_once, fill_with_noise, lifeboat, signal, text, told,
+    wait_for_first_mib, wait_until,
+};
+use prometheus::{Config, Prometheus, require_mixin};
+use rstest::rstest;
+use std::io::Write;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+use test_support::etcd_binaries::{Version, require, require_usual};
+use test_support::etcd_server::{Options, Server};
+
+const FAILED_REQUESTS: &str = "etcdHighNumberOfFailedGRPCRequests";
+/// The codes that this alert counts.
+const FAILURE_CODES: &str =
+    "Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded";
+/// Within the few seconds of a test, a loaded machine makes these pending without any client.
+const DEPEND_ON_THE_MACHINE: &str =
+    ".*Slow|.*Durations|etcdMembersDown|etcdInsufficientMembers|etcdExcessiveDatabaseGrowth";
+
+/// Writes the documented rules for `--source file` under the name `Override`.
+fn documented_override(dir: &Path) -> PathBuf {
+    let page = include_str!("../../../../../../docs/how-to/monitoring.md");
+    let heading = "### Back up from the database file\n";
+    let (_, section) = page.split_once(heading).unwrap();
+    let (_, rules) = section.split_once("```yaml\n").unwrap();
+    let (rules, _) = rules.split_once("```").unwrap();
+    let path = dir.join("override.yaml");
+    std::fs::write(&path, rules.replace(FAILED_REQUESTS, "Override")).unwrap();
+    path
+}
+
+fn wait_for_backups(agent: &Agent, count: usize) {
+    wait_until("more backups", || {
+        (agent.log().matches("backup completed").count() >= count).then_some(())
+    });
+}
+
+#[test]
+fn only_the_file_source_triggers_an_alert_and_the_documented_override_silences_it() {
+    let (Some(binaries), Some(mixin)) = (require_usual(), require_mixin()) else {
+        return;
+    };
+    let options = Options {
+        tls: true,
+        flags: vec!["--metrics=extensive".into()],
+        ..Options::default()
+    };
+    let server = Server::start_with(&binaries, &options);
+    fill_with_noise(&server, 8);
+    let dir = TempDir::new().unwrap();
+    let pki = server.pki.clone().unwrap();
+    let config = Config {
+        rule_files: vec![mixin, documented_override(dir.path())],
+        targets: vec![server.endpoint.replace("https://", "")],
+        tls: [pki.ca, pki.client_cert, pki.client_key],
+        interval: "1s",
+    };
+    let launcher = |program: &Path| Command::new(program);
+    let prometheus = Prometheus::start(&launcher, &config);
+
+    let (repository, data_dir) = (dir.path().join("backups"), server.data_dir());
+    let [ca, cert, key] = config.tls.each_ref().map(|path| text(path));
+    let member = ["--cacert", ca, "--cert", cert, "--key", key];
+    let member = [&member[..], &["--data-dir", text(&data_dir)]].concat();
+    let flags = [&member[..], &["--schedule", "@every 1s"]].concat();
+    // Restarts are part of normal operation. The log continues in the same file.
+    for start in 1..=2 {
+        let mut agent = Agent::start(&server, &repository, &flags);
+        let before = agent.log().matches("backup completed").count();
+        wait_for_backups(&agent, before + 2);
+        for round in 0..2 {
+            let value = format!("value-{start}-{round}");
+            let object = serde_json::json!({
+                "apiVersion": "v1",
+                "kind": "ConfigMap",
+                "metadata": {"name": "web", "namespace": "shop"},
+                "data": {"key": value},
+            });
+            let key = b"/registry/configmaps/shop/web";
+            server.client().put(key, object.to_string().as_bytes());
+            let place = ["configmap/web", "-n", "shop", "--backup-path"];
+            let place = [&place[..], &[text(&repository)]].concat();
+            let log = lifeboat(&[&["log"], &place[..]].concat());
+            assert!(log.status.success(), "{}", told(&log));
+            let got = told(&lifeboat(&[&["get", "-o", "yaml"], &place[..]].concat()));
+            assert!(got.contains(&value), "{got}");
+        }
+        // Between two backups. A stop in the middle of the stream has its own test.
+        wait_for_backups(&agent, agent.log().matches("backup completed").count() + 1);
+        assert_eq!(agent.terminate(), Some(0));
+    }
+    prometheus.wait_for_scrape();
+    let handled = "grpc_server_handled_total";
+    prometheus.wait_for(&format!(
+        r#"{handled}{{grpc_method="Snapshot",grpc_code="OK"}} >= 6"#
+    ));
+    prometheus.assert_empty(&format!(r#"{handled}{{grpc_code=~"{FAILURE_CODES}"}} > 0"#));
+    prometheus.assert_empty(&format!(
+        r#"last_over_time(ALERTS{{alertname!~"{DEPEND_ON_THE_MACHINE}"}}[1h])"#
+    ));
+    // HashKV is our only slow unary request. One sample leaves the five-minute window of
+    // etcdGRPCRequestsSlow before the ten minutes of its `for` have passed.
+    prometheus.wait_for(r#"grpc_server_handling_seconds_count{grpc_method="HashKV"} == 1"#);
+
+    let flags = [&member[..], &["--source", "file"]].concat();
+    let output = backup_once(&server, &repository, &flags);
+    assert!(output.status.success(), "{}", told(&output));
+    prometheus.wait_for(&format!(
+        r#"ALERTS{{alertname="{FAILED_REQUESTS}",grpc_method="Snapshot",severity="critical"}}"#
+    ));
+    // The override still reports other failures, but not the snapshot that came before them.
+    let client = server.client();
+    client.raise_no_space(client.member_id_and_revision().0);
+    assert!(!client.put_unless_full(b"key", b"value"));
+    prometheus.wait_for(r#"ALERTS{alertname="Override",grpc_method="Put",severity="critical"}"#);
+    prometheus.assert_empty(r#"ALERTS{alertname="Override",grpc_method="Snapshot"}"#);
+}
+
+/// The member's counters of finished requests that contain `label` and are not zero.
+fn handled(server: &Server, label: &str) -> Vec<String> {
+    let mut socket = TcpStream::connect(server.endpoint.replace("http://", "")).unwrap();
+    // HTTP/1.1 would split the response into chunks, also in the middle of a line.
+    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let metrics = std::io::read_to_string(socket).unwrap();
+    assert!(metrics.contains("grpc_server_handled_total{"), "{metrics}");
+    let counters = metrics
+        .lines()
+        .filter(|line| line.starts_with("grpc_server_handled_total{"));
+    let counted = counters.filter(|line| line.contains(label) && !line.ends_with(" 0"));
+    counted.map(String::from).collect()
+}
+
+fn assert_snapshot_counts_as_successful(server: &Server) {
+    let counted = wait_until("the end of the stream", || {
+        handled(server, r#"grpc_method="Snapshot""#).pop()
+    });
+    assert!(counted.contains(r#"grpc_code="OK""#), "{counted}");
+}
+
+#[rstest]
+fn a_snapshot_that_cannot_be_written_is_not_a_failed_request(
+    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+) {
+    let Some(binaries) = require(version) else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    fill_with_noise(&server, 16);
+    // On XFS and btrfs, the file is preallocated, which would fail before the stream begins.
+    let dir = TempDir::new_in("/dev/shm").unwrap();
+    let backup = backup_command(&server, dir.path(), &[]);
+    // Writes fail after 1 MiB.
+    let output = Command::new("sh")
+        .args(["-c", r#"trap '' XFSZ; ulimit -f 2048; exec "$@""#, "sh"])
+        .arg(backup.get_program())
+        .args(backup.get_args())
+        .output()
+        .unwrap();
+    assert!(told(&output).contains("too large"), "{}", told(&output));
+    assert_snapshot_counts_as_successful(&server);
+}
+
+#[test]
+fn a_backup_that_is_stopped_in_the_middle_of_the_stream_is_not_a_failed_request() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    fill_with_noise(&server, 16);
+    let dir = TempDir::new().unwrap();
+    let mut backup = backup_command(&server, dir.path(), &[]);
+    let mut backup = backup.stderr(Stdio::null()).spawn().unwrap();
+    wait_for_first_mib(dir.path());
+    let stopped_at = Instant::now();
+    signal("-TERM", &backup.id().to_string());
+    backup.wait().unwrap();
+    // A stopped run gives the stream 2 s, which a loaded machine can use up.
+    if stopped_at.elapsed() < Duration::from_secs(2) {
+        assert_snapshot_counts_as_successful(&server);
+    }
+}
+
+#[test]
+fn a_server_sends_a_learner_no_request_that_it_refuses() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    let dir = TempDir::new().unwrap();
+    let repository = dir.path().join("backups");
+    // A replaced member finds the backups of its predecessor on the node.
+    assert!(backup_once(&server, &repository, &[]).status.success());
+    let learner = Server::start_learner(&server);
+    let failed = || {
+        let codes = FAILURE_CODES.split('|');
+        let counters = codes.flat_map(|code| handled(&learner, &format!("grpc_code=\"{code}\"")));
+        counters.collect::<Vec<_>>()
+    };
+    let before = failed();
+    let agent = Agent::start(&learner, &repository, &["--schedule", "@every 1s"]);
+    wait_until("three refused backups", || {
+        (agent.log().matches("is a learner").count() >= 3).then_some(())
+    });
+    assert_eq!(failed(), before);
+}

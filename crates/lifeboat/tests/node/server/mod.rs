@@ -1,0 +1,9 @@
+//! Tests of the backup server.
+
+mod etcd_alerts;
+mod logbook;
+mod monitoring;
+mod scheduled_backups;
+mod scrub;
+mod tiered_retention;
+mod volume_copies;

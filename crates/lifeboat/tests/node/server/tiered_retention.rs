@@ -1,0 +1,233 @@
+//! History beside the newest backups, of a real etcd on a real filesystem, with a clock that a test moves.
+
+use crate::support::node::clock::{Clock, HALF_AN_HOUR};
+use crate::support::node::restore::{revision, start_restored};
+use crate::support::node::{
+    Agent, assert_all_whole, fill_with_noise, lifeboat, names, of_origin, text, told,
+};
+use std::path::Path;
+use std::time::{Duration, Instant};
+use test_support::etcd_binaries::require_usual;
+use test_support::etcd_server::{Options, Server};
+use test_support::faulty_disk::{FaultyDisk, Filesystem};
+use test_support::requirement::patience;
+
+const MIB: u64 = 1 << 20;
+
+/// Waits for a new backup.
+fn wait_for_one(repository: &Path, agent: &Agent) {
+    let before = names(repository, "backup").first().cloned();
+    let deadline = Instant::now() + patience(Duration::from_secs(30));
+    while names(repository, "backup").first() == before.as_ref() {
+        assert!(Instant::now() < deadline, "no backup: {}", agent.log());
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// The hours of the history, oldest first.
+fn hours(repository: &Path) -> Vec<String> {
+    let history = of_origin(repository, "default-history").into_iter().rev();
+    history
+        .map(|entry| entry["time"].as_str().unwrap()[..13].to_string())
+        .collect()
+}
+
+fn server_on(disk: &FaultyDisk, mib: usize) -> Option<Server> {
+    let options = Options {
+        disk: Some(disk.path().into()),
+        ..Options::default()
+    };
+    let server = Server::start_with(&require_usual()?, &options);
+    fill_with_noise(&server, mib);
+    Some(server)
+}
+
+#[test]
+fn the_first_backup_of_each_hour_stays_and_costs_only_what_has_changed() {
+    let logs = tempfile::TempDir::new().unwrap();
+    let Some(mut clock) = Clock::new(logs.path()) else {
+        return;
+    };
+    let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 900) else {
+        return;
+    };
+    let Some(server) = server_on(&disk, 32) else {
+        return;
+    };
+    let repository = disk.path().join("backups");
+    disk.sync();
+    let free_bytes = disk.free_bytes();
+    let mut agent = clock.start(&server, &repository, logs.path(), &[]);
+    for _ in 0..12 {
+        wait_for_one(&repository, &agent);
+        clock.move_by(HALF_AN_HOUR);
+    }
+    assert_eq!(agent.terminate(), Some(0));
+    assert!(
+        agent
+            .log()
+            .contains("is now retained as an hourly or daily backup"),
+        "{}",
+        agent.log()
+    );
+    let newest = of_origin(&repository, "default");
+    assert_eq!(newest.len(), 3);
+    let hours = hours(&repository);
+    assert!(hours.len() >= 4, "{hours:?}");
+    let mut each_once = hours.clone();
+    each_once.dedup();
+    assert_eq!(hours, each_once);
+    assert_all_whole(&repository);
+    disk.sync();
+    let used_bytes = free_bytes.saturating_sub(disk.free_bytes());
+    // The change log has these values once more: this etcd never compacts.
+    assert!(used_bytes < 3 * 32 * MIB, "{used_bytes}");
+
+    // Retention of others leaves it alone.
+    let before = names(&repository, "backup");
+    let pruned = lifeboat(&[
+        "prune-backups",
+        "--backup-path",
+        text(&repository),
+        "--max-number-of-backups=1",
+        "--type=RetentionNumber",
+    ]);
+    assert!(pruned.status.success(), "{}", told(&pruned));
+    assert_eq!(names(&repository, "backup").len(), before.len() - 2);
+
+    // Another number of hours, and none at all.
+    for (flags, expected) in [
+        (["--keep-hourly=2", "--keep-daily=0"], 2),
+        (["--keep-hourly=0", "--keep-daily=0"], 0),
+    ] {
+        let mut agent = clock.start(&server, &repository, logs.path(), &flags);
+        for _ in 0..5 {
+            wait_for_one(&repository, &agent);
+            clock.move_by(HALF_AN_HOUR);
+        }
+        assert_eq!(agent.terminate(), Some(0));
+        let history = of_origin(&repository, "default-history");
+        assert!(history.len() <= expected, "{history:?}");
+        assert_eq!(of_origin(&repository, "default").len(), 3);
+    }
+    assert_all_whole(&repository);
+}
+
+#[test]
+fn on_ext4_a_backup_of_each_day_stays_and_every_hour_between_them_can_be_restored() {
+    let logs = tempfile::TempDir::new().unwrap();
+    let Some(mut clock) = Clock::new(logs.path()) else {
+        return;
+    };
+    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 400) else {
+        return;
+    };
+    let Some(server) = server_on(&disk, 1) else {
+        return;
+    };
+    let repository = disk.path().join("backups");
+    let mut agent = clock.start(&server, &repository, logs.path(), &[]);
+    let mut revisions = Vec::new();
+    // Three days, by steps of six hours.
+    for hour in (0..=72).step_by(6) {
+        server.etcdctl_ok(&["put", "hour", &hour.to_string()]);
+        revisions.push((hour, revision(&server)));
+        // The first of them may have begun before.
+        for _ in 0..2 {
+            wait_for_one(&repository, &agent);
+        }
+        clock.move_by(12 * HALF_AN_HOUR);
+    }
+    assert_eq!(agent.terminate(), Some(0));
+    let days = hours(&repository);
+    assert!((3..=4).contains(&days.len()), "{days:?}");
+    assert_eq!(of_origin(&repository, "default").len(), 3);
+    assert!(
+        !agent
+            .log()
+            .contains("hourly and daily backups are not being retained")
+    );
+    let binaries = require_usual().unwrap();
+    for (hour, revision) in [revisions[1], revisions[6]] {
+        let revision = revision.to_string();
+        let from = [
+            "--backup-path",
+            text(&repository),
+            "--to-revision",
+            &revision,
+        ];
+        let (restored, _) = start_restored(&binaries, "latest", &from);
+        let found = restored.etcdctl_ok(&["get", "hour", "--print-value-only"]);
+        assert_eq!(found.trim(), hour.to_string());
+    }
+}
+
+#[test]
+fn where_a_backup_takes_much_of_the_disk_there_is_no_history_unless_somebody_asks_for_it() {
+    let logs = tempfile::TempDir::new().unwrap();
+    let Some(mut clock) = Clock::new(logs.path()) else {
+        return;
+    };
+    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 220) else {
+        return;
+    };
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    fill_with_noise(&server, 24);
+    // On a slow machine, the file is larger before it.
+    server.client().defragment();
+    let repository = disk.path().join("backups");
+    for (flags, has_history) in [(&[][..], false), (&["--keep-hourly=3"], true)] {
+        let mut agent = clock.start(&server, &repository, logs.path(), flags);
+        for _ in 0..6 {
+            wait_for_one(&repository, &agent);
+            clock.move_by(HALF_AN_HOUR);
+        }
+        assert_eq!(agent.terminate(), Some(0));
+        assert_eq!(!hours(&repository).is_empty(), has_history, "{flags:?}");
+        // The log of both.
+        let said = agent.log();
+        let times = said
+            .matches("hourly and daily backups are not being retained: each backup uses")
+            .count();
+        assert_eq!(times, 1, "{said}");
+    }
+}
+
+#[test]
+fn history_goes_first_when_the_disk_is_short_and_no_backup_is_missed() {
+    let logs = tempfile::TempDir::new().unwrap();
+    let Some(mut clock) = Clock::new(logs.path()) else {
+        return;
+    };
+    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 180) else {
+        return;
+    };
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    fill_with_noise(&server, 16);
+    let repository = disk.path().join("backups");
+    // More of it than the disk can hold.
+    let flags = ["--keep-hourly=100", "--keep-daily=100"];
+    let mut agent = clock.start(&server, &repository, logs.path(), &flags);
+    for _ in 0..14 {
+        wait_for_one(&repository, &agent);
+        clock.move_by(2 * HALF_AN_HOUR);
+    }
+    assert_eq!(agent.terminate(), Some(0));
+    let log = agent.log();
+    let removed_early = "before its hourly or daily retention expired";
+    assert!(log.contains(removed_early), "{log}");
+    // The change log gets even less of a short disk.
+    let is_warning = |line: &&str| line.contains(" WARN ") && !line.contains("change log");
+    assert_eq!(log.lines().find(is_warning), None, "{log}");
+    assert!(!log.contains("could not remove an old backup"), "{log}");
+    assert!(!log.contains("backup failed"), "{log}");
+    assert_eq!(of_origin(&repository, "default").len(), 3);
+    assert!(!hours(&repository).is_empty());
+    assert_all_whole(&repository);
+}

@@ -1,0 +1,244 @@
+//! What happens beside a command that frees space: other programs, other alarms, clients that go on.
+
+use super::{FREE, free, full_cluster, interrupted, space, takes_writes};
+use crate::support::full_etcd::{KEYS, QUOTA_MIB, fill_up, key, quota};
+use crate::support::node::{SmallDisk, backup_once, told};
+use backup_store::member::{Connection, MemberClient, SnapshotStream};
+use rstest::rstest;
+use tempfile::TempDir;
+use test_support::etcd_binaries::{Version, require, require_usual};
+use test_support::etcd_server::{Options, Prepared, Server};
+use tokio::runtime::{Builder, Runtime};
+
+/// A program that reads a snapshot, and is stuck until this is dropped.
+struct OpenSnapshot {
+    _stream: SnapshotStream,
+    _runtime: Runtime,
+}
+
+fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+async fn member(server: &Server) -> MemberClient {
+    let connection = Connection {
+        endpoint: server.endpoint.clone(),
+        ..Connection::default()
+    };
+    MemberClient::connect(&connection).await.unwrap()
+}
+
+fn open_snapshot(server: &Server) -> OpenSnapshot {
+    let runtime = runtime();
+    let stream = runtime.block_on(async {
+        let mut stream = member(server).await.snapshot().await.unwrap();
+        assert!(stream.next().await.unwrap().is_some());
+        stream
+    });
+    OpenSnapshot {
+        _stream: stream,
+        _runtime: runtime,
+    }
+}
+
+#[test]
+fn etcd_answers_while_another_program_reads_a_snapshot() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let dir = TempDir::new().unwrap();
+    fill_up(&server, KEYS);
+    let snapshot = open_snapshot(&server);
+    let command = space(&server, dir.path(), &FREE);
+    let (has_waited, log) = interrupted(
+        command,
+        |line| line.contains("is reading a snapshot from it"),
+        |_| {
+            server.etcdctl_ok(&["get", "x"]);
+            drop(snapshot);
+        },
+    );
+    assert!(has_waited && log.contains("exit status: 0"), "{log}");
+    assert!(takes_writes(&server));
+}
+
+#[rstest]
+fn a_member_that_defragments_for_long_is_waited_for_and_never_called_dead(
+    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+) {
+    let Some(binaries) = require(version) else {
+        return;
+    };
+    let servers = full_cluster(&binaries);
+    let dir = TempDir::new().unwrap();
+    let snapshot = open_snapshot(&servers[1]);
+    std::thread::scope(|scope| {
+        // It waits for the snapshot, and the member answers no reads meanwhile.
+        let other = scope.spawn(|| {
+            servers[1].etcdctl(&["--command-timeout=60s", "defrag"]);
+        });
+        let is_standing = || {
+            let read = ["--command-timeout=1s", "get", "x", "--consistency=s"];
+            !servers[1].etcdctl(&read).status.success()
+        };
+        crate::support::node::wait_until("the defragmentation", || is_standing().then_some(()));
+        // Also if it is the member of this node.
+        for server in &servers[..2] {
+            let output = space(server, dir.path(), &[]).output().unwrap();
+            let shown = told(&output);
+            // The plan's leadership transfer step uses the same words.
+            let state = shown.replace("current leader is being defragmented", "");
+            assert!(state.contains("is being defragmented"), "{shown}");
+            assert!(!shown.contains("remove it"), "{shown}");
+        }
+        let command = space(&servers[0], dir.path(), &FREE);
+        let (has_waited, log) = interrupted(
+            command,
+            |line| line.contains("waiting for a temporary condition to clear"),
+            |_| drop(snapshot),
+        );
+        assert!(has_waited && log.contains("exit status: 0"), "{log}");
+        other.join().unwrap();
+    });
+    assert!(servers.iter().all(takes_writes));
+}
+
+#[test]
+fn a_member_that_tells_a_wrong_address_is_not_called_dead() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    // As etcd's default, http://localhost:2379, on three machines: each member asks itself.
+    let mut members = [(); 3].map(|()| Prepared::with(&binaries, &quota(QUOTA_MIB)));
+    let urls = members
+        .each_ref()
+        .map(|member| format!("{}={}", member.name(), member.peer_url()));
+    let address = members[0].endpoint().to_string();
+    for member in &mut members {
+        member.flag(&format!("--initial-cluster={}", urls.join(",")));
+        member.flag(&format!("--advertise-client-urls={address}"));
+    }
+    let servers = Prepared::start(members.into());
+    fill_up(&servers[0], KEYS);
+    let dir = TempDir::new().unwrap();
+    let output = free(&servers[0], dir.path());
+    let log = told(&output);
+    assert_eq!(output.status.code(), Some(1), "{log}");
+    assert!(log.contains("--advertise-client-urls"), "{log}");
+    assert!(!log.contains("remove it from the cluster"), "{log}");
+}
+
+#[test]
+fn a_disk_that_becomes_full_is_named_with_what_to_do() {
+    let Some(binaries) = require(Version(3, 6)) else {
+        return;
+    };
+    let dir = TempDir::new().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path(), 400) else {
+        return;
+    };
+    let small = Options {
+        disk: Some(disk.0.clone()),
+        ..quota(QUOTA_MIB)
+    };
+    let mut members = [quota(QUOTA_MIB), small, quota(QUOTA_MIB)]
+        .map(|options| Prepared::with(&binaries, &options));
+    let urls = members
+        .each_ref()
+        .map(|member| format!("{}={}", member.name(), member.peer_url()));
+    for member in &mut members {
+        member.flag(&format!("--initial-cluster={}", urls.join(",")));
+    }
+    let mut servers = Prepared::start(members.into());
+    // 10 MiB are live.
+    fill_up(&servers[0], 40);
+    // This member may not have written all of it yet.
+    servers[1].etcdctl_ok(&["get", "x"]);
+    servers[1].client().write_batch();
+    let room = rustix::fs::statvfs(&disk.0).unwrap();
+    let filler = (room.f_bavail * room.f_frsize) as usize - (5 << 20);
+    std::fs::write(disk.0.join("filler"), vec![1; filler]).unwrap();
+    let output = free(&servers[0], dir.path());
+    let log = told(&output);
+    assert_eq!(output.status.code(), Some(1), "{log}");
+    assert!(
+        log.contains("Free up space on that disk, restart the member"),
+        "{log}"
+    );
+    std::fs::remove_file(disk.0.join("filler")).unwrap();
+    servers[1].crash();
+    servers[1].start_again(&binaries);
+    let output = free(&servers[0], dir.path());
+    assert!(output.status.success(), "{}", told(&output));
+    assert!(servers.iter().all(takes_writes));
+}
+
+#[rstest]
+fn a_client_that_goes_on_with_its_watch_gets_the_newest_deletion(
+    #[values(Version(3, 4), Version(3, 5), Version(3, 6))] version: Version,
+) {
+    let Some(binaries) = require(version) else {
+        return;
+    };
+    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let dir = TempDir::new().unwrap();
+    fill_up(&server, KEYS);
+    server.client().delete(&key(1), b"");
+    let (_, revision) = server.client().member_id_and_revision();
+    let output = free(&server, dir.path());
+    assert!(output.status.success(), "{}", told(&output));
+    let is_told = runtime().block_on(async {
+        let member = member(&server).await;
+        member.has_only_deletions(revision - 1, revision).await
+    });
+    assert!(is_told.unwrap());
+}
+
+#[test]
+fn a_backup_from_an_earlier_alarm_is_not_enough() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let dir = TempDir::new().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path(), 40) else {
+        return;
+    };
+    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    fill_up(&server, KEYS);
+    let output = backup_once(&server, &disk.0.join("backups"), &[]);
+    assert!(output.status.success(), "{}", told(&output));
+    // Somebody frees space by hand, and it is full again.
+    let (_, revision) = server.client().member_id_and_revision();
+    server.client().compact(revision);
+    server.client().defragment();
+    server.etcdctl_ok(&["alarm", "disarm"]);
+    fill_up(&server, KEYS);
+    let output = free(&server, &disk.0);
+    let log = told(&output);
+    assert_eq!(output.status.code(), Some(1), "{log}");
+    assert!(
+        log.contains("cannot take a backup: ") && log.contains("; no changes were made to etcd"),
+        "{log}"
+    );
+    assert!(!takes_writes(&server));
+}
+
+#[test]
+fn another_alarm_in_the_last_minute_is_told_as_what_it_is() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start_with(&binaries, &quota(QUOTA_MIB));
+    let dir = TempDir::new().unwrap();
+    fill_up(&server, KEYS);
+    let (id, _) = server.client().member_id_and_revision();
+    let command = space(&server, dir.path(), &["--free", "--yes", "--watch-for=1m"]);
+    let (_, log) = interrupted(
+        command,
+        |line| line.contains("is accepting writes again"),
+        |_| server.client().raise_corrupt(id),
+    );
+    assert!(log.contains("has a CORRUPT alarm"), "{log}");
+    assert!(!log.contains("exceeded its quota again"), "{log}");
+}

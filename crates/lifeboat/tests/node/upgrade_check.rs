@@ -1,0 +1,213 @@
+//! What breaks the next upgrade, by the backups of a node alone.
+
+use crate::support::node::{backup_once, command, lifeboat, text, told};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::process::Command;
+use tempfile::TempDir;
+use test_support::etcd_binaries::{Version, require, require_usual};
+use test_support::etcd_server::{Prepared, Server};
+
+/// Stores the only node of a cluster, and what kubeadm knows of it.
+fn store_cluster(server: &Server, kubelet: &str, kubeadm: &str) {
+    let client = server.client();
+    let put = |key: &str, object: Value| {
+        client.put(
+            format!("/registry/{key}").as_bytes(),
+            object.to_string().as_bytes(),
+        );
+    };
+    put(
+        "minions/node-1",
+        json!({
+            "apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-1"},
+            "status": {"nodeInfo": {"kubeletVersion": kubelet}},
+        }),
+    );
+    if !kubeadm.is_empty() {
+        put(
+            "configmaps/kube-system/kubeadm-config",
+            json!({
+                "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubeadm-config", "namespace": "kube-system"},
+                "data": {"ClusterConfiguration": kubeadm},
+            }),
+        );
+    }
+}
+
+/// The answer, and the exit code.
+fn check(flags: &[&str]) -> (Value, i32) {
+    let flags = [&["upgrade-check", "--output=json"], flags].concat();
+    let output = lifeboat(&flags);
+    let answer = serde_json::from_slice(&output.stdout);
+    let answer = answer.unwrap_or_else(|_| panic!("{}", told(&output)));
+    (answer, output.status.code().unwrap())
+}
+
+fn checks(answer: &Value) -> Vec<&str> {
+    let findings = answer["findings"].as_array().unwrap();
+    findings
+        .iter()
+        .map(|one| one["check"].as_str().unwrap())
+        .collect()
+}
+
+#[test]
+fn a_removed_member_that_an_old_restore_has_left_is_found_before_etcd_takes_it_back() {
+    let versions = [Version(3, 4), Version(3, 5), Version(3, 6)].map(require);
+    let [Some(binaries), Some(next), Some(last)] = versions else {
+        return;
+    };
+    let dir = TempDir::new().unwrap();
+    let backups = dir.path().join("backups");
+    let first = Server::start(&binaries);
+    store_cluster(&first, "v1.33.2", "kubernetesVersion: v1.33.2");
+    assert!(backup_once(&first, &backups, &[]).status.success());
+    let here = ["--backup-path", text(&backups)];
+    let (answer, code) = check(&here);
+    assert_eq!((checks(&answer), code), (Vec::new(), 0), "{answer:#}");
+
+    // As `etcdctl` of etcd 3.4 does it.
+    let snapshot = first.snapshot("before.db", &[]);
+    let restored = Prepared::new(&binaries);
+    let output = Command::new(&binaries.etcdctl)
+        .env("ETCDCTL_API", "3")
+        .args(["snapshot", "restore", text(&snapshot), "--data-dir"])
+        .arg(restored.data_dir())
+        .args(restored.flags())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", told(&output));
+    let mut restored = Prepared::start(vec![restored]).remove(0);
+    let backups = dir.path().join("restored");
+    assert!(backup_once(&restored, &backups, &[]).status.success());
+    let (answer, code) = check(&["--backup-path", text(&backups)]);
+    assert_eq!(
+        (checks(&answer), code),
+        (vec!["etcd-removed-members"], 1),
+        "{answer:#}"
+    );
+
+    // A snapshot does not have what the members say.
+    let (answer, code) = check(&["--from", text(&snapshot)]);
+    assert_eq!((checks(&answer), code), (Vec::new(), 0), "{answer:#}");
+    assert!(
+        answer["not_checked"][0]
+            .as_str()
+            .unwrap()
+            .starts_with("etcd membership")
+    );
+    let output = command(&["upgrade-check", "--to", "latest"])
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(2), "{}", told(&output));
+
+    // It happens as it was foretold. Newer versions of etcd 3.5 repair the list.
+    restored.stop();
+    restored.start_again(&next);
+    let backups = dir.path().join("next");
+    assert!(backup_once(&restored, &backups, &[]).status.success());
+    let (answer, _) = check(&["--backup-path", text(&backups)]);
+    let foretold = checks(&answer).len();
+    restored.stop();
+    restored.start_again(&last);
+    let listed = restored.etcdctl_ok(&["member", "list"]);
+    assert_eq!(listed.lines().count(), 1 + foretold, "{listed}");
+}
+
+/// A backup with the files of a server of k3s.
+fn back_up(server: &Server, dir: &Path, token: &str) -> String {
+    let config = dir.join("k3s");
+    std::fs::create_dir_all(config.join("server")).unwrap();
+    std::fs::write(config.join("server/token"), token).unwrap();
+    let backups = dir.join("backups");
+    let output = backup_once(server, &backups, &["--config-dir", text(&config)]);
+    assert!(output.status.success(), "{}", told(&output));
+    text(&backups).into()
+}
+
+#[test]
+fn a_token_that_does_not_fit_the_backup_is_found_while_the_right_one_can_be_looked_for() {
+    let Some(binaries) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&binaries);
+    store_cluster(&server, "v1.35.2+k3s1", "");
+    // `printf secret | sha256sum`
+    server
+        .client()
+        .put(b"/bootstrap/2bb80d537b1d", b"salt:data");
+    let dir = TempDir::new().unwrap();
+    let backups = back_up(&server, dir.path(), "K10c0ffee::server:secret\n");
+    let (answer, code) = check(&["--backup-path", &backups]);
+    assert_eq!((checks(&answer), code), (Vec::new(), 0), "{answer:#}");
+    let backups = back_up(&server, dir.path(), "K10c0ffee::server:other\n");
+    let (answer, code) = check(&["--backup-path", &backups]);
+    assert_eq!(
+        (checks(&answer), code),
+        (vec!["bootstrap-token"], 1),
+        "{answer:#}"
+    );
+    // What the next release removes is unknown, and that is not fine.
+    let output = lifeboat(&["upgrade-check", "--to=1.99", "--backup-path", &backups]);
+    assert!(
+        told(&output).contains("features removed in Kubernetes 1.99"),
+        "{}",
+        told(&output)
+    );
+}
+
+#[test]
+fn data_in_the_old_api_of_etcd_is_named_before_etcd_refuses_to_start_with_it() {
+    let versions = [Version(3, 5), Version(3, 6)].map(require);
+    let [Some(binaries), Some(next)] = versions else {
+        return;
+    };
+    let mut prepared = Prepared::new(&binaries);
+    prepared.flag("--enable-v2");
+    prepared.flag("--snapshot-count=5");
+    let mut server = Prepared::start(vec![prepared]).remove(0);
+    store_cluster(&server, "v1.33.2", "kubernetesVersion: v1.33.2");
+    let dir = TempDir::new().unwrap();
+    let found = |name: &str| {
+        let backups = dir.path().join(name);
+        assert!(backup_once(&server, &backups, &[]).status.success());
+        let checked = lifeboat(&["verify", "--backup-path", text(&backups), "latest"]);
+        let said = told(&checked).contains("etcd contains legacy v2 API data");
+        let (answer, _) = check(&["--backup-path", text(&backups)]);
+        (checks(&answer).contains(&"etcd-v2-data"), said)
+    };
+    assert_eq!(found("before"), (false, false));
+
+    let old_api = |command: &[&str]| {
+        let mut etcdctl = Command::new(&binaries.etcdctl);
+        etcdctl
+            .env("ETCDCTL_API", "2")
+            .args(["--endpoints", &server.endpoint]);
+        let output = etcdctl.args(command).output().unwrap();
+        assert!(output.status.success(), "{}", told(&output));
+    };
+    old_api(&["set", "/network/config", "10.0.0.0/8"]);
+    assert_eq!(found("with"), (true, true));
+
+    // Also where this API is off: then it is only in the snapshot of raft.
+    for value in 0..20_u8 {
+        server.client().put(b"/registry/more", &[value]);
+    }
+    let data = server.data_dir();
+    server.stop();
+    let output = Command::new("timeout")
+        .args(["20", text(&next.etcd), "--data-dir", text(&data)])
+        .args([
+            "--listen-client-urls=http://127.0.0.1:0",
+            "--advertise-client-urls=http://127.0.0.1:0",
+        ])
+        .args(["--listen-peer-urls=http://127.0.0.1:0"])
+        .output()
+        .unwrap();
+    assert!(
+        told(&output).contains("detected disallowed custom content in v2store"),
+        "{}",
+        told(&output)
+    );
+}

@@ -1,0 +1,15 @@
+//! End-to-end tests on kubeadm nodes with real kubelets and containerd.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
+
+mod operator;
+mod release;
+mod restore;
+mod sidecar;
+#[path = "../support/mod.rs"]
+mod support;
+mod volumes;

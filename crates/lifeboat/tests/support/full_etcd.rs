@@ -1,0 +1,68 @@
+//! An etcd that is full.
+
+use test_support::etcd_binaries::Binaries;
+use test_support::etcd_server::{Options, Prepared, Server};
+
+pub(crate) const MIB: usize = 1 << 20;
+pub(crate) const QUOTA_MIB: usize = 24;
+pub(crate) const VALUE: usize = 256 << 10;
+/// Few enough that they fit many times.
+pub(crate) const KEYS: usize = 4;
+
+pub(crate) fn quota(mib: usize) -> Options {
+    Options {
+        flags: vec![format!("--quota-backend-bytes={}", mib * MIB)],
+        ..Options::default()
+    }
+}
+
+/// Writes until etcd refuses it. With few keys, it is full of old versions.
+pub(crate) fn fill_up(server: &Server, keys: usize) {
+    fill_from(server, 0, keys);
+}
+
+/// Returns the number of writes.
+pub(crate) fn fill_from(server: &Server, first: usize, keys: usize) -> usize {
+    let client = server.client();
+    let mut number = first;
+    while client.put_unless_full(&key(number % keys), &vec![number as u8; VALUE]) {
+        number += 1;
+        // The quota knows only what is in the file. A fast machine would write far more.
+        if number.is_multiple_of(16) {
+            client.write_batch();
+        }
+        assert!(number < 10_000, "it has no quota");
+    }
+    number
+}
+
+/// Until the objects themselves do not fit any more.
+pub(crate) fn fill_with_objects(server: &Server) {
+    let written = fill_from(server, 0, usize::MAX);
+    // Its file had free pages. Without them, there is room for more.
+    server.client().defragment();
+    server.etcdctl_ok(&["alarm", "disarm"]);
+    fill_from(server, written, usize::MAX);
+}
+
+pub(crate) fn key(number: usize) -> Vec<u8> {
+    format!("/registry/configmaps/shop/{number}").into_bytes()
+}
+
+/// Three members, the first one with a smaller quota, and its name.
+pub(crate) fn with_one_smaller_quota(binaries: &Binaries) -> (String, Vec<Server>) {
+    let sizes = [QUOTA_MIB, 4 * QUOTA_MIB, 4 * QUOTA_MIB];
+    let mut members: Vec<_> = sizes
+        .iter()
+        .map(|mib| Prepared::with(binaries, &quota(*mib)))
+        .collect();
+    let cluster: Vec<_> = members
+        .iter()
+        .map(|member| format!("{}={}", member.name(), member.peer_url()))
+        .collect();
+    for member in &mut members {
+        member.flag(&format!("--initial-cluster={}", cluster.join(",")));
+    }
+    let small = members[0].name().to_string();
+    (small, Prepared::start(members))
+}

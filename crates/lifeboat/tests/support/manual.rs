@@ -1,0 +1,154 @@
+//! The commands of the documentation, in the shell of a person who reads it.
+
+use crate::support::cluster::{DOCUMENTED_IMAGE, METRICS, Operated, SHARED_MACHINE};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use test_support::etcd_binaries::require_usual;
+use test_support::kubernetes::binaries;
+
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
+pub(crate) fn page(name: &str) -> String {
+    std::fs::read_to_string(format!("{REPOSITORY}/docs/{name}.md")).unwrap()
+}
+
+/// A fenced block of commands: what is behind `sh` on its first line, and the commands.
+#[derive(Debug)]
+pub(crate) struct Block {
+    pub(crate) place: String,
+    pub(crate) commands: String,
+}
+
+pub(crate) fn blocks(text: &str) -> Vec<Block> {
+    let mut blocks = Vec::new();
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
+        let Some(info) = line.trim_start().strip_prefix("```") else {
+            continue;
+        };
+        // A block in a list item is indented.
+        let indent = &line[..line.len() - line.trim_start().len()];
+        let body: Vec<_> = lines
+            .by_ref()
+            .map(|line| line.strip_prefix(indent).unwrap_or(line))
+            .take_while(|line| *line != "```")
+            .collect();
+        if let Some(place) = info.strip_prefix("sh") {
+            blocks.push(Block {
+                place: place.trim().into(),
+                commands: body.join("\n"),
+            });
+        }
+    }
+    blocks
+}
+
+/// A person's shell: the programs that the pages name, and a directory to work in.
+pub(crate) struct Shell {
+    dir: PathBuf,
+    bin: PathBuf,
+    kubeconfig: PathBuf,
+}
+
+impl Shell {
+    pub(crate) fn new(cluster: &Operated) -> Option<Shell> {
+        let dir = cluster.dir().join("person");
+        let bin = dir.join("bin");
+        std::fs::create_dir_all(&bin).unwrap();
+        // The repository's own files are where the pages name them.
+        std::os::unix::fs::symlink(format!("{REPOSITORY}/deploy"), dir.join("deploy")).unwrap();
+        let kubectl = binaries::require()?.program("kubectl");
+        std::os::unix::fs::symlink(kubectl, bin.join("kubectl")).unwrap();
+        let shell = Shell {
+            kubeconfig: cluster.kubeconfig().into(),
+            dir,
+            bin,
+        };
+        // Nodes that share one machine can't have a port each.
+        let flags = SHARED_MACHINE
+            .map(|flag| format!("\\1- {flag}"))
+            .join("\\n");
+        let change = format!("sed 's|^\\( *\\)- {METRICS}$|{flags}|'");
+        shell.program("shared-machine", &format!("exec {change}"));
+        let own = env!("CARGO_BIN_EXE_etcd-lifeboat");
+        shell.program(
+            "etcd-lifeboat",
+            &format!(
+                "case \"$1\" in\nmanifests) {own} \"$@\" | {change} ;;\n*) exec -a \"${{0##*/}}\" {own} \"$@\" ;;\nesac"
+            ),
+        );
+        let helm = binaries::require_tool(binaries::HELM)?;
+        let helm = helm.display();
+        shell.program(
+            "helm",
+            &format!(
+                "case \"$1\" in\ninstall | upgrade) exec {helm} \"$@\" --post-renderer shared-machine ;;\n*) exec {helm} \"$@\" ;;\nesac"
+            ),
+        );
+        binaries::require_tool(binaries::STREAMS)?;
+        let etcdutl = require_usual()?.etcdutl?;
+        std::os::unix::fs::symlink(etcdutl, shell.bin.join("etcdutl")).unwrap();
+        // Who is root already needs none.
+        shell.program("sudo", "exec \"$@\"");
+        Some(shell)
+    }
+
+    pub(crate) fn program(&self, name: &str, script: &str) {
+        let path = self.bin.join(name);
+        std::fs::write(&path, format!("#!/bin/bash\nset -o pipefail\n{script}\n")).unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    pub(crate) fn run(&self, commands: &str) -> Output {
+        self.run_as(|_| {}, commands)
+    }
+
+    pub(crate) fn run_as(&self, change: impl Fn(&mut Command), commands: &str) -> Output {
+        let path = std::env::var("PATH").unwrap();
+        let (dir, bin) = (self.dir.display(), self.bin.display());
+        let mut shell = Command::new("bash");
+        change(&mut shell);
+        shell
+            .args(["-e", "-o", "pipefail", "-c", commands])
+            .current_dir(&self.dir)
+            .env("PATH", format!("{dir}:{bin}:{path}"))
+            .env("KUBECONFIG", &self.kubeconfig)
+            .env("IMAGE", DOCUMENTED_IMAGE)
+            .env("PASSWORD", "secret")
+            .output()
+            .unwrap()
+    }
+
+    /// On the node itself: its own directories, and no others in their place.
+    pub(crate) fn run_on(&self, root: &Path, commands: &str) -> Output {
+        self.run_on_as(|_| {}, root, commands)
+    }
+
+    pub(crate) fn run_on_as(
+        &self,
+        change: impl Fn(&mut Command),
+        root: &Path,
+        commands: &str,
+    ) -> Output {
+        let root = root.display();
+        let mut script = String::new();
+        for path in ["/etc", "/var/lib", "/var/backups", "/mnt"] {
+            script += &format!("mount -t tmpfs none {path}\n");
+        }
+        for path in ["/etc/kubernetes", "/var/lib/etcd-auto-backup"] {
+            script += &format!("mkdir {path}; mount --bind '{root}{path}' {path}\n");
+        }
+        let script = format!("{script}cd /mnt\n{commands}");
+        let inside = "exec unshare --mount bash -e -o pipefail -c \"$SCRIPT\"";
+        let path = std::env::var("PATH").unwrap();
+        let mut shell = Command::new("bash");
+        change(&mut shell);
+        shell
+            .args(["-c", inside])
+            .env("SCRIPT", script)
+            .env("PATH", format!("{}:{path}", self.bin.display()))
+            .output()
+            .unwrap()
+    }
+}

@@ -1,0 +1,85 @@
+//! Rules of a store that remove old copies, under years of copies.
+
+use jiff::{SignedDuration, Timestamp};
+use offsite::format::{Class, Keep, Marks};
+use offsite::lifecycle::days;
+
+const DAY: SignedDuration = SignedDuration::from_hours(24);
+const UNITS: usize = 12;
+
+/// A pack, or nothing but the part of a database that it has.
+#[derive(Clone, Copy)]
+struct Pack {
+    class: Class,
+    made: Timestamp,
+    expires: Timestamp,
+}
+
+/// How many copies of two years lose something before their time, if the store removes objects after so many days.
+fn broken(keep: Keep, hours: i64, days: impl Fn(Class) -> i64) -> usize {
+    let mut now: Timestamp = "2026-11-01T00:30:00Z".parse().unwrap();
+    let end = now + DAY * 800;
+    let mut marks = Marks::default();
+    let mut packs: [Option<Pack>; UNITS] = [None; UNITS];
+    let mut random = 1_u64;
+    let mut broken = 0;
+    while now < end {
+        let lifetime = keep.lifetime(now, &mut marks);
+        let new = Pack {
+            class: lifetime.class,
+            made: now,
+            expires: lifetime.packs_expire,
+        };
+        for (unit, pack) in packs.iter_mut().enumerate() {
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            // Some parts of a database change each hour, others nearly never.
+            let is_changed = (random >> 33).is_multiple_of(1 << unit);
+            let is_lasting = pack.is_some_and(|pack| pack.expires >= lifetime.manifest_expires);
+            if is_changed || !is_lasting {
+                *pack = Some(new);
+            }
+        }
+        let is_lost = |pack: &Pack| {
+            pack.made + DAY * i32::try_from(days(pack.class)).unwrap() < lifetime.manifest_expires
+        };
+        let all = packs.iter().flatten().chain([&new]);
+        broken += usize::from(all.into_iter().any(is_lost));
+        now += SignedDuration::from_hours(hours);
+    }
+    broken
+}
+
+#[test]
+fn a_store_with_our_rules_never_removes_what_a_copy_needs() {
+    for keep in ["h=48,d=14,w=8,m=12", "h=3", "d=90", "w=2,h=500", "m=2"] {
+        let keep: Keep = keep.parse().unwrap();
+        for hours in [1, 5, 40] {
+            let broken = broken(keep, hours, |class| days(keep, class).unwrap());
+            assert_eq!(broken, 0, "{keep}, each {hours} hours");
+        }
+    }
+}
+
+#[test]
+fn rules_by_the_time_of_a_class_alone_would_break_copies() {
+    let keep = Keep::default();
+    let of_class = |class| match class {
+        Class::Hour => 2,
+        Class::Day => 14,
+        Class::Week => 56,
+        Class::Month => 372,
+    };
+    assert!(broken(keep, 1, of_class) > 1000);
+}
+
+#[test]
+fn the_newest_copies_of_a_lost_cluster_stay_for_a_month_and_one_for_a_year() {
+    let days = Class::ALL.map(|class| days(Keep::default(), class));
+    assert_eq!(days, [Some(32), Some(32), Some(71), Some(466)]);
+    // Copies of former clusters are of the last class, whatever is kept.
+    let keep = "h=3".parse().unwrap();
+    let days = Class::ALL.map(|class| offsite::lifecycle::days(keep, class));
+    assert_eq!(days, [Some(32), None, None, Some(404)]);
+}

@@ -1,0 +1,188 @@
+//! The cleanup under many random histories of nodes that copy, crash, lose their state, and die.
+
+use jiff::{SignedDuration, Timestamp};
+use offsite::format::{Class, Holder, Keep, Key, Kind, LineageId, Marks, removable};
+use std::collections::{BTreeMap, BTreeSet};
+
+const UNITS: usize = 6;
+const DAY: SignedDuration = SignedDuration::from_hours(24);
+
+/// The same numbers each time, so that a failure can be repeated by its history.
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, end: u64) -> u64 {
+        self.0 ^= self.0 << 13;
+        self.0 ^= self.0 >> 7;
+        self.0 ^= self.0 << 17;
+        self.0 % end
+    }
+}
+
+struct Node {
+    name: String,
+    lineage: u64,
+    marks: Marks,
+    /// For each unit of the database the pack that has it.
+    packs: [Option<Key>; UNITS],
+    is_dead: bool,
+    newest: Option<(Timestamp, Key)>,
+}
+
+/// What is stored, and for a manifest the packs that it needs.
+type Stored = BTreeMap<Key, BTreeSet<Key>>;
+
+impl Node {
+    fn new(number: u64) -> Node {
+        Node {
+            name: format!("node-{number}"),
+            lineage: number,
+            marks: Marks::default(),
+            packs: Default::default(),
+            is_dead: false,
+            newest: None,
+        }
+    }
+
+    fn key(&self, class: Class, expires: Timestamp, kind: Kind) -> Key {
+        Key {
+            class,
+            holder: Holder::of(1, &self.name, LineageId(self.lineage)),
+            // Names have whole seconds.
+            expires: Timestamp::from_second(expires.as_second()).unwrap(),
+            kind,
+            encrypted: true,
+        }
+    }
+
+    /// As `copy` does it: what does not outlive the new copy is sent again.
+    fn copy(&mut self, now: Timestamp, keep: Keep, stored: &mut Stored, random: &mut Random) {
+        let mut marks = self.marks.clone();
+        let lifetime = keep.lifetime(now, &mut marks);
+        let manifest = Kind::Manifest {
+            backup: now.strftime("%Y-%m-%d_%H%M%S").to_string(),
+            revision: 1,
+        };
+        let manifest = self.key(lifetime.class, lifetime.manifest_expires, manifest);
+        let id = random.below(u64::MAX);
+        let pack = self.key(lifetime.class, lifetime.packs_expire, Kind::Pack { id });
+        for unit in 0..UNITS {
+            let known = self.packs[unit].as_ref();
+            let is_known = known.is_some_and(|pack| pack.expires >= manifest.expires);
+            if !is_known || random.below(4) == 0 {
+                self.packs[unit] = Some(pack.clone());
+                stored.insert(pack.clone(), BTreeSet::new());
+            }
+        }
+        if random.below(10) == 0 {
+            // It was killed before it wrote the manifest.
+            return;
+        }
+        let needed = self.packs.iter().flatten().cloned().collect();
+        stored.insert(manifest.clone(), needed);
+        self.marks = marks;
+        self.newest = Some((now, manifest));
+    }
+}
+
+fn assert_whole(stored: &Stored, history: u64) {
+    for (manifest, needed) in stored {
+        for pack in needed {
+            let is_there = stored.contains_key(pack);
+            assert!(is_there, "history {history}: {manifest} needs {pack}");
+        }
+    }
+}
+
+/// No clock was wrong, so a copy was made when its name says.
+fn name(key: &Key) -> String {
+    match &key.kind {
+        Kind::Manifest { backup, .. } => backup.clone(),
+        Kind::Pack { .. } => String::new(),
+    }
+}
+
+#[test]
+fn a_cleanup_never_removes_what_a_copy_needs_and_frees_what_nobody_needs() {
+    let keeps = ["h=48,d=14,w=8,m=12", "h=3", "d=7", "w=2,h=5", "m=2"];
+    let mut removed_in_all = 0;
+    for history in 1..=10_000 {
+        let mut random = Random(0x9E37_79B9_7F4A_7C15_u64.wrapping_mul(history));
+        let keep: Keep = keeps[random.below(5) as usize].parse().unwrap();
+        let mut now: Timestamp = "2026-11-01T00:00:00Z".parse().unwrap();
+        let mut nodes = [Node::new(1), Node::new(2)];
+        let mut stored = Stored::new();
+        // Some copy each few minutes, others each week.
+        let longest_pause = [30, 300, 3000, 10_000][random.below(4) as usize];
+        for _ in 0..30 {
+            now += SignedDuration::from_mins(random.below(longest_pause) as i64 + 1);
+            let node = &mut nodes[random.below(2) as usize];
+            match random.below(12) {
+                0 => {
+                    (node.lineage, node.marks, node.packs) =
+                        (random.below(u64::MAX), Marks::default(), Default::default())
+                }
+                1 => node.is_dead = random.below(3) == 0,
+                2..=4 => {
+                    let keys: Vec<_> = stored.keys().cloned().collect();
+                    // The clocks of a node and of the store differ by up to 5 minutes.
+                    let theirs = now + SignedDuration::from_mins(random.below(11) as i64 - 5);
+                    for key in removable(&keys, &name, &|_| None, theirs, false) {
+                        assert!(key.expires < now, "history {history}: {key} is needed");
+                        stored.remove(key);
+                        removed_in_all += 1;
+                    }
+                    assert_whole(&stored, history);
+                    for node in &nodes {
+                        let Some((made, newest)) = &node.newest else {
+                            continue;
+                        };
+                        assert!(
+                            stored.contains_key(newest),
+                            "history {history}: the last copy of {} is gone",
+                            node.name
+                        );
+                        let is_active =
+                            now.duration_since(*made) < DAY * 30 && newest.expires > now + DAY;
+                        // A node that has lost its state may have lost its cluster.
+                        let end = |key: &Key| {
+                            let own = stored
+                                .keys()
+                                .filter(|other| other.holder == key.holder && other.is_manifest());
+                            let last = own.max_by_key(|manifest| match &manifest.kind {
+                                Kind::Manifest { backup, .. } => backup.clone(),
+                                Kind::Pack { .. } => String::new(),
+                            });
+                            last.map(|last| last.expires)
+                        };
+                        let is_left = |key: &&Key| {
+                            key.holder.node == node.name
+                                && now.duration_since(key.expires) > DAY * 2
+                                && end(key).is_none_or(|end| key.expires < end)
+                        };
+                        let left = stored.keys().find(is_left);
+                        assert!(
+                            !is_active || left.is_none(),
+                            "history {history}: {left:?} is left"
+                        );
+                    }
+                }
+                _ if node.is_dead => {}
+                _ => node.copy(now, keep, &mut stored, &mut random),
+            }
+        }
+        // Years later, the last copy of each node is still whole, until somebody wants to forget it.
+        let later = now + DAY * 3000;
+        let keys: Vec<_> = stored.keys().cloned().collect();
+        assert!(
+            removable(&keys, &name, &|_| None, later, false).is_empty(),
+            "history {history}"
+        );
+        assert_eq!(
+            removable(&keys, &name, &|_| None, later, true).len(),
+            keys.len(),
+            "history {history}"
+        );
+    }
+    assert!(removed_in_all > 10_000, "{removed_in_all}");
+}

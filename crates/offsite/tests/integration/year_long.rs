@@ -1,0 +1,289 @@
+//! A year of copies in one place, with everything that happens in a year.
+
+use backup_plan::record::Record;
+use backup_store::progress::Silent;
+use backup_store::repository::{Repository, name_of};
+use backup_store::transfer::chosen;
+use bytes::Bytes;
+use jiff::{SignedDuration, Timestamp};
+use offsite::condition::{Condition, conditions};
+use offsite::copy::{Settings, copy};
+use offsite::fetch::{copies, fetch};
+use offsite::format::Keep;
+use offsite::prune::prune;
+use offsite::signer::Signer;
+use offsite::store::{Put, Store, StoreError, StoreSettings, StoreUrl, StoredObject};
+use offsite::whose::Whose;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tempfile::TempDir;
+
+const HOURS: i64 = 365 * 24;
+const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
+/// Two small backups of one node.
+const CONTENTS: [&str; 2] = ["2026-12-20_153320", "2026-12-20_153321"];
+
+/// A directory in which time passes, and which refuses some requests.
+struct Aging {
+    store: Box<dyn Store + Send>,
+    now: Mutex<Timestamp>,
+    written: Mutex<BTreeMap<String, Timestamp>>,
+    is_away: AtomicBool,
+}
+
+impl Aging {
+    fn now(&self) -> Timestamp {
+        *self.now.lock().unwrap()
+    }
+
+    fn is_away(&self) -> bool {
+        self.is_away.load(Ordering::Relaxed)
+    }
+
+    fn refused(&self, what: &'static str, name: &str) -> StoreError {
+        StoreError::Refused {
+            store: self.name(),
+            what,
+            name: name.into(),
+            problem: "403".into(),
+        }
+    }
+}
+
+impl Store for Aging {
+    fn name(&self) -> String {
+        self.store.name()
+    }
+
+    fn list(&self, dir: &str) -> Result<Vec<StoredObject>, StoreError> {
+        let mut found = self.store.list(dir)?;
+        for object in &mut found {
+            object.written_at = self.written.lock().unwrap().get(&object.name).copied();
+        }
+        Ok(found)
+    }
+
+    fn dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+        self.store.dirs(dir)
+    }
+
+    fn put(&self, name: &str, bytes: Bytes) -> Result<Put, StoreError> {
+        if self.is_away() {
+            return Err(self.refused("write", name));
+        }
+        let now = self.now();
+        self.written.lock().unwrap().insert(name.into(), now);
+        self.store.put(name, bytes)
+    }
+
+    fn overwrite(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
+        self.store.overwrite(name, bytes)
+    }
+
+    fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes, StoreError> {
+        self.store.get(name, max_bytes)
+    }
+
+    fn size(&self, name: &str) -> Result<Option<u64>, StoreError> {
+        self.store.size(name)
+    }
+
+    fn get_part(&self, name: &str, start: u64, bytes: u64) -> Result<Bytes, StoreError> {
+        self.store.get_part(name, start, bytes)
+    }
+
+    fn remove(&self, name: &str) -> Result<(), StoreError> {
+        if self.is_away() {
+            return Err(self.refused("delete", name));
+        }
+        self.store.remove(name)
+    }
+
+    fn clock(&self) -> Option<(Timestamp, Timestamp)> {
+        Some((self.now(), self.now()))
+    }
+}
+
+/// Numbers that look random, and are the same in each run.
+struct Numbers(u64);
+
+impl Numbers {
+    fn below(&mut self, limit: usize) -> usize {
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (self.0 >> 33) as usize % limit
+    }
+}
+
+struct Year {
+    dir: TempDir,
+    store: Aging,
+    /// Each backup of a node has a later name than the one before.
+    newest: BTreeMap<usize, Timestamp>,
+    revision: i64,
+}
+
+impl Year {
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// The newest backup of a node, as its clock says the time.
+    fn back_up(&mut self, node: usize, clock: Timestamp) -> PathBuf {
+        let second = SignedDuration::from_secs(1);
+        let newest = self.newest.get(&node).map(|newest| *newest + second);
+        let at = newest.map_or(clock, |newest| newest.max(clock));
+        self.newest.insert(node, at);
+        self.revision += 1;
+        let content = CONTENTS[self.revision as usize % CONTENTS.len()];
+        let released = "../lifeboat/tests/released/version-2";
+        let released = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join(released)
+            .join(content);
+        let repository = self.path(&format!("backups-{node}"));
+        let _ = std::fs::remove_dir_all(&repository);
+        let (name, backup) = (name_of(at), repository.join(name_of(at)));
+        std::fs::create_dir_all(&backup).unwrap();
+        let snapshot = format!("snapshot_{content}.db");
+        std::fs::copy(
+            released.join(&snapshot),
+            backup.join(format!("snapshot_{name}.db")),
+        )
+        .unwrap();
+        std::fs::copy(released.join("blocks.b3"), backup.join("blocks.b3")).unwrap();
+        let record = std::fs::read(released.join("backup.json")).unwrap();
+        let mut record = Record::from_json(&record).unwrap();
+        let sha256 = record.sha256.remove(&snapshot).unwrap();
+        record.sha256.insert(format!("snapshot_{name}.db"), sha256);
+        (record.started_at, record.finished_at) = (clock, clock);
+        record.node = NODES[node].into();
+        // The revisions of the two contents rise and fall.
+        record.life = None;
+        std::fs::write(backup.join("backup.json"), record.to_json().unwrap()).unwrap();
+        repository
+    }
+
+    fn copy(&mut self, node: usize, clock: Timestamp) -> bool {
+        let repository = self.back_up(node, clock);
+        let backup = chosen(&Repository::open(&repository).unwrap(), None).unwrap();
+        let states = self.path(&format!("states-{node}"));
+        std::fs::create_dir_all(&states).unwrap();
+        let settings = Settings {
+            // A year of encryption takes too long in a debug build, and changes nothing here.
+            recipients: None,
+            keep: Keep::default(),
+            signer: &Signer::of_node(&states).unwrap(),
+            logbook: String::new(),
+            only_if_lost: false,
+        };
+        copy(&backup, &self.store, &states, &settings, clock, &Silent).is_ok()
+    }
+
+    /// An object of the copies, which the store loses or damages.
+    fn harm(&self, numbers: &mut Numbers) {
+        let all = self.store.list("lifeboat1").unwrap();
+        let object = &all[numbers.below(all.len())];
+        let path = self.path("store").join(&object.name);
+        let mut bytes = std::fs::read(&path).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        let at = numbers.below(bytes.len().max(1));
+        match (numbers.below(3), bytes.get_mut(at)) {
+            (0, Some(byte)) => *byte ^= 1,
+            (1, _) => bytes.truncate(at),
+            _ => return,
+        }
+        std::fs::write(&path, bytes).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "takes some minutes"]
+fn after_a_year_with_all_that_goes_wrong_each_listed_copy_comes_back_and_each_month_has_one() {
+    let memory = Path::new("/dev/shm");
+    let dir = match memory.is_dir() {
+        true => TempDir::new_in(memory).unwrap(),
+        false => TempDir::new().unwrap(),
+    };
+    std::fs::create_dir(dir.path().join("store")).unwrap();
+    let url: StoreUrl = format!("file://{}", dir.path().join("store").display())
+        .parse()
+        .unwrap();
+    let start: Timestamp = "2027-01-01T00:10:00Z".parse().unwrap();
+    let mut year = Year {
+        store: Aging {
+            store: url.open(&StoreSettings::default()).unwrap(),
+            now: Mutex::new(start),
+            written: Mutex::default(),
+            is_away: AtomicBool::new(false),
+        },
+        dir,
+        newest: BTreeMap::new(),
+        revision: 0,
+    };
+    let mut numbers = Numbers(1);
+    let (mut made, mut failed, mut harmed) = (0, 0, 0);
+    for hour in 0..HOURS {
+        let now = start + SignedDuration::from_hours(hour);
+        *year.store.now.lock().unwrap() = now;
+        // The store is away for some hours each week.
+        let is_away = hour % (7 * 24) < 5;
+        year.store.is_away.store(is_away, Ordering::Relaxed);
+        for node in 0..NODES.len() {
+            // One node is off for a month, and one has a wrong clock for a day.
+            if node == 2 && (3000..3720).contains(&hour) {
+                continue;
+            }
+            let is_ahead = node == 1 && (2000..2024).contains(&hour);
+            let ahead = SignedDuration::from_hours(if is_ahead { 400 * 24 } else { 0 });
+            let minutes = SignedDuration::from_mins(node as i64);
+            match year.copy(node, now + ahead + minutes) {
+                true => made += 1,
+                false => failed += 1,
+            }
+        }
+        if hour % 300 == 299 {
+            year.harm(&mut numbers);
+            harmed += 1;
+        }
+        if hour == 5000 {
+            // All nodes are built again, with the same names.
+            for node in 0..NODES.len() {
+                std::fs::remove_dir_all(year.path(&format!("states-{node}"))).unwrap();
+            }
+            year.newest.clear();
+        }
+        if hour % 720 == 0 {
+            println!("{now}: {made} copies");
+        }
+        if hour % 24 == 12 {
+            prune(&year.store, &Whose::default(), false, false).unwrap();
+        }
+    }
+    let mut all = copies(&year.store, &Whose::default()).unwrap();
+    let known = conditions(&year.store, &mut all).unwrap();
+    let now = year.store.now();
+    let (mut lost, mut came) = (0, 0);
+    let mut months = BTreeSet::new();
+    for (copy, condition) in all.iter().zip(known) {
+        if copy.key.expires < now || matches!(condition, Condition::Lost(_)) {
+            lost += 1;
+            continue;
+        }
+        let to = TempDir::new_in(year.dir.path()).unwrap();
+        let fetched = fetch(&year.store, copy, None, None, to.path(), None, &Silent);
+        let (_, report) = fetched.unwrap_or_else(|error| panic!("{}: {error}", copy.key));
+        assert!(report.ok, "{}", copy.key);
+        came += 1;
+        months.insert(copy.made.get(..7).unwrap().to_string());
+    }
+    println!(
+        "{made} copies, {failed} failed, {harmed} objects harmed; {came} of {} come back, {lost} are marked; months {months:?}",
+        all.len()
+    );
+    assert!(came > 100);
+    assert_eq!(months.len(), 12, "{months:?}");
+}

@@ -1,0 +1,54 @@
+//! `cargo install --git`, as CONTRIBUTING.md has it, from a clone of what is committed here.
+
+use std::path::Path;
+use std::process::Command;
+use test_support::etcd_binaries::require_usual;
+use test_support::etcd_server::Server;
+use xtask::command::{cargo, output, root, target_dir};
+
+#[test]
+#[ignore = "compiles the program two more times, which takes some minutes"]
+fn cargo_installs_the_whole_and_the_light_program_from_a_clone_and_both_prove_a_backup() {
+    let Some(etcd) = require_usual() else {
+        return;
+    };
+    let server = Server::start(&etcd);
+    server.client().put(b"/registry/pods/default/one", b"a pod");
+    // At the same place each time, because cargo keeps a copy of each address.
+    let dir = target_dir().join("tmp/cargo-install");
+    let _ = std::fs::remove_dir_all(&dir);
+    let clone = dir.join("clone");
+    let mut git = Command::new("git");
+    git.args(["clone", "--quiet", "--bare"]);
+    output(git.arg(root()).arg(&clone)).unwrap();
+
+    for (name, flags) in [("whole", None), ("light", Some("--no-default-features"))] {
+        let mut install = cargo();
+        install
+            .args(["install", "--locked", "--debug", "lifeboat", "--git"])
+            .arg(format!("file://{}", clone.display()))
+            .args(flags)
+            .arg("--root")
+            .arg(dir.join(name))
+            // Shares compiled libraries with other builds, and leaves their program as it is.
+            .env("CARGO_BUILD_BUILD_DIR", target_dir())
+            .env("CARGO_TARGET_DIR", dir.join("target"));
+        output(&mut install).unwrap();
+        proves_a_backup(&dir.join(name).join("bin/etcd-lifeboat"), &server);
+    }
+}
+
+fn proves_a_backup(program: &Path, server: &Server) {
+    let backups = tempfile::tempdir().unwrap();
+    let run = |args: &[&str]| {
+        let mut command = Command::new(program);
+        let text = output(command.args(args).env_remove("ETCDCTL_ENDPOINTS")).unwrap();
+        println!("{text}");
+        text
+    };
+    let place = backups.path().to_str().unwrap();
+    let endpoints = ["--endpoints", &server.endpoint];
+    let make = ["cluster-backup", "--min-free=1", "--backup-dir", place];
+    run(&[&make[..], &endpoints].concat());
+    run(&["verify", "latest", "--backup-path", place]);
+}
