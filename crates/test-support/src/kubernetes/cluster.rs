@@ -23,13 +23,12 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-const READY_WITHIN: Duration = Duration::from_secs(60);
+pub(super) const READY_WITHIN: Duration = Duration::from_secs(60);
 pub(super) const APISERVER: &str = "kube-apiserver";
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 const SCHEDULER: &str = "kube-scheduler";
@@ -72,8 +71,8 @@ pub struct Cluster {
     pub(super) contexts: BTreeMap<String, Arc<Context>>,
     // Reserved also while the servers that use them are down.
     ports: Vec<ReservedPort>,
-    kubeconfig: PathBuf,
-    kubectl: PathBuf,
+    pub(super) kubeconfig: PathBuf,
+    pub(super) kubectl: PathBuf,
     pki: ClusterPki,
     client: kube::Client,
     images: Arc<Mutex<Images>>,
@@ -332,15 +331,6 @@ impl Cluster {
         self.pki.token_kubeconfig("with-token", token, port)
     }
 
-    /// Runs kubectl with a token instead of all rights.
-    #[must_use]
-    pub fn kubectl_with_token(&self, token: &str, args: &[&str]) -> Output {
-        let kubeconfig = self.kubeconfig_with_token(token);
-        let mut kubectl = Command::new(&self.kubectl);
-        kubectl.arg("--kubeconfig").arg(kubeconfig).args(args);
-        kubectl.output().unwrap()
-    }
-
     /// A client with all rights.
     #[must_use]
     pub fn client(&self) -> kube::Client {
@@ -350,46 +340,6 @@ impl Cluster {
     /// Runs a future on the runtime of the cluster.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.runtime.block_on(future)
-    }
-
-    /// Runs kubectl with all rights.
-    #[must_use]
-    pub fn kubectl(&self, args: &[&str]) -> Output {
-        Command::new(&self.kubectl)
-            .arg("--kubeconfig")
-            .arg(&self.kubeconfig)
-            .args(args)
-            .output()
-            .expect("run kubectl")
-    }
-
-    /// Runs kubectl and fails the test if that fails.
-    #[must_use]
-    pub fn kubectl_ok(&self, args: &[&str]) -> String {
-        let output = self.kubectl(args);
-        assert!(
-            output.status.success(),
-            "kubectl {args:?}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    }
-
-    /// Applies objects. The API server lists a custom resource some moments before it creates one.
-    pub fn apply(&self, manifest: &str) {
-        let path = self.dir.path().join("manifest.yaml");
-        std::fs::write(&path, manifest).unwrap();
-        let deadline = Instant::now() + READY_WITHIN;
-        loop {
-            let output = self.kubectl(&["apply", "-f", path.to_str().unwrap()]);
-            if output.status.success() {
-                return;
-            }
-            let error = String::from_utf8_lossy(&output.stderr);
-            let is_early = error.contains("could not find the requested resource");
-            assert!(is_early && Instant::now() < deadline, "{error}");
-            std::thread::sleep(Duration::from_millis(300));
-        }
     }
 
     /// All nodes, in the order of their names.

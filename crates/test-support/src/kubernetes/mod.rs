@@ -13,6 +13,7 @@ pub mod crd;
 pub mod examples;
 pub mod faults;
 pub mod image;
+mod kubectl;
 mod kubelet;
 mod launcher;
 mod link;

@@ -16,6 +16,11 @@ fn patch(cluster: &Operated, etcd: &str) -> String {
     told(&cluster.kubectl(&["patch", "backup", "default", "--type=merge", "-p", &patch]))
 }
 
+fn patch_ok(cluster: &Operated, etcd: &str) {
+    let output = patch(cluster, etcd);
+    assert!(output.contains("patched"), "{output}");
+}
+
 #[test]
 fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
     let Some(cluster) = cluster(3, None) else {
@@ -56,7 +61,7 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
 
     // Somebody edits it: the edit stays, and the servers follow.
     let two = r#"{"schedule":"@every 2s","retentionPolicy":{"retentionNumber":{"maxNumberOfBackups":2}}}"#;
-    assert!(patch(&cluster, two).contains("patched"));
+    patch_ok(&cluster, two);
     wait_until("two backups on each node, that change", || {
         let before = kept(&cluster);
         if before.iter().any(|backups| backups.len() != 2) {
@@ -107,14 +112,14 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
     ]);
 
     // A mistake is told by what to write, and nothing is broken by it.
-    assert!(patch(&cluster, r#"{"schedule":"*/5 * * * FRI-1"}"#).contains("patched"));
+    patch_ok(&cluster, r#"{"schedule":"*/5 * * * FRI-1"}"#);
     let message = wait_until("the mistake to be told", || {
         let (holds, message) = degraded(&cluster, "default")?;
         holds.then_some(message)
     });
     assert!(message.contains("spec.etcd.schedule"), "{message}");
     assert!(get(&cluster, &SET).is_some());
-    assert!(patch(&cluster, r#"{"schedule":"@every 2s"}"#).contains("patched"));
+    patch_ok(&cluster, r#"{"schedule":"@every 2s"}"#);
     wait_until("that all is well again", || {
         (!degraded(&cluster, "default")?.0).then_some(())
     });
@@ -186,7 +191,7 @@ fn each_of_five_nodes_takes_its_turn() {
     wait_until("the default", || {
         get(&cluster, &["backup", "default"]).map(|_| ())
     });
-    assert!(patch(&cluster, r#"{"schedule":"@every 5s"}"#).contains("patched"));
+    patch_ok(&cluster, r#"{"schedule":"@every 5s"}"#);
     wait_until("three backups on each of five nodes", || {
         kept(&cluster)
             .iter()
@@ -217,7 +222,7 @@ fn with_retention_by_size_the_newest_that_fit_are_kept() {
         get(&cluster, &["backup", "default"]).map(|_| ())
     });
     let size = r#"{"schedule":"@every 1s","retentionPolicy":{"retentionType":"RetentionSize","retentionNumber":null,"retentionSize":{"maxSizeOfBackupsGb":1}}}"#;
-    assert!(patch(&cluster, size).contains("patched"));
+    patch_ok(&cluster, size);
     let mut seen = std::collections::BTreeSet::new();
     // A slow disk takes half a minute for each.
     let limit = Duration::from_secs(300);

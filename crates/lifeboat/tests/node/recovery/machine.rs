@@ -101,12 +101,23 @@ impl Machine {
         ));
     }
 
-    /// Starts a backup server that makes one backup, and then only feeds the change log.
+    /// Starts a backup server that takes one backup and then only feeds the change log.
+    /// Waits for that backup, so that it cannot contain later writes.
     pub(crate) fn start_server(&self) {
+        let backups = || {
+            self.run(&format!("ls {BACKUPS}/*/backup.json 2>/dev/null"))
+                .1
+                .lines()
+                .count()
+        };
+        let before = backups();
         self.ok(
             "systemd-run --unit server --property DefaultDependencies=no /programs/etcd-lifeboat \
              backup-server --schedule '@every 8760h' --min-free 1 --listen 127.0.0.1:8080",
         );
+        wait_until("the server's first backup", || {
+            (backups() > before).then_some(())
+        });
         wait_until("the change log", || {
             let (code, _) = self.run(&format!("ls {BACKUPS}/.changes/*.changes"));
             (code == Some(0)).then_some(())
