@@ -568,7 +568,7 @@ fn a_restore_that_is_killed_at_any_step_goes_on_or_is_undone() {
         };
         let answer = told(&undone);
         // The manifest of etcd is back, so it may have served, and the old member must not start again.
-        if ["is now fenced", "restarting its old etcd member"]
+        if ["is now fenced", "restarting the old etcd member"]
             .iter()
             .any(|told| answer.contains(told))
         {

@@ -354,8 +354,8 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
         }
         let said = machine.refused("--rollback");
         let reason = match has_old {
-            true => "restarting its old etcd member could cause split brain",
-            false => "etcd would start with an empty database",
+            true => "restarting the old etcd member could cause split brain",
+            false => "this node has no previous etcd data",
         };
         assert!(said.contains(reason), "{fault}: {said}");
 
@@ -504,7 +504,7 @@ fn an_old_member_never_starts_beside_a_cluster_that_was_restored_elsewhere() {
     // The cluster is silent for a moment again.
     machine.ok("systemctl stop elsewhere");
     let said = machine.refused(&format!("--rollback --without m2,{other}"));
-    assert!(said.contains("restarting its old etcd member"), "{said}");
+    assert!(said.contains("restarting the old etcd member"), "{said}");
     machine.ok("systemctl start elsewhere");
     machine.repair_etcd();
     machine.restore("--join");

@@ -76,7 +76,7 @@ fn keys_are_read_at_any_revision_and_written_back_after_a_plan() {
     assert_eq!(machine.run(&format!("{restore} /gateway/")).0, Some(1));
     let (code, said) = machine.run(&format!("{restore} / --yes"));
     assert!(
-        code == Some(1) && said.contains("this is a Kubernetes key"),
+        code == Some(1) && said.contains("cannot restore Kubernetes key"),
         "{said}"
     );
     assert_eq!(values(), json!(["changed", "new"]));

@@ -330,11 +330,11 @@ fn a_disk_that_is_too_small_is_refused_and_nothing_is_left_on_it() {
     ] {
         let (code, message) = refused(&[&[text(&snapshot)], flags].concat());
         assert_eq!(code, 1);
-        assert!(message.contains("free"), "{message}");
+        assert!(message.contains("Free up space"), "{message}");
     }
     disk.leave_free(0);
     let (_, message) = refused(&[&[text(&snapshot)], &raise[..]].concat());
-    assert!(message.contains("free"), "{message}");
+    assert!(message.contains("Free up space"), "{message}");
     assert!(!place.exists() && !out.exists());
     assert!(disk.free_bytes() <= free_bytes);
     let dir = TempDir::new().unwrap();
