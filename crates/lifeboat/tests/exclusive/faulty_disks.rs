@@ -188,7 +188,7 @@ fn a_backup_that_cannot_be_removed_costs_the_next_one_and_not_the_run() {
     set_immutable(&stuck, false);
     assert!(output.status.success(), "{}", told(&output));
     let said = told(&output);
-    assert!(said.contains("could not remove an old backup"), "{said}");
+    assert!(said.contains("cannot remove an old backup"), "{said}");
     let now = names(&repository, "backup");
     assert_eq!(now[1..4], before[..3], "{said}");
     assert_eq!(now[4..], before[4..], "{said}");

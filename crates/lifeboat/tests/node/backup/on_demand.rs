@@ -256,7 +256,7 @@ fn a_stream_that_is_not_whole_is_told_for_what_it_is_and_never_published() {
         (Lie::Fails(whole.clone(), half), "the disk is gone"),
         (
             Lie::SendsNothingForEver(whole.clone(), half),
-            "the member probably cannot read its own database",
+            "The member probably cannot read its own database",
         ),
         (
             Lie::IsAhead(whole.clone(), 99_999),

@@ -64,7 +64,7 @@ fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
     wait_until("the catch-up", || {
         let newest = get(&following, &[]);
         newest
-            .contains("recording will resume with the next write")
+            .contains("the change log will resume with the next write")
             .then_some(())
     });
     let output = restore(&following, ["--to", &in_gap]);
@@ -74,7 +74,7 @@ fn get_warns_about_a_deletion_that_may_be_in_a_gap() {
     following.wait_until_current();
     let newest = get(&following, &[]);
     assert!(
-        newest.contains("around the requested time were not recorded"),
+        newest.contains("were not recorded around the requested time"),
         "{newest}"
     );
     let earlier = get(&following, &["--at", &in_gap]);

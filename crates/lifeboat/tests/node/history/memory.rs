@@ -146,7 +146,7 @@ fn memory_does_not_grow_with_the_number_of_segments() {
     let backup = backup_once(&Server::start(&binaries), &log.repository(), &[]);
     assert!(backup.status.success(), "{}", told(&backup));
     let changes = log.run_within_target("log all -A --etcd-prefix /registry");
-    assert!(changes.contains("; omitted 1660 more dating"), "{changes}");
+    assert!(changes.contains("(1660 more not shown)"), "{changes}");
     let top = log.run_within_target("top --output json");
     assert!(top.contains("\"changes\": 1760"), "{top}");
 }
@@ -217,10 +217,7 @@ fn memory_does_not_grow_with_the_number_of_deletions_or_of_keys_before_a_restore
     log.life += 1;
     log.add(1, deletions(1));
     let changes = log.run_within_target("log all -A");
-    assert!(
-        changes.contains("; omitted 1999901 more dating"),
-        "{changes}"
-    );
+    assert!(changes.contains("(1999901 more not shown)"), "{changes}");
 }
 
 #[test]
@@ -316,7 +313,8 @@ fn commands_beside_a_server_queue_and_fail_before_memory_runs_out() {
     let stopped = in_cgroup("log all -A").output().unwrap();
     let message = told(&stopped);
     assert!(
-        message.contains("was aborted because the backup server's container is close to"),
+        message.contains("this command was aborted while using")
+            && message.contains("The backup server's container is close to"),
         "{message}"
     );
     assert_eq!(stopped.status.code(), Some(1));

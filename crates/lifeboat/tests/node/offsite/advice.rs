@@ -87,7 +87,10 @@ fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
     probe.envs(store.settings());
     probe.env("AWS_ENDPOINT_URL", format!("http://{}", line.address));
     let said = told(&probe.output().unwrap());
-    assert!(said.contains("can hide backups"), "{said}");
+    assert!(
+        said.contains("can delete or overwrite backups, but the bucket keeps"),
+        "{said}"
+    );
     assert!(
         said.contains("does not test whether these credentials can change"),
         "{said}"
@@ -283,7 +286,7 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
     std::fs::write(&of_before, whole_before).unwrap();
     let said = stage.copy();
     assert!(
-        said.contains(&format!("uploaded {before} instead")),
+        said.contains(&format!("Uploaded {before} instead")),
         "{said}"
     );
     let corrupt = format!("before etcd was reset or restored ({last}) is corrupt");
@@ -321,7 +324,12 @@ fn who_wants_the_latest_copy_learns_that_the_manifest_of_a_later_one_is_gone() {
     assert!(!stage.fetch(&first).1.contains(&second));
     // Another node can have come further.
     of_node_b(&stage, None, "2099-01-01_000000-r9.age.needs");
-    assert!(stage.fetch("latest").1.contains("a newer backup from b, "));
+    assert!(
+        stage
+            .fetch("latest")
+            .1
+            .contains("node b has a more recent backup (")
+    );
 }
 
 #[test]

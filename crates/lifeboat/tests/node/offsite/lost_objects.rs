@@ -242,7 +242,7 @@ fn who_wants_the_copy_of_a_node_that_died_early_learns_of_a_newer_one() {
             "fetch", "latest", "--node", node, "--key", &key, "--to", &to,
         ])
     };
-    assert!(!fetch().contains("newer off-site backup"));
+    assert!(!fetch().contains("has a more recent off-site backup"));
     // That of another node, as the list of the store has it.
     let dir = own.parent().unwrap().parent().unwrap();
     let other = dir.with_file_name("other-0000000000000007");
@@ -253,7 +253,7 @@ fn who_wants_the_copy_of_a_node_that_died_early_learns_of_a_newer_one() {
     std::fs::write(other.join(format!("{later}-r999999.zst")), "x").unwrap();
     std::fs::remove_dir_all(place.at("to")).unwrap();
     let said = fetch();
-    let expected = format!("other has a newer off-site backup, {later}");
+    let expected = format!("other has a more recent off-site backup ({later}");
     assert!(said.contains(&expected), "{said}");
 }
 

@@ -398,7 +398,7 @@ fn an_etcd_that_begins_again_with_nothing_does_not_push_the_newest_backup_from_b
         let log = agent.log();
         (log.matches("removed ").count() > before.len() + 1).then_some(log)
     });
-    assert!(log.contains("this member's revision dropped from"), "{log}");
+    assert!(log.contains("revision on this node dropped from"), "{log}");
     assert!(!log.contains("the cluster ID changed"), "{log}");
     agent.terminate();
     let now = names(&repository, "backup");

@@ -225,7 +225,7 @@ fn history_goes_first_when_the_disk_is_short_and_no_backup_is_missed() {
     // The change log gets even less of a short disk.
     let is_warning = |line: &&str| line.contains(" WARN ") && !line.contains("change log");
     assert_eq!(log.lines().find(is_warning), None, "{log}");
-    assert!(!log.contains("could not remove an old backup"), "{log}");
+    assert!(!log.contains("cannot remove an old backup"), "{log}");
     assert!(!log.contains("backup failed"), "{log}");
     assert_eq!(of_origin(&repository, "default").len(), 3);
     assert!(!hours(&repository).is_empty());

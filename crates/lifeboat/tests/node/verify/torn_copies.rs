@@ -101,7 +101,7 @@ fn a_cluster_that_began_again_is_reported_once_although_later_backups_are_incomp
     };
     let mut longer = store();
     longer.put(b"another", b"key");
-    let message = "revision dropped";
+    let message = "revision on this node dropped";
     let log = back_up(write(&longer.database(), &Options::default()));
     assert!(!log.contains(message), "{log}");
     let log = back_up(write(&store().database(), &Options::default()));

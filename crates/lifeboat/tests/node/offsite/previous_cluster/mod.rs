@@ -263,7 +263,7 @@ fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() 
         stage.write(1);
         let before = std::mem::replace(&mut newest, stage.back_up());
         let said = stage.copy();
-        let warning = format!("node name and cluster ID (its newest backup is {before}");
+        let warning = format!("node name and cluster ID. Its most recent backup is {before}");
         assert!(said.contains(&warning), "{said}");
     }
     let (fetched, said) = stage.fetch("latest");
@@ -352,7 +352,10 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
         stage.copy();
         let (fetched, said) = stage.fetch("latest");
         assert_eq!(fetched, newest, "{said}");
-        assert!(said.contains("backups with several cluster IDs"), "{said}");
+        assert!(
+            said.contains("backups with different cluster IDs"),
+            "{said}"
+        );
     }
     // On a new machine, only the copies show where the first restore has begun.
     let seen = stage.server.client().member_id_and_revision().1;
