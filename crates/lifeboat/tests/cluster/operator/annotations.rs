@@ -345,7 +345,7 @@ spec:
             .then_some(output)
     });
     assert_eq!(refused.status.code(), Some(1));
-    assert!(told(&refused).contains("Mounting it on a second node could corrupt it"));
+    assert!(told(&refused).contains("mounting it on a second node could corrupt it"));
     assert_eq!(std::fs::read_dir(&to).unwrap().count(), 0);
 
     let _ = cluster.kubectl_ok(&["delete", "node", &lost]);

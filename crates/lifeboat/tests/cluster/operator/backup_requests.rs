@@ -251,7 +251,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
         holds.then_some(message)
     });
     assert!(
-        message.contains("create it, or remove pvcName"),
+        message.contains("Create it, or remove pvcName"),
         "{message}"
     );
     claim(&cluster, "often");
@@ -505,7 +505,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
             "{timeZone: Local}",
             "use a name such as UTC or Europe/Berlin",
         ),
-        ("{pvcName: no-such-claim}", "create it, or remove pvcName"),
+        ("{pvcName: no-such-claim}", "Create it, or remove pvcName"),
         (
             "{retentionPolicy: {retentionType: RetentionNumber, retentionSize: {maxSizeOfBackupsGb: 4}}}",
             "remove the field or change retentionType",

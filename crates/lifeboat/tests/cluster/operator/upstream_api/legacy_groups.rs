@@ -225,7 +225,10 @@ fn on_openshift_a_move_unblocks_the_upgrade_and_the_feature_gate_changes_no_sett
     });
     let planned = succeeds(person(&cluster, &["move-resources", "--dry-run"]));
     for words in [
-        format!("the CRD {LEGACY} and its objects will not be deleted"),
+        format!(
+            "the CRD {LEGACY} is managed by \"cluster-version-operator\", so it and its objects \
+             will not be deleted"
+        ),
         format!("CRD {LEGACY_REQUESTS} will be deleted"),
     ] {
         assert!(planned.contains(&words), "{planned}");
