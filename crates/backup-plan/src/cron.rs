@@ -509,12 +509,12 @@ mod tests {
         for (schedule, told) in [
             (
                 "*/90 * * * *",
-                "every hour and matches only 0; for a fixed interval, use @every 90m",
+                "every hour and matches only 0. For a fixed interval, use @every 90m",
             ),
-            ("*/45 * * * *", "matches only 0, 45;"),
+            ("*/45 * * * *", "matches only 0, 45."),
             (
                 "0 */5 * * *",
-                "every day and matches only 0, 5, 10, 15, 20;",
+                "every day and matches only 0, 5, 10, 15, 20.",
             ),
             ("* 3 * * *", "every minute during the specified hours"),
             ("0 3 1-7 * mon", "not only when both do"),

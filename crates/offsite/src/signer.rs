@@ -86,6 +86,6 @@ mod tests {
         assert_eq!(path.read_dir().unwrap().count(), 1);
         std::fs::write(dir.path().join(FILE), "x").unwrap();
         let error = Signer::of_node(dir.path()).err().unwrap();
-        assert!(error.to_string().contains("delete it"), "{error}");
+        assert!(error.to_string().contains("Delete it"), "{error}");
     }
 }

@@ -310,7 +310,7 @@ mod tests {
             )
         };
         let mut all = candidates(&[("a1", "c", 100), ("a2", "c", 200)]);
-        assert_eq!(of(&all), "the latest backup is a2, at revision 200");
+        assert_eq!(of(&all), "the most recent backup is a2, at revision 200");
         all[1].verified = false;
         assert!(of(&all).contains("is a1, at revision 100. a2 is more recent but is not verified"));
         let emptied = candidates(&[("a1", "c", 1000), ("b2", "c", 5)]);

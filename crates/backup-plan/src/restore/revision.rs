@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(decide(Bump::By(10), 5, 9).unwrap().unwrap().revision, 15);
         assert_eq!(decide(Bump::To(10), 5, 9).unwrap().unwrap().revision, 10);
         let error = decide(Bump::By(4), 5, 9).unwrap_err();
-        let advice = "use --bump-revision 5 or higher";
+        let advice = "Use --bump-revision 5 or higher";
         assert!(error.to_string().ends_with(advice), "{error}");
         for (bump, last) in [
             (Bump::By(i64::MAX), 5),

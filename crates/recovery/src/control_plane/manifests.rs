@@ -88,6 +88,7 @@ mod tests {
         }
         assert_eq!(std::fs::read(folder.join("etcd.yaml")).unwrap(), b"one");
         let error = manifests.stop("other.yaml").unwrap_err().to_string();
-        assert!(error.contains("not found at either"), "{error}");
+        let expected = "does not exist and is not already at the destination";
+        assert!(error.contains(expected), "{error}");
     }
 }
