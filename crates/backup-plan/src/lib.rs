@@ -27,6 +27,7 @@ pub mod cron;
 pub mod freshness;
 pub mod hex;
 pub mod history;
+pub mod instruction;
 pub mod lives;
 pub mod logbook;
 pub mod moment;

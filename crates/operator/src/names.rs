@@ -129,6 +129,20 @@ pub fn default_namespace(openshift: bool) -> &'static str {
     }
 }
 
+/// Role labels. A node with an etcd member has at least one of them.
+pub(crate) const ROLES: [&str; 4] = [
+    "node-role.kubernetes.io/control-plane",
+    "node-role.kubernetes.io/master",
+    "node-role.kubernetes.io/etcd",
+    // OpenShift: a member of etcd without the other parts of the control plane.
+    "node-role.kubernetes.io/arbiter",
+];
+
+/// The name of a node's StatefulSet.
+pub(crate) fn volume_set_name(node: &str) -> String {
+    without_dots(VOLUME_APP, node, NAME_CHARS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,7 +13,7 @@ use backup_plan::platform::control_plane::Component;
 use backup_plan::restore::diagnosis::MemberState;
 use backup_plan::restore::journal::{Journal, Operation, Step};
 use backup_store::member::MemberClient;
-use backup_store::node::own_address::host_of;
+use backup_store::member::host_of;
 use backup_store::restore::random_id;
 use jiff::Timestamp;
 use shell_command::ShellCommand;

@@ -4,7 +4,6 @@ use crate::control_plane::NodeError;
 use backup_plan::platform::PlatformError;
 use backup_plan::restore::initial_cluster::ClusterProblem;
 use backup_plan::restore::token::NotARestoreId;
-use backup_plan::space::Refusal;
 use backup_store::disk::DiskHangs;
 use backup_store::disk::local_file::OpenError;
 use backup_store::member::MemberError;
@@ -34,9 +33,6 @@ pub enum RecoveryError {
     HasOwnTools(HasOwnTools),
     #[error("{0}")]
     InTheWay(String),
-    /// Nothing more is done for a full etcd.
-    #[error("{}", lines(.0))]
-    Refused(Vec<Refusal>),
     #[error("{what}: {source}")]
     Failed {
         what: String,
@@ -70,11 +66,6 @@ pub enum RecoveryError {
     Io(#[from] io::Error),
 }
 
-fn lines(refusals: &[Refusal]) -> String {
-    let lines: Vec<_> = refusals.iter().map(Refusal::to_string).collect();
-    lines.join("\n  also: ")
-}
-
 pub(crate) type Result<T, E = RecoveryError> = std::result::Result<T, E>;
 
 /// An error with this text. It says what is in the way, and what to do about it.
@@ -87,7 +78,7 @@ macro_rules! problem {
 /// Returns such an error.
 macro_rules! bail {
     ($($text:tt)*) => {
-        return Err($crate::error::problem!($($text)*))
+        return Err($crate::error::problem!($($text)*).into())
     };
 }
 

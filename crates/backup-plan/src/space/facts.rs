@@ -1,13 +1,9 @@
 //! What is known of the space in etcd. Scripts read it as JSON, and so does `kubectl lifeboat space`, also from nodes with another version.
 
+use super::thresholds::{is_full, is_nearly_full};
 use crate::platform::Platform;
 use serde::{Deserialize, Serialize};
 
-/// From this part of its quota on, a database counts as full. With less room the next writes would bring the alarm back.
-const FULL_PERCENT: u64 = 90;
-/// From this share of its quota, a database is nearly full: backups warn about it, `space` offers
-/// to free space, and a backup server may defragment its member.
-const NEARLY_FULL_PERCENT: u64 = 80;
 /// The part of the file that must become free at least.
 const MIN_PERCENT_WON: u128 = 10;
 
@@ -257,20 +253,11 @@ impl Serving {
     }
 }
 
-pub(crate) fn is_nearly_full(bytes: u64, quota_bytes: u64) -> bool {
-    u128::from(bytes) * 100 >= u128::from(quota_bytes) * u128::from(NEARLY_FULL_PERCENT)
-}
-
 /// Whether a defragmentation can win a part of a file that counts.
 #[must_use]
 pub fn can_win(size_bytes: u64, in_use_bytes: u64) -> bool {
     let won = u128::from(size_bytes.saturating_sub(in_use_bytes));
     won * 100 >= u128::from(size_bytes) * MIN_PERCENT_WON && won > 0
-}
-
-/// Whether so many bytes are too many for this quota.
-pub(super) fn is_full(bytes: u64, quota_bytes: u64) -> bool {
-    u128::from(bytes) * 100 >= u128::from(quota_bytes) * u128::from(FULL_PERCENT)
 }
 
 impl Live {

@@ -3,7 +3,7 @@
 //! A database that only breathes does not grow: what counts is more than there was at any time of the last month. And a single jump, as after an
 //! installation, is no growth either: the days before must have grown, too.
 
-use super::facts::is_full;
+use super::thresholds::is_full;
 use crate::logbook::At;
 use crate::logbook::sizes::{Size, Sizes};
 use crate::record::{ForecastRecord, SpaceRecord};

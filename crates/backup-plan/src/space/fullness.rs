@@ -1,7 +1,7 @@
 //! What a person reads of the space in etcd, by the record of a backup.
 
 use super::advice::remedy;
-use super::facts::is_nearly_full;
+use super::thresholds::is_nearly_full;
 use crate::printable::{one_line, size};
 use crate::record::{ForecastRecord, SpaceRecord};
 use jiff::Timestamp;

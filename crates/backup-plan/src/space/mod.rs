@@ -12,18 +12,19 @@ mod fullness;
 mod own_turn;
 mod refusal;
 mod steps;
+mod thresholds;
 mod window;
 
 pub use advice::advice;
 pub use caveats::caveats;
 pub use deletion::{Deletion, Stays, deletion};
-pub(crate) use facts::is_nearly_full;
 pub use facts::{Absence, Alarm, Facts, Live, Member, Serving, State, can_win};
 pub use forecast::forecast;
 pub use fullness::{days_until, fullness, warning};
 pub use own_turn::{Obstacle, Turn, is_own_time, own_turn};
 pub use refusal::{Limits, Refusal, refusals};
 pub use steps::{Done, Pause, Step, steps};
+pub(crate) use thresholds::is_nearly_full;
 pub use window::{NotAWindow, Window};
 
 #[cfg(test)]

@@ -3,9 +3,10 @@
 //! The servers of a cluster agree without a message. Each member has minutes of its own, and begins only if it sees that no other one is defragmented. So two at
 //! once would need wrong clocks and a start at the same moment.
 
-use super::facts::{Facts, Serving, can_win, is_nearly_full};
+use super::facts::{Facts, Serving, can_win};
 use super::refusal::{Refusal, is_before, of_state};
 use super::steps::{Done, Pause, next_leader};
+use super::thresholds::is_nearly_full;
 use crate::printable::size;
 use jiff::Timestamp;
 

@@ -1,8 +1,9 @@
 //! What forbids to free space now, and what to do about it.
 
 use super::caveats::RKE2_PROBES;
-use super::facts::{Absence, Facts, Serving, State, is_full};
+use super::facts::{Absence, Facts, Serving, State};
 use super::steps::{Done, Pause, Step, steps};
+use super::thresholds::is_full;
 use crate::platform::Platform;
 use crate::printable::size;
 use shell_command::ShellCommand;

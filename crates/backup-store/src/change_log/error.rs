@@ -4,7 +4,6 @@ use crate::disk::DiskHangs;
 use crate::disk::size::mib;
 use crate::member::MemberError;
 use crate::member::watch::WatchError;
-use crate::run::RunError;
 use change_log::{Discontinuity, EdgeError, SegmentError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -53,22 +52,16 @@ pub enum ChangeLogError {
     Learner(u64),
     #[error(transparent)]
     Watch(#[from] WatchError),
-    #[error("cannot take a snapshot to bring the change log up to date: {0}")]
-    Snapshot(RunError),
+    #[error("cannot take a snapshot to bring the change log up to date: {cause}")]
+    Snapshot {
+        cause: Box<dyn std::error::Error + Send + Sync>,
+        is_too_slow: bool,
+    },
 }
 
 impl From<MemberError> for ChangeLogError {
     fn from(error: MemberError) -> Self {
         ChangeLogError::Watch(error.into())
-    }
-}
-
-impl From<RunError> for ChangeLogError {
-    fn from(error: RunError) -> Self {
-        match error {
-            RunError::Stopped => ChangeLogError::Stopped,
-            error => ChangeLogError::Snapshot(error),
-        }
     }
 }
 
@@ -91,9 +84,8 @@ impl ChangeLogError {
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         match self {
-            ChangeLogError::NoRoom { .. } | ChangeLogError::Snapshot(RunError::TooSlow { .. }) => {
-                true
-            }
+            ChangeLogError::NoRoom { .. } => true,
+            ChangeLogError::Snapshot { is_too_slow, .. } => *is_too_slow,
             ChangeLogError::Database(error) => error.is_damage(),
             _ => false,
         }

@@ -19,6 +19,19 @@ use change_log::Start;
 use std::io;
 use std::path::PathBuf;
 
+impl From<RunError> for ChangeLogError {
+    fn from(error: RunError) -> Self {
+        match error {
+            RunError::Stopped => ChangeLogError::Stopped,
+            RunError::DiskHangs(hangs) => ChangeLogError::DiskHangs(hangs),
+            error => ChangeLogError::Snapshot {
+                is_too_slow: matches!(error, RunError::TooSlow { .. }),
+                cause: Box::new(error),
+            },
+        }
+    }
+}
+
 /// The state of the log after it has read a snapshot.
 pub(super) struct CaughtUp {
     pub(super) taken: Taken,

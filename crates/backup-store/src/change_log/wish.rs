@@ -70,11 +70,11 @@ impl ChangeLog {
             Ok(false) => return Newest::NoServer,
             Err(error) => return unknown(&error),
         }
-        let id = match crate::restore::random_id() {
-            Ok(id) => id,
+        let id = match crate::disk::random::random_bytes() {
+            Ok(bytes) => backup_plan::hex::hex(&bytes),
             Err(error) => return unknown(&error),
         };
-        let wish = self.dir().join(format!("{WISH}{}", id.as_str()));
+        let wish = self.dir().join(format!("{WISH}{id}"));
         let _lock = match lock_file::lock(&wish) {
             Ok(lock) => lock,
             // The first backup creates the log.

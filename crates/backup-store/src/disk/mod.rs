@@ -11,6 +11,7 @@ pub mod durable_file;
 mod hanging;
 pub mod hidden_dir;
 pub mod local_file;
+pub mod random;
 pub(crate) mod scratch_file;
 pub(crate) mod size;
 

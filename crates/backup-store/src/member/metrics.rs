@@ -3,7 +3,7 @@
 
 use super::channel::Connection;
 use super::http_get::get;
-use crate::node::own_address::host_of;
+use super::url::host_of;
 use std::net::IpAddr;
 
 const QUOTA: &str = "etcd_server_quota_backend_bytes";

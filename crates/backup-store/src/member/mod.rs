@@ -14,6 +14,7 @@ mod peer_api;
 pub(crate) mod pem_file;
 mod socket;
 mod trust;
+mod url;
 mod v2_api;
 pub mod watch;
 mod writes;
@@ -32,6 +33,7 @@ use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, TimeoutExpired};
+pub use url::host_of;
 
 #[allow(missing_docs, unreachable_pub, clippy::all)]
 mod api {

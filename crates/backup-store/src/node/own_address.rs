@@ -1,5 +1,6 @@
 //! Which addresses are those of this node.
 
+use crate::member::host_of;
 use std::net::{IpAddr, UdpSocket};
 
 /// Whether an endpoint's address belongs to this node.
@@ -10,14 +11,6 @@ pub fn is_here(endpoint: &str) -> bool {
         Ok(address) => is_own_address(address),
         Err(_) => host == "localhost",
     }
-}
-
-/// The host of a URL, without brackets.
-#[must_use]
-pub fn host_of(url: &str) -> &str {
-    let address = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_matches(['[', ']'])
 }
 
 /// Only own addresses can be bound, except where the kernel allows every address (`ip_nonlocal_bind`, for example beside keepalived).

@@ -26,6 +26,7 @@ mod proof;
 mod prune;
 mod read_back;
 mod resource_sizes;
+mod retention_events;
 mod room;
 mod runner;
 mod seal;

@@ -16,7 +16,6 @@ use backup_store::change_log::{
 use backup_store::disk::Disk;
 use backup_store::progress::{SharedMonitor, Silent};
 use backup_store::repository::Repository;
-use backup_store::run::RunError;
 use jiff::Timestamp;
 use std::path::Path;
 use std::sync::Arc;
@@ -95,9 +94,7 @@ impl<E: Into<ChangeLogError>> From<E> for Interruption {
 /// The text of a problem. It omits how long a disk has hung, so that it is logged only once.
 fn text_of(problem: &ChangeLogError) -> String {
     match problem {
-        ChangeLogError::DiskHangs(hangs) | ChangeLogError::Snapshot(RunError::DiskHangs(hangs)) => {
-            hangs.at_first().to_string()
-        }
+        ChangeLogError::DiskHangs(hangs) => hangs.at_first().to_string(),
         problem => problem.to_string(),
     }
 }

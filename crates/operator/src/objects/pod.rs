@@ -1,5 +1,6 @@
 //! The common parts of all pods that the operator creates: nodes, permissions and mounts.
 
+use crate::names::ROLES;
 use crate::cluster::node_layout::{Access, LABEL, NodeLayout};
 use crate::names::{AGENT_ACCOUNT, REPOSITORY};
 use crate::options::Options;
@@ -12,14 +13,6 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use std::collections::BTreeMap;
 
-/// Role labels. A node with an etcd member has at least one of them.
-pub(crate) const ROLES: [&str; 4] = [
-    "node-role.kubernetes.io/control-plane",
-    "node-role.kubernetes.io/master",
-    "node-role.kubernetes.io/etcd",
-    // OpenShift: a member of etcd without the other parts of the control plane.
-    "node-role.kubernetes.io/arbiter",
-];
 /// Where a Job's pod mounts its PersistentVolumeClaim.
 pub(crate) const PVC_MOUNT: &str = "/backups";
 /// A run needs 23 MiB for a database of 1 GiB, and 32 bytes more for each further 64 KiB. The limit is low so that the kernel does not

@@ -2,6 +2,7 @@
 //!
 //! One StatefulSet for all nodes would remove the pod with the highest number when a node leaves, and not the pod of that node.
 
+use crate::names::volume_set_name;
 use super::pod::{
     host_path_volume, node_affinity, quantities, reads_files_of_the_node, restricted,
     taints_of_a_node_in_service,
@@ -35,10 +36,6 @@ pub(crate) struct VolumeClass {
     pub(crate) for_one_pod: bool,
 }
 
-/// The name of a node's StatefulSet.
-pub(crate) fn volume_set_name(node: &str) -> String {
-    without_dots(VOLUME_APP, node, NAME_CHARS)
-}
 
 /// The name of the PersistentVolumeClaim that a StatefulSet makes for its only pod.
 pub(crate) fn volume_claim_name(node: &str) -> String {

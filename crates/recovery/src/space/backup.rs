@@ -1,9 +1,10 @@
 //! The backup before anything is removed, and what is live in it.
 
+use super::error::{Result, SpaceError};
 use super::place::Place;
 use super::wait::look_when_ready;
 use crate::console::Console;
-use crate::error::{RecoveryError, Result, bail, problem};
+use crate::error::{bail, problem};
 use backup_plan::history::Keep;
 use backup_plan::reason::Reason;
 use backup_plan::record::{Level, Record};
@@ -128,7 +129,7 @@ pub async fn back_up_before_deletion(place: &Place, console: &dyn Console) -> Re
     let facts = look_when_ready(place, console, false, forbidding).await?;
     let refusals = forbidding(&facts);
     if !refusals.is_empty() {
-        return Err(RecoveryError::Refused(refusals));
+        return Err(SpaceError::Refused(refusals));
     }
     back_up(place, &Disk::default(), &facts, console)
         .await
@@ -199,9 +200,7 @@ pub(super) async fn back_up(
             is_current: false,
         });
     }
-    Err(problem!(
-        "cannot take a backup: {error}; no changes were made to etcd\n{INSTEAD}"
-    ))
+    bail!("cannot take a backup: {error}; no changes were made to etcd\n{INSTEAD}")
 }
 
 /// Whether only deletions are missing in a backup. Its revision alone does not say it: etcd can have taken writes between two alarms.

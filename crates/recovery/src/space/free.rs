@@ -1,11 +1,12 @@
 //! Frees space in etcd, step after step.
 
 use super::backup::{back_up, hold_up_backups, live_now, read_live};
+use super::error::{Result, SpaceError};
 use super::place::Place;
 use super::wait::{is_interrupted_by_restart, look_when_ready};
 use super::work::{Shrunk, move_leader, shrink};
 use crate::console::{Console, Shown};
-use crate::error::{RecoveryError, Result, bail, failed, problem};
+use crate::error::{RecoveryError, bail, failed, problem};
 use backup_plan::printable::size;
 use backup_plan::space::{
     Done, Facts, Limits, Live, Pause, Refusal, Step, caveats, refusals, steps,
@@ -115,7 +116,7 @@ impl Run<'_> {
     fn check(&self, facts: &Facts) -> Result<()> {
         match self.refusals(facts) {
             refusals if refusals.is_empty() => Ok(()),
-            refusals => Err(RecoveryError::Refused(refusals)),
+            refusals => Err(SpaceError::Refused(refusals)),
         }
     }
 
@@ -224,7 +225,7 @@ impl Run<'_> {
                 id, member, pause, ..
             } => self.defragment(facts, (id, &member), pause).await,
             // It has come back at once.
-            Step::ClearAlarm if self.done.is_alarm_cleared => Err(is_back()),
+            Step::ClearAlarm if self.done.is_alarm_cleared => Err(is_back().into()),
             Step::ClearAlarm => {
                 let own = self.member(facts, None).await?;
                 for member in facts.clearable_alarms() {
@@ -399,7 +400,7 @@ impl Run<'_> {
         let own = self.member(facts, None).await?;
         if !own.takes_writes().await? {
             check_alarms(&own, facts).await?;
-            return Err(is_back());
+            return Err(is_back().into());
         }
         if !was_full || self.options.watch_for.is_zero() {
             return Ok(());
@@ -437,11 +438,11 @@ async fn check_alarms(own: &MemberClient, facts: &Facts) -> Result<()> {
     let is_elsewhere = facts.loopback_only().any(|one| one.id == alarm.member_id);
     let refusal = match alarm.kind {
         AlarmKind::NoSpace if is_elsewhere => Refusal::AlarmElsewhere { member },
-        AlarmKind::NoSpace => return Err(is_back()),
+        AlarmKind::NoSpace => return Err(is_back().into()),
         AlarmKind::Corrupt => Refusal::Corrupt { member },
         AlarmKind::Other(kind) => bail!("member {member} has raised an alarm of type {kind}"),
     };
-    Err(RecoveryError::Refused(vec![refusal]))
+    Err(SpaceError::Refused(vec![refusal]))
 }
 
 fn is_back() -> RecoveryError {

@@ -1,7 +1,8 @@
 //! Asks each member how full it is. Changes nothing.
 
+use super::error::{Result, SpaceError};
 use super::place::Place;
-use crate::error::{RecoveryError, Result, bail};
+use crate::error::{RecoveryError, bail};
 use backup_plan::platform::Platform;
 use backup_plan::printable::one_line;
 use backup_plan::space::{Absence, Alarm, Facts, Member, Refusal, Serving, State};
@@ -37,14 +38,14 @@ pub async fn look(place: &Place) -> Result<Facts> {
 }
 
 /// Recognizes a local member that is down because the platform restarts it.
-fn explain_restart(place: &Place, error: RecoveryError) -> RecoveryError {
-    if let RecoveryError::Member(down) = &error
+fn explain_restart(place: &Place, error: SpaceError) -> SpaceError {
+    if let SpaceError::Failed(RecoveryError::Member(down)) = &error
         && down.is_refused_connection()
     {
         let member = place.run.connection.endpoint.clone();
         let refusal = Refusal::member_down(place.platform, true, member, down.to_string());
         if refusal.is_restart() {
-            return RecoveryError::Refused(vec![refusal]);
+            return SpaceError::Refused(vec![refusal]);
         }
     }
     error
@@ -54,7 +55,7 @@ async fn look_once(place: &Place) -> Result<Facts> {
     // The metrics answer also during a defragmentation, and nearly nothing else does.
     let metrics = place.local_metrics().await;
     if metrics.is_defragmenting == Some(true) {
-        return Err(RecoveryError::Refused(vec![Refusal::Defragments {
+        return Err(SpaceError::Refused(vec![Refusal::Defragments {
             member: place.run.connection.endpoint.clone(),
         }]));
     }

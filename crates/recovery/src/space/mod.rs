@@ -7,6 +7,7 @@
 //! - `wait`: waits for members that are busy or restarting.
 
 mod backup;
+mod error;
 mod free;
 mod look;
 mod own;
@@ -15,6 +16,7 @@ mod wait;
 mod work;
 
 pub use backup::{back_up_before_deletion, live_in, newest_of};
+pub use error::SpaceError;
 pub use free::{Options, free};
 pub use look::look;
 pub use own::{OwnTurn, defragment_own};

@@ -1,10 +1,10 @@
 //! Defragments the member of this node, without a person, when it is its turn.
 
 use super::backup::lock_now;
+use super::error::Result;
 use super::look::look;
 use super::place::Place;
 use super::work::{Shrunk, move_leader, shrink};
-use crate::error::Result;
 use backup_plan::space::{Facts, Obstacle, Turn, can_win, is_own_time, own_turn};
 use backup_store::disk::Disk;
 use backup_store::member::MemberClient;

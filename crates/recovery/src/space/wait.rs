@@ -1,9 +1,10 @@
 //! Waits for the end of a condition that passes without intervention.
 
+use super::error::{Result, SpaceError};
 use super::look::look;
 use super::place::Place;
 use crate::console::Console;
-use crate::error::{RecoveryError, Result};
+use crate::error::RecoveryError;
 use backup_plan::platform::Platform;
 use backup_plan::space::{Facts, Refusal};
 use std::time::{Duration, Instant};
@@ -42,11 +43,11 @@ pub(super) async fn look_when_ready(
         let looked = look(place).await;
         let refusals = match &looked {
             Ok(facts) => refusals(facts),
-            Err(RecoveryError::Refused(refusals)) => refusals.clone(),
+            Err(SpaceError::Refused(refusals)) => refusals.clone(),
             Err(_) => Vec::new(),
         };
         let awaited = match &looked {
-            Err(failure @ RecoveryError::Member(error))
+            Err(SpaceError::Failed(failure @ RecoveryError::Member(error)))
                 if has_answered || error.is_silence() || is_cut_by_restart(place, failure) =>
             {
                 Some(error.to_string())
@@ -76,11 +77,11 @@ pub(super) async fn look_when_ready(
 }
 
 /// Whether a step has failed because the platform restarted a member, so that it can be repeated.
-pub(super) async fn is_interrupted_by_restart(place: &Place, error: &RecoveryError) -> bool {
+pub(super) async fn is_interrupted_by_restart(place: &Place, error: &SpaceError) -> bool {
     if place.platform != Platform::Rke2 {
         return false;
     }
-    is_cut_by_restart(place, error)
+    matches!(error, SpaceError::Failed(error) if is_cut_by_restart(place, error))
         || match look(place).await {
             Ok(facts) => facts.serving().count() < facts.members.len(),
             Err(_) => true,

@@ -1,6 +1,7 @@
 //! What is done to one member, with a person and without.
 
-use crate::error::{Result, bail, failed, problem};
+use super::error::Result;
+use crate::error::{bail, failed, problem};
 use backup_store::member::MemberClient;
 use std::time::{Duration, Instant};
 

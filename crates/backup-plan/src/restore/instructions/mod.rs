@@ -8,33 +8,4 @@ pub mod openshift;
 pub mod ours;
 pub mod rancher;
 
-/// A step, with commands that can be copied.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Instruction {
-    /// What to do, and where.
-    pub text: String,
-    /// What to run there, one after another. Empty if there is nothing to run.
-    pub commands: Vec<String>,
-}
-
-impl Instruction {
-    /// A step with commands.
-    #[must_use]
-    pub fn new(text: &str, commands: &[&str]) -> Self {
-        Instruction {
-            text: text.into(),
-            commands: commands.iter().map(ToString::to_string).collect(),
-        }
-    }
-}
-
-/// The steps with numbers. Each command has a line of its own, so that it can be copied.
-#[must_use]
-pub fn numbered(steps: &[Instruction]) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (number, step) in (1..).zip(steps) {
-        lines.push(format!("{number}. {}", step.text));
-        lines.extend(step.commands.iter().map(|command| format!("   {command}")));
-    }
-    lines
-}
+pub use crate::instruction::{Instruction, numbered};

@@ -20,7 +20,7 @@ use backup_plan::space::{Done, Facts, Limits, Live, Refusal};
 #[cfg(feature = "kubernetes")]
 use backup_store::node::host_root::HostRoot;
 use backup_store::repository::{DEFAULT_ROOT, Repository};
-use recovery::RecoveryError;
+use recovery::space::SpaceError;
 #[cfg(feature = "kubernetes")]
 use recovery::space::look_when_running;
 use recovery::space::{Options, Place, back_up_before_deletion, free, look, newest_of};
@@ -169,10 +169,10 @@ async fn delete_first(
     delete(&client, &deletions, &deletable, asked, back_up).await
 }
 
-fn is_of_live_data(error: &RecoveryError) -> bool {
+fn is_of_live_data(error: &SpaceError) -> bool {
     match error {
-        RecoveryError::Refused(refusals) => refusals.iter().any(Refusal::is_of_live_data),
-        _ => false,
+        SpaceError::Refused(refusals) => refusals.iter().any(Refusal::is_of_live_data),
+        SpaceError::Failed(_) => false,
     }
 }
 

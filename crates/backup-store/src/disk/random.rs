@@ -1,0 +1,16 @@
+//! Random bytes from the operating system, for names and IDs that must be unique.
+
+use rustix::rand::{GetRandomFlags, getrandom};
+use std::io;
+
+/// Returns 128 random bits.
+pub fn random_bytes() -> io::Result<[u8; 16]> {
+    let mut bytes = [0; 16];
+    match getrandom(&mut bytes, GetRandomFlags::empty()) {
+        Ok(filled) if filled == bytes.len() => Ok(bytes),
+        Ok(_) => Err(io::Error::other("cannot generate random bytes")),
+        Err(error) => Err(io::Error::other(format!(
+            "cannot generate random bytes: {error}"
+        ))),
+    }
+}

@@ -1,0 +1,9 @@
+//! Parses the URLs of etcd members.
+
+/// The host of a URL, without brackets.
+#[must_use]
+pub fn host_of(url: &str) -> &str {
+    let address = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']'])
+}

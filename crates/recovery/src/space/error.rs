@@ -1,0 +1,27 @@
+//! Errors that occur while inspecting a full etcd cluster or freeing space in it.
+
+use crate::error::RecoveryError;
+use backup_plan::space::Refusal;
+
+/// The reason why space was not freed.
+#[derive(Debug, thiserror::Error)]
+pub enum SpaceError {
+    /// The cluster is in a state in which it is not safe to continue.
+    #[error("{}", lines(.0))]
+    Refused(Vec<Refusal>),
+    #[error(transparent)]
+    Failed(RecoveryError),
+}
+
+impl<E: Into<RecoveryError>> From<E> for SpaceError {
+    fn from(error: E) -> Self {
+        SpaceError::Failed(error.into())
+    }
+}
+
+pub(super) type Result<T, E = SpaceError> = std::result::Result<T, E>;
+
+fn lines(refusals: &[Refusal]) -> String {
+    let lines: Vec<_> = refusals.iter().map(Refusal::to_string).collect();
+    lines.join("\n  also: ")
+}
