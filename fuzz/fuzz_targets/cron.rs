@@ -1,7 +1,7 @@
 //! Any text as a schedule, at any time: due times go forward, and the last one is not in the future.
 #![no_main]
 
-use backup_plan::cron::Schedule;
+use policy::schedule::cron::Schedule;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use libfuzzer_sys::fuzz_target;

@@ -1,7 +1,7 @@
 //! Any text as an environment file: what is read is names with values that were in it.
 #![no_main]
 
-use backup_plan::platform::environment_file::parse;
+use platform::environment_file::parse;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {

@@ -2,7 +2,7 @@
 //! environment files.
 #![no_main]
 
-use backup_plan::platform::{NodeFiles, find};
+use platform::{NodeFiles, find};
 use libfuzzer_sys::fuzz_target;
 use std::io;
 

@@ -1,7 +1,7 @@
 //! Any bytes as a backup's record: read or refused, and what was read is written and read again alike.
 #![no_main]
 
-use backup_plan::record::Record;
+use policy::metadata::Record;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

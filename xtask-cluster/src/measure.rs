@@ -4,10 +4,10 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use cluster_api::resources::Backup;
+use cluster_client::api_group::read_group;
+use cluster_client::names::REPOSITORY;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, Patch, PatchParams};
-use operator::cluster::group::read_group;
-use operator::names::REPOSITORY;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

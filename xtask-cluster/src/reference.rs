@@ -1,7 +1,7 @@
 //! Generates `docs/reference/custom-resources.md` and `docs/reference/status-resources.md` from the
 //! CRD schemas.
 
-use cluster_api::group::Group;
+use cluster_api::api_group::Group;
 use cluster_api::resources;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps, JSONSchemaPropsOrArray,

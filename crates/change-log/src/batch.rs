@@ -3,10 +3,10 @@
 
 use crate::Position;
 use crate::database::{Database, EdgeError, append_stored};
-use crate::head::{Head, LastRecord, Mark, Progress, VERSION};
-use crate::name::Life;
-use crate::places::{NewestRecord, Places};
+use crate::key_index::{NewestRecord, Places};
 use crate::record::{Kind, Record};
+use crate::segment_header::{Head, LastRecord, Mark, Progress, VERSION};
+use crate::segment_name::Life;
 use crate::writer::SegmentWriter;
 use etcd_file::Failure;
 use etcd_file::bolt::Value;

@@ -2,10 +2,10 @@
 
 use crate::Position;
 use crate::error::SegmentError;
-use crate::head::{Head, LastRecord, Progress};
-use crate::places::{NewestRecord, PlacesError};
+use crate::key_index::{NewestRecord, PlacesError};
 use crate::record::{Kind, MAX_RECORD_BYTES, Record, without_value};
 use crate::segment::Segment;
+use crate::segment_header::{Head, LastRecord, Progress};
 use etcd_file::bolt::{Bolt, Cursor, CursorError, OpenError, Rewrite, RewriteError, Value};
 use etcd_file::mvcc::{DecodeError, KeyValue, RecordKey, Revision, RevisionError};
 use etcd_file::wire::first_number;

@@ -1,7 +1,7 @@
 //! What the log knows about keys: every version, every deletion, and the state at a revision.
 
 use crate::marks::Marks;
-use crate::merged::{InSegment, Merged};
+use crate::merged_segments::{InSegment, Merged};
 use crate::record::{Kind, Record};
 use crate::{Mark, Position, Segment, SegmentName};
 use etcd_file::mvcc::Revision;

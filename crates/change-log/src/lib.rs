@@ -12,44 +12,44 @@
 //! - [`plan`]: which segments are merged, thinned and removed. [`Limits`]: how much of the disk all of them can have.
 
 mod batch;
-mod build_places;
-mod changes;
+mod bounded_reader;
+pub mod compaction;
+mod coverage;
 mod database;
+mod disk_budget;
 mod error;
-mod head;
 mod history;
-mod limits;
+mod index_builder;
+mod ingest;
+pub mod key_index;
 mod marks;
-mod merged;
-mod name;
-pub mod places;
-pub mod plan;
+mod merged_segments;
 mod position;
-mod reach;
 mod record;
-mod same_past;
+mod replay;
+mod same_history;
 mod segment;
-mod taking;
+mod segment_header;
+mod segment_name;
 mod watch;
-mod window;
 mod writer;
 
 pub use batch::Writing;
-pub use build_places::build_places;
-pub use changes::{Changes, ChangesError};
+pub use coverage::known_to;
 pub use database::{Database, EdgeError};
+pub use disk_budget::{Limits, limit_now};
 pub use error::SegmentError;
-pub use head::{Head, LastRecord, Mark, Progress};
 pub use history::{Around, History, State, Version};
-pub use limits::{Limits, limit_now};
-pub use merged::{InSegment, MergeError, Merged, merge};
-pub use name::{Life, NotASegment, SegmentName};
+pub use index_builder::build_places;
+pub use ingest::Start;
+pub use merged_segments::{InSegment, MergeError, Merged, merge};
 pub use position::{NotAPosition, Position};
-pub use reach::known_to;
 pub use record::{Kind, MAX_RECORD_BYTES, Record};
-pub use same_past::has_same_past;
+pub use replay::{Changes, ChangesError};
+pub use same_history::has_same_past;
 pub use segment::{Records, Segment};
-pub use taking::Start;
+pub use segment_header::{Head, LastRecord, Mark, Progress};
+pub use segment_name::{Life, NotASegment, SegmentName};
 pub use watch::{
     Continuity, Discontinuity, InvalidEvent, WatchBatch, WatchResponse, WatchedChange,
 };

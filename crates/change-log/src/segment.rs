@@ -2,8 +2,8 @@
 
 use crate::SegmentName;
 use crate::error::SegmentError;
-use crate::head::{Head, Mark, VERSION};
 use crate::record::{MAX_RECORD_BYTES, Record, RecordPlace};
+use crate::segment_header::{Head, Mark, VERSION};
 use crate::writer::{FOOTER_BYTES, FOOTER_HEAD, MAGIC};
 use etcd_file::ReadAt;
 use etcd_file::wire::{length_prefixed, varint};

@@ -12,10 +12,10 @@
 use crate::Position;
 use crate::batch::{Batch, Lookup, MAX_BATCH_BYTES, Origin, Writing};
 use crate::database::EdgeError;
-use crate::head::{Head, LastRecord, Mark, Progress};
-use crate::places::Places;
+use crate::ingest::Start;
+use crate::key_index::Places;
 use crate::record::{Kind, Record, without_value};
-use crate::taking::Start;
+use crate::segment_header::{Head, LastRecord, Mark, Progress};
 use etcd_file::bolt::Value;
 use etcd_file::mvcc::{KeyValue, Revision};
 use jiff::{SignedDuration, Timestamp};

@@ -1,7 +1,7 @@
 //! Writes a segment. `docs/reference/backup-format.md` has the format.
 
-use crate::head::Head;
 use crate::record::{Kind, Record};
+use crate::segment_header::Head;
 use etcd_file::wire::write_varint;
 use std::collections::BTreeSet;
 use std::io::{self, Write};

@@ -5,10 +5,11 @@
 
 use crate::conditions::StatusReason;
 use crate::resources::{NodeBackupStatus, NodeMember, OtherEtcdStatus};
-use backup_plan::cron::Schedule;
-use backup_plan::freshness::{self, Freshness};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use policy::schedule::cron::Schedule;
+use policy::schedule::freshness;
+use policy::schedule::freshness::Freshness;
 
 /// Problem texts are shortened to this length.
 const MESSAGE_CHARS: usize = 400;

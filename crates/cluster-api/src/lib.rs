@@ -12,15 +12,11 @@
 //! - [`freshness`]: whether the backups of a node, and of all nodes together, are stale.
 
 pub mod admission;
-pub mod changes;
+pub mod annotations;
+pub mod api_group;
 pub mod conditions;
-pub mod defragmentation;
 pub mod freshness;
-pub mod group;
-pub mod history;
 pub mod offsite_target;
-pub mod placement;
 pub mod resources;
 pub mod settings;
-pub mod source;
 pub mod validation;

@@ -8,7 +8,7 @@
 // kube's derive repeats each `pub struct` in a private module, where the lint looks for it.
 #![allow(unreachable_pub)]
 
-use crate::group::{Group, InGroup};
+use crate::api_group::{Group, InGroup};
 use crate::offsite_target::OffsiteTarget;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray,

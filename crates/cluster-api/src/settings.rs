@@ -1,6 +1,6 @@
 //! The settings of a `Backup`, in a form that does not depend on its API group.
 
-use crate::history::history;
+use crate::annotations::tiered_retention::history;
 use crate::resources::{Backup, BackupSpec, REQUESTED_AT};
 use crate::validation::validate;
 use kube::ResourceExt;

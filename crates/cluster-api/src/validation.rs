@@ -4,12 +4,12 @@ use crate::resources::{
     BackupSpec, DEFAULT_BACKUP, DEFAULT_BACKUP_NUMBER, DEFAULT_NUMBER, DEFAULT_SCHEDULE,
     DEFAULT_SIZE_GB, DEFAULT_TIME_ZONE, RetentionNumber, RetentionPolicy, RetentionType,
 };
-use backup_plan::cron::Schedule;
-use backup_plan::history::history_origin;
-use backup_plan::record::{ON_DEMAND, is_origin};
-use backup_plan::retention::Policy;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use policy::metadata::{ON_DEMAND, is_origin};
+use policy::retention::rules::Policy;
+use policy::retention::tiers::history_origin;
+use policy::schedule::cron::Schedule;
 
 /// A valid `Backup` with all defaults filled in.
 #[derive(Debug, Clone, PartialEq)]

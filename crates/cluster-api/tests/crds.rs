@@ -1,6 +1,6 @@
 //! CRDs that are in clusters stay compatible: no later version takes back what a version has defined.
 
-use cluster_api::group::Group;
+use cluster_api::api_group::Group;
 use cluster_api::resources::crds;
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -1,16 +1,15 @@
 //! What the API server stores in etcd: keys and values in, objects out. Opens no file and asks nobody.
 
 mod attachments;
-mod attention;
 mod decryption;
-mod difference;
 pub mod encryption;
+pub mod field_diff;
 mod key;
 mod kind;
 mod lease;
-mod loss;
-pub mod put_back;
+mod lost_objects;
 mod resource;
+mod restore_review;
 pub mod selection;
 mod selector;
 pub mod stored;
@@ -18,14 +17,14 @@ mod values;
 mod yaml;
 
 pub use attachments::{VolumeAttachment, volume_attachments};
-pub use attention::{Attention, Concern, Detail};
 pub use decryption::{Keys, MARKER as ENCRYPTION_CONFIGURATION};
-pub use difference::{FieldChange, difference};
+pub use field_diff::{FieldChange, difference};
 pub use key::{Object, cluster_namespace_key, cluster_namespace_keys, object_of};
 pub use kind::{label_of, type_of};
 pub use lease::{NODE_LEASES, renewed_at_s};
-pub use loss::{is_changed_by_people, loss_rank, loss_text};
+pub use lost_objects::{is_changed_by_people, loss_rank, loss_text};
 pub use resource::{Resource, built_in, kubectl_name};
+pub use restore_review::{Attention, Concern, Detail};
 pub use selector::{NotASelector, Selector};
 pub use values::{
     created_at, is_terminating, node_addresses, uid_of, volume_handle, written_at, written_by,

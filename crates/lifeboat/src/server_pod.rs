@@ -3,15 +3,16 @@
 
 use crate::remote_process::RemoteProcess;
 use anyhow::{Context, anyhow, bail, ensure};
+use cluster_client::api_error_message;
+use cluster_client::names::REPOSITORY;
+use cluster_client::pods::servers;
+use cluster_client::pods::servers::ServerPod;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::Client;
 use kube::api::AttachParams;
 use kube::core::Request;
-use operator::api_error_message;
-use operator::cluster::server_pods::{self, ServerPod};
-use operator::names::REPOSITORY;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
@@ -66,7 +67,7 @@ const LOST: &str = "lost the connection to the API server";
 
 /// Finds the pod of the node's backup server.
 pub(crate) async fn find(client: &Client, node: &str) -> anyhow::Result<ServerPod> {
-    let looking = server_pods::on_node(client, node);
+    let looking = servers::on_node(client, node);
     let found = tokio::time::timeout(ANSWER_WITHIN, looking)
         .await
         .context("the API server is not responding")?

@@ -1,11 +1,12 @@
 //! A pod that has the volume of a node: that of the node itself, or, if the node is lost, one that is created to read it.
 
 use anyhow::{Context, anyhow, bail};
+use cluster_client::api_error_message;
+use cluster_client::cluster_info::read_namespace;
+use cluster_client::pods::servers;
+use cluster_client::pods::servers::ServerPod;
 use kube::Client;
-use operator::api_error_message;
-use operator::cluster::cluster_info::read_namespace;
-use operator::cluster::server_pods::{self, ServerPod};
-use operator::cluster::volume_reader;
+use operator::volume_reader;
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -28,7 +29,7 @@ impl VolumePod {
         let failed = |error: kube::Error| anyhow!("{}", api_error_message(&error));
         let looking = async {
             let namespace = read_namespace(client).await?;
-            let pod = server_pods::of_volume(client, namespace, node).await?;
+            let pod = servers::of_volume(client, namespace, node).await?;
             Ok((namespace, pod))
         };
         let (namespace, found) = tokio::time::timeout(ANSWER_WITHIN, looking)

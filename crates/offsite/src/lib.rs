@@ -3,43 +3,23 @@
 //! Only pages that changed are sent. Each object is encrypted, written once, and says in its name until when it is needed: so nodes need no
 //! right to delete or to change anything, and no index has to be kept.
 
-pub mod backups;
-pub mod behind;
-mod candidates;
-pub mod condition;
-pub mod copy;
-pub mod copy_error;
-pub mod fetch;
-pub mod fetch_error;
-pub mod foreign;
+pub mod bucket;
+pub mod catalog;
+pub mod download;
+pub mod encryption;
 pub mod format;
-mod former;
-pub mod health;
-mod incoming;
-pub mod latest;
-mod left_behind;
+pub mod key_marker;
 pub mod lifecycle;
-mod made;
-mod mount;
-pub mod newest;
-mod own_name;
-mod packs;
-pub mod probe;
-mod proof;
-pub mod protection;
-pub mod proven_key;
+mod mount_check;
+mod pack_state;
 pub mod prune;
-mod read_back;
-mod resume;
-pub mod sealed;
-pub mod signer;
-mod state;
+pub mod remote_packs;
+mod rule_name;
+pub mod select;
+pub mod signing;
 pub mod store;
-pub mod stored;
-mod stored_pack;
-pub mod theft;
-pub mod turns;
-pub mod verify;
-pub mod whose;
+pub mod upload;
+pub mod upload_error;
+mod upload_state;
 
-pub use state::LastCopy;
+pub use upload_state::LastCopy;

@@ -2,14 +2,14 @@
 //! need it. No input and no output.
 
 use crate::format::{Class, Keep, ROOT};
-use crate::own_name::own_name;
+use crate::rule_name::own_name;
 use crate::store::{Expiration, Protocol, StoreUrl};
 use ::object_store::path::Path;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use shell_command::ShellCommand;
 use std::fmt;
+use text::shell::ShellCommand;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// After the loss of a cluster, people have this time to bring its newest copies back, which the store removes as all others.

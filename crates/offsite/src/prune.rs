@@ -1,10 +1,10 @@
 //! Removes what nobody needs any more. Nodes never do it, so that one in wrong hands cannot erase history.
 
-use crate::condition::needs_beside;
+use crate::catalog::creation_times::{latest_believed, when_made};
+use crate::catalog::filter::{Whose, clusters};
+use crate::catalog::restorability::needs_beside;
 use crate::format::{Beside, Class, Holder, Key, Needed, ROOT, removable};
-use crate::made::{latest_believed, when_made};
 use crate::store::{Store, StoreError};
-use crate::whose::{Whose, clusters};
 use jiff::{SignedDuration, Timestamp};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

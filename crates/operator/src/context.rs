@@ -1,22 +1,23 @@
 //! Data that all controllers share, and the only way to write.
 
-use crate::api_error::ignore_not_found;
-use crate::cluster::cache::Cache;
-use crate::cluster::cluster_info::ClusterInfo;
-use crate::cluster::lease::Lease;
-use crate::cluster::node_layout::{Access, NodeLayout};
-use crate::names::FIELD_MANAGER;
+use crate::cache::Cache;
 use crate::options::Options;
-use crate::status::conditions::{ConditionUpdate, find_condition};
-use crate::status::events::Events;
-use crate::status::state::SharedState;
+use crate::state::SharedState;
 use cluster_api::conditions::ConditionType;
 use cluster_api::resources::Backup;
+use cluster_client::cluster_info::ClusterInfo;
+use cluster_client::error::ignore_not_found;
+use cluster_client::lease::Lease;
+use cluster_client::names::FIELD_MANAGER;
+use cluster_client::node_layout::Access;
+use cluster_client::status::conditions::{ConditionUpdate, find_condition};
+use cluster_client::status::events::Events;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::{Client, Resource, ResourceExt};
+use platform::NodeLayout;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::collections::HashMap;

@@ -10,19 +10,15 @@
 //! - [`install`]: what is installed: CRDs, admission policies, manifests.
 //! - [`status`]: what the operator reports: conditions, events, the state for the metrics, the overview for `status`.
 
-mod api_client;
-mod api_error;
-mod api_settings;
-pub mod cluster;
+mod cache;
 mod context;
 mod controllers;
+#[cfg(test)]
+mod fake_api_server;
 pub mod install;
-pub mod names;
 mod objects;
 pub mod options;
+pub mod requests;
 pub mod run;
-pub mod status;
-
-pub use api_client::{ConnectError, connect, with_time_limits};
-pub use api_error::api_error_message;
-pub use api_settings::WrongSetting;
+pub mod state;
+pub mod volume_reader;

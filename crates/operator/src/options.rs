@@ -1,7 +1,7 @@
 //! Options of the operator.
 
-use crate::cluster::node_layout::NodeLayout;
-use cluster_api::placement::Storage;
+use cluster_api::annotations::placement::Storage;
+use platform::NodeLayout;
 use std::collections::BTreeSet;
 
 /// How the operator runs, as the flags of `etcd-lifeboat operator` set it.

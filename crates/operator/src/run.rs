@@ -1,20 +1,23 @@
 //! Runs the operator: waits for the cluster and the lease, then runs the controllers.
 
-use crate::api_error::api_error_message;
-use crate::cluster::cache::Cache;
-use crate::cluster::cluster_info::{self, ClusterInfo, Platform};
-use crate::cluster::home;
-use crate::cluster::lease::Lease;
+use crate::cache::Cache;
 use crate::context::Context;
 use crate::controllers::{
-    api_problems, backup_removal, default_backup, etcd_backup, followed_backups, freshness,
-    ignored_objects, periodic_backup, saved_backups, volumes,
+    backup_removal, default_backup, etcd_backup, freshness, ignored_objects, periodic_backup,
+    saved_backups, volumes,
 };
+use crate::controllers::{crd_problems, mirrored_backups};
 use crate::install::crds;
 use crate::options::{self, Options};
-use crate::status::state::SharedState;
-use cluster_api::group::Group;
+use crate::state::SharedState;
+use cluster_api::api_group::Group;
+use cluster_client::api_error_message;
+use cluster_client::cluster_info;
+use cluster_client::cluster_info::ClusterInfo;
+use cluster_client::lease::Lease;
+use cluster_client::operator_namespace;
 use kube::Client;
+use platform::Platform;
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::Arc;
@@ -108,11 +111,16 @@ async fn wait_for_turn(client: &Client) -> ClusterInfo {
         .await;
         // In a pod, this is its own namespace.
         let own = client.default_namespace();
-        if cluster.platform != Platform::OpenShift || !home::must_wait(own, &cluster.namespace) {
+        if cluster.platform != Platform::OpenShift
+            || !operator_namespace::must_wait(own, &cluster.namespace)
+        {
             return cluster;
         }
         if !is_reported {
-            tracing::warn!("{}", home::second_operator(&cluster.namespace, own));
+            tracing::warn!(
+                "{}",
+                operator_namespace::second_operator(&cluster.namespace, own)
+            );
             is_reported = true;
         }
         tokio::time::sleep(OTHER_OPERATOR_INTERVAL).await;
@@ -169,11 +177,11 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
         &mut watches,
     );
     let mut tasks = JoinSet::new();
-    tasks.spawn(api_problems::run(context.clone(), cache.clone()));
+    tasks.spawn(crd_problems::run(context.clone(), cache.clone()));
     tasks.spawn(ignored_objects::run(context.clone()));
     tasks.spawn(saved_backups::run(context.clone(), cache.clone()));
     if is_own_group && context.cluster.platform == Platform::OpenShift {
-        tasks.spawn(followed_backups::run(context.clone(), cache.clone()));
+        tasks.spawn(mirrored_backups::run(context.clone(), cache.clone()));
     }
     if chosen.has(options::DEFAULT_BACKUP) {
         tasks.spawn(default_backup::run(context.clone(), cache.clone()));

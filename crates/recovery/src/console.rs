@@ -1,9 +1,9 @@
 //! The person who restores: sees what happens, and decides. A terminal, or a test, takes this part.
 
 use crate::error::NotConfirmed;
-use backup_plan::restore::options::RecoveryOption;
-use backup_store::progress::Monitor;
+use disk::progress::Monitor;
 use kubernetes_objects::{Concern, VolumeAttachment};
+use restore::options::ranking::RecoveryOption;
 
 /// What a person reads.
 #[derive(Debug, Clone, Copy)]

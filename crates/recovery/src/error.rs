@@ -1,14 +1,14 @@
 //! Why a restore, a stand-down or a join did not go on.
 
 use crate::control_plane::NodeError;
-use backup_plan::platform::PlatformError;
-use backup_plan::restore::initial_cluster::ClusterProblem;
-use backup_plan::restore::token::NotARestoreId;
-use backup_store::disk::DiskHangs;
-use backup_store::disk::local_file::OpenError;
-use backup_store::member::MemberError;
-use backup_store::repository::RepositoryError;
-use backup_store::restore::{ChoiceError, RestoreError, WriteError};
+use disk::DiskHangs;
+use disk::regular_file::OpenError;
+use etcd_client::MemberError;
+use platform::PlatformError;
+use repository::directory::RepositoryError;
+use restore::new_cluster::initial_cluster::ClusterProblem;
+use restore::new_cluster::token::NotARestoreId;
+use restore::{ChoiceError, RestoreError, WriteError};
 use std::io;
 
 /// This platform restores etcd itself.

@@ -2,42 +2,31 @@
 //!
 //! It talks to nobody itself: a [`Console`] shows what happens, and asks.
 
-mod attachments;
-mod backups;
-mod begin;
-mod changes;
-mod checks;
+pub mod compatibility;
 mod console;
 mod control_plane;
-mod diagnosis;
+mod diagnose;
+pub mod diagnosis;
 mod error;
-mod etcd_log;
-mod etcd_program;
-mod joining;
-mod logged;
-mod loss;
+mod inspect;
+pub mod instructions;
+pub mod journal;
+mod local_backups;
 mod new_machine;
 mod node;
-mod options;
+mod operations;
 mod peers;
-mod plan;
 mod platform_tools;
-mod restore;
-mod signs;
+mod preflight;
 pub mod space;
-mod stand_down;
-mod steps;
-mod survey;
-mod undo;
-mod what_next;
 
-pub use begin::{go_on, join, resume};
 pub use console::{Console, Shown};
 pub use control_plane::{JournalFile, NodeError};
-pub use diagnosis::diagnose;
+pub use diagnose::diagnose;
 pub use error::{HasOwnTools, NotConfirmed, RecoveryError};
+pub use inspect::survey::peers_with_quorum;
 pub use node::Node;
-pub use restore::{RestoreFrom, RestoreOptions, restore};
-pub use stand_down::stand_down;
-pub use survey::peers_with_quorum;
-pub use undo::{go_back, roll_back};
+pub use operations::fence::stand_down;
+pub use operations::restore::{RestoreFrom, RestoreOptions, restore};
+pub use operations::resume::{go_on, join, resume};
+pub use operations::rollback::{go_back, roll_back};

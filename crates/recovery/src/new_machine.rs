@@ -1,14 +1,16 @@
 //! A machine on which nothing of the control plane is left: it joins the nodes that work, or gets the files of a lost node from a backup.
 
-use super::backups::best_backup;
 use crate::control_plane::STATE_DIR;
 use crate::error::Result;
-use backup_plan::platform::control_plane::MANIFESTS;
-use backup_plan::printable::one_line;
-use backup_plan::restore::instructions::{kubeadm, numbered, ours};
-use backup_store::restore::{Source, choose, cluster_uid};
-use shell_command::ShellCommand;
+use crate::instructions::cluster_restore;
+use crate::instructions::kubeadm;
+use crate::local_backups::best_backup;
+use platform::control_plane::MANIFESTS;
+use restore::{Source, choose, cluster_uid};
 use std::path::Path;
+use text::escape::one_line;
+use text::instruction::numbered;
+use text::shell::ShellCommand;
 
 /// Where packages and people put the program.
 const KUBEADM: [&str; 3] = [
@@ -76,6 +78,6 @@ fn lost_files(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
         one_line(&record.node)
     )];
     lines.extend(commands);
-    lines.push(format!("   {}", ours::COMMAND));
+    lines.push(format!("   {}", cluster_restore::COMMAND));
     Ok(lines)
 }

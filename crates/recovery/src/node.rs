@@ -1,22 +1,22 @@
 //! The node: what runs its control plane, its member, and what was begun here.
 
-use super::backups::recorded_member;
 use super::platform_tools::{has_own_tools, is_openshift, platform_without_etcd};
 use crate::control_plane::{JournalFile, Manifests, MemberDirs, NodeError, Parts, STATE_DIR};
 use crate::error::{RecoveryError, Result, failed, problem};
-use backup_plan::platform::control_plane::{Component, ControlPlane, MANIFESTS, Part, StartedBy};
-use backup_plan::platform::joining::{manifest_that_joins, service_that_joins};
-use backup_plan::platform::{self, FoundEtcd, NodeFiles, Platform, RestoredBy};
-use backup_plan::restore::journal::{Journal, Step};
-use backup_plan::restore::way_back::{OnNode, WayBack};
-use backup_store::disk::durable_file;
-use backup_store::member::{Connection, User};
-use backup_store::node::host_root::HostRoot;
-use backup_store::node::own_address::is_here;
-use backup_store::restore::Wanted;
-use shell_command::ShellCommand;
+use crate::journal::rollback_action::{OnNode, WayBack};
+use crate::journal::{Journal, Step};
+use crate::local_backups::recorded_member;
+use disk::durable_file;
+use etcd_client::{Connection, User};
+use host::addresses::is_here;
+use host::host_root::HostRoot;
+use platform::control_plane::{Component, ControlPlane, MANIFESTS, Part, StartedBy};
+use platform::join_settings::{manifest_that_joins, service_that_joins};
+use platform::{FoundEtcd, NodeFiles, Platform, RestoredBy};
+use restore::Wanted;
 use std::io;
 use std::path::{Path, PathBuf};
+use text::shell::ShellCommand;
 
 /// Nothing answers there.
 const NO_ENDPOINT: &str = "https://127.0.0.1:2379";

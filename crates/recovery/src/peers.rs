@@ -1,8 +1,8 @@
 //! The other members of a cluster: where they can be, and whether they answer.
 
-use backup_plan::record::Record;
-use backup_plan::restore::diagnosis::{PeerFacts, PeerState};
-use backup_store::member::{Connection, MemberClient, client_urls_of_peer};
+use crate::diagnosis::{PeerFacts, PeerState};
+use etcd_client::{Connection, MemberClient, client_urls_of_peer};
+use policy::metadata::Record;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;

@@ -3,21 +3,23 @@
 //! These platforms would undo what we change: k3s and RKE2 decrypt with their token what a server needs to start, and OpenShift's operator
 //! owns manifests, certificates and members. We print the commands and do not run them, because our tests do not run these platforms.
 
-use super::backups::best_backup;
 use super::new_machine;
 use super::peers::{Endpoint, names_of, with_quorum};
 use crate::error::{HasOwnTools, Result};
-use backup_plan::platform::control_plane::MANIFESTS;
-use backup_plan::platform::rancher::{Server, bootstrap_key, server};
-use backup_plan::platform::{FoundEtcd, Platform};
-use backup_plan::restore::instructions::{Instruction, kops, numbered, openshift, ours, rancher};
-use backup_store::disk::local_file::read_small;
-use backup_store::member::{Connection, MemberClient};
-use backup_store::node::host_root::HostRoot;
-use backup_store::repository::DEFAULT_ROOT;
-use backup_store::restore::{OldMember, Source, Wanted, choose, cluster_uid, is_locked, value_in};
-use shell_command::ShellCommand;
+use crate::instructions::cluster_restore;
+use crate::instructions::{kops, openshift, rancher};
+use crate::local_backups::best_backup;
+use disk::regular_file::read_small;
+use etcd_client::{Connection, MemberClient};
+use host::host_root::HostRoot;
+use platform::control_plane::MANIFESTS;
+use platform::rancher::{Server, bootstrap_key, server};
+use platform::{FoundEtcd, Platform};
+use repository::directory::DEFAULT_ROOT;
+use restore::{OldMember, Source, Wanted, choose, cluster_uid, is_locked, value_in};
 use std::path::{Path, PathBuf};
+use text::instruction::{Instruction, numbered};
+use text::shell::ShellCommand;
 
 /// The backup of a moment between two others.
 const THEN: &str = "/root/etcd-then";
@@ -108,7 +110,7 @@ fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
     lines.extend(numbered(&steps));
     lines.push(format!(
         "To restore the whole cluster anyway, specify a backup: {} BACKUP-NAME",
-        ours::COMMAND
+        cluster_restore::COMMAND
     ));
     Ok(lines.join("\n"))
 }
@@ -249,7 +251,7 @@ fn instructions(
         if let (Some(_), Some(name)) = (best.revision, best.path.file_name()) {
             lines.push(format!(
                 "To get the steps for restoring the backup instead, run: {}",
-                ShellCommand::new(ours::COMMAND).arg(name.display())
+                ShellCommand::new(cluster_restore::COMMAND).arg(name.display())
             ));
         }
     }

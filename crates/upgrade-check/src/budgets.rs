@@ -6,8 +6,8 @@ use crate::selector::selects;
 use crate::upgrade::{Distribution, Upgrade};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
-use shell_command::ShellCommand;
 use std::collections::BTreeMap;
+use text::shell::ShellCommand;
 
 /// A cluster with more of them has a rule that makes them.
 const MAX_BUDGETS: usize = 1000;

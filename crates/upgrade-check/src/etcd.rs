@@ -7,7 +7,7 @@ use crate::finding::{
 };
 use crate::upgrade::{Brings, Distribution, Upgrade};
 use crate::version::EtcdVersion;
-use shell_command::ShellCommand;
+use text::shell::ShellCommand;
 
 /// It corrects the list of members in the database when it starts.
 const CORRECTS: &str = "3.5.26";

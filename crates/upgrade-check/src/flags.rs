@@ -9,8 +9,8 @@ use crate::seen::Seen;
 use crate::upgrade::{Brings, Distribution, Upgrade};
 use crate::version::{EtcdVersion, Version};
 use serde_json::Value;
-use shell_command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
+use text::shell::ShellCommand;
 
 /// kubeadm removes it itself (kubernetes/kubernetes: `cmd/kubeadm/app/cmd/phases/upgrade/postupgrade.go` of 1.35).
 const REMOVED_BY_KUBEADM: &str = "pod-infra-container-image";

@@ -14,8 +14,8 @@ use crate::seen::{Seen, short};
 use crate::upgrade::{Distribution, Upgrade};
 use kubernetes_objects::built_in;
 use serde_json::{Value, json};
-use shell_command::ShellCommand;
 use std::collections::BTreeMap;
+use text::shell::ShellCommand;
 
 /// More than an API server could bear.
 const MAX_CRDS: usize = 20_000;

@@ -4,8 +4,8 @@ use crate::finding::{Breaks, Certainty, Few, Finding, VOLUMES};
 use crate::seen::{Seen, list};
 use crate::upgrade::Upgrade;
 use jiff::{SignedDuration, Timestamp};
-use shell_command::ShellCommand;
 use std::collections::BTreeMap;
+use text::shell::ShellCommand;
 
 /// Volumes, the releases whose kubelets no longer mount them, and without what (kubernetes/kubernetes: `pkg/volume`, and `pkg/features/kube_features.go`).
 const REMOVED: [(&str, &[(u32, &str)]); 3] = [

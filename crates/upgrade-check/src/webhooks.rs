@@ -9,8 +9,8 @@ use crate::seen::{Seen, list, short};
 use crate::selector::selects;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
-use shell_command::ShellCommand;
 use std::collections::BTreeMap;
+use text::shell::ShellCommand;
 
 /// More than an API server could bear.
 const MAX_KEPT: usize = 10_000;

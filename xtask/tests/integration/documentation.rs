@@ -139,7 +139,7 @@ fn every_alert_links_to_its_runbook() {
 #[test]
 fn every_failure_reason_has_a_troubleshooting_entry() {
     let page = read("docs/runbooks/troubleshooting.md");
-    let source = read("crates/backup-plan/src/reason.rs");
+    let source = read("crates/policy/src/failure_reason.rs");
     let reasons: Vec<_> = source
         .lines()
         .filter_map(|line| line.trim().strip_suffix("\",")?.split_once(" = \""))

@@ -136,7 +136,7 @@ fn values_reach_printed_commands_only_through_shell_command() {
     }
     assert!(
         found.is_empty(),
-        "build these commands with shell_command::ShellCommand, which quotes their values:\n{}",
+        "build these commands with text::shell::ShellCommand, which quotes their values:\n{}",
         found.join("\n")
     );
 }

@@ -1,7 +1,7 @@
 //! A cluster that remembers everything, and a log of it in memory.
 #![allow(dead_code)]
 
-use change_log::places::{Places, Table};
+use change_log::key_index::{Places, Table};
 use change_log::{Database, Head, Segment, SegmentName, Start, Writing, build_places, merge};
 use etcd_file::{ReadAt, Scratch};
 use jiff::Timestamp;

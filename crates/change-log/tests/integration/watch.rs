@@ -1,6 +1,6 @@
 //! Properties of the log that a watch feeds, for random streams of events.
 
-use change_log::places::{Places, Table};
+use change_log::key_index::{Places, Table};
 use change_log::{
     Continuity, Database, History, Progress, Segment, Start, WatchBatch, WatchResponse,
     WatchedChange, Writing, build_places,

@@ -1,9 +1,9 @@
 //! Writes into the logbook of a node that a backup was copied off it, or why not.
 
-use backup_plan::logbook::Event;
-use backup_plan::logbook::event::{Copied, CopyFailure, short};
-use backup_store::logbook::note_in;
-use offsite::newest::Signed;
+use offsite::upload::latest_backup::Signed;
+use repository::logbook::Event;
+use repository::logbook::event::{Copied, CopyFailure, short};
+use repository::logbook::file::note_in;
 use std::path::Path;
 
 /// Returns a warning if that cannot be written. A copy that existed already is nothing new.

@@ -1,19 +1,19 @@
 //! What other copies in its place have that a copy off the node has not. What the store does not answer is left out: the copy is wanted all the same.
 
 use crate::cli::output;
-use backup_plan::restore::revision::MARGIN;
-use backup_store::repository::Repository;
-use backup_store::transfer::chosen;
-use offsite::backups::is_other_cluster;
-use offsite::behind::{newer_than, with_more};
-use offsite::condition::conditions;
-use offsite::fetch::{Copy, copies};
+use offsite::catalog::cluster_backups::is_other_cluster;
+use offsite::catalog::filter::{Whose, clusters_of_nodes};
+use offsite::catalog::restorability::conditions;
+use offsite::download::backup::{Copy, copies};
 use offsite::format::{Key, Kind};
+use offsite::select::stale_members::{newer_than, with_more};
 use offsite::store::{Store, StoreError};
-use offsite::whose::{Whose, clusters_of_nodes};
-use shell_command::ShellCommand;
+use repository::directory::Repository;
+use repository::transfer::chosen;
+use restore::new_cluster::revision_bump::MARGIN;
 use std::collections::BTreeSet;
 use std::path::Path;
+use text::shell::ShellCommand;
 
 fn of_cluster(store: &dyn Store, cluster: u64) -> Result<Vec<Copy>, StoreError> {
     let (node, cluster) = (None, Some(cluster));

@@ -1,11 +1,11 @@
 //! Output for people and scripts.
 
 use super::color::Painter;
-use backup_plan::printable::printable;
-pub(crate) use backup_plan::printable::{json, one_line, size as bytes};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use std::io::Write;
+use text::escape::printable;
+pub(crate) use text::escape::{json, one_line, size as bytes};
 
 /// Format of the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -1,6 +1,6 @@
 //! A progress bar on a terminal.
 
-use backup_store::progress::Monitor;
+use disk::progress::Monitor;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::ops::ControlFlow;
 

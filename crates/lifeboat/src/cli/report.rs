@@ -2,7 +2,7 @@
 
 use super::color::Painter;
 use super::output;
-use backup_store::check::verify::{Check, Report};
+use repository::verify::report::{Check, Report};
 
 pub(crate) fn for_people(name: &str, report: &Report) -> String {
     let passed = |name: &str, ok| {

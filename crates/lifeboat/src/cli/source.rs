@@ -1,25 +1,33 @@
 //! The backup or snapshot that a person names, for all commands that read one: also a copy off the node, as `s3://BUCKET/PREFIX`.
 
 use super::ask;
-use backup_store::restore::{Chosen, FoundPoint, LATEST, QUESTION, Wanted, choose, find_point};
+use offsite::download::foreign_snapshots;
+use restore::{Chosen, FoundPoint, LATEST, QUESTION, Wanted, choose, find_point};
 use std::ffi::OsStr;
 use std::path::Path;
 
 #[cfg(feature = "offsite")]
-use {
-    super::copies::{Bringing, WantedCopy},
-    super::progress_bar::Bar,
-    backup_store::disk::durable_file,
-    backup_store::disk::hidden_dir::HiddenDir,
-    backup_store::repository::time_of_name,
-    backup_store::transfer::TransferError,
-    offsite::fetch_error::FetchError,
-    offsite::foreign,
-    offsite::format::{Holder, LineageId},
-    offsite::sealed::Identities,
-    offsite::store::{StoreSettings, StoreUrl},
-    std::path::PathBuf,
-};
+use super::copies::{Bringing, WantedCopy};
+#[cfg(feature = "offsite")]
+use super::progress_bar::Bar;
+#[cfg(feature = "offsite")]
+use disk::durable_file;
+#[cfg(feature = "offsite")]
+use disk::hidden_dir::HiddenDir;
+#[cfg(feature = "offsite")]
+use offsite::download::error::FetchError;
+#[cfg(feature = "offsite")]
+use offsite::encryption::Identities;
+#[cfg(feature = "offsite")]
+use offsite::format::{Holder, LineageId};
+#[cfg(feature = "offsite")]
+use offsite::store::{StoreSettings, StoreUrl};
+#[cfg(feature = "offsite")]
+use repository::directory::time_of_name;
+#[cfg(feature = "offsite")]
+use repository::transfer::TransferError;
+#[cfg(feature = "offsite")]
+use std::path::PathBuf;
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Off-site backups")]
@@ -254,7 +262,7 @@ impl<'n> NamedCopy<'n> {
 
     /// The URL of the copy that was brought to a directory. The newest one is another one on another node, or a minute later.
     fn url_of(&self, brought: &Path) -> Option<String> {
-        let record = backup_store::restore::Source::open(brought).ok()?.record?;
+        let record = restore::Source::open(brought).ok()?.record?;
         let (name, revision) = (brought.file_name()?.display(), record.snapshot.revision);
         // As the store names it.
         let Holder { node, .. } = Holder::of(0, &record.node, LineageId(0));
@@ -264,7 +272,7 @@ impl<'n> NamedCopy<'n> {
     /// For example of k3s.
     fn snapshot_of_another_tool(&self, to: &Path) -> anyhow::Result<Option<PathBuf>> {
         let bar = Bar::new();
-        let fetched = foreign::fetch(&self.place, &StoreSettings::default(), to, &bar);
+        let fetched = foreign_snapshots::fetch(&self.place, &StoreSettings::default(), to, &bar);
         bar.finish();
         Ok(fetched?)
     }
@@ -294,7 +302,7 @@ impl<'n> NamedCopy<'n> {
         anyhow::ensure!(
             report.ok,
             "the off-site backup is corrupt; run `{}` to find another one",
-            shell_command::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.place)
+            text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(&self.place)
         );
         Ok(path)
     }

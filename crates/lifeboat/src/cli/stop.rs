@@ -1,7 +1,7 @@
 //! Stops work after a signal.
 
-use backup_store::progress::Monitor;
-use backup_store::run::RunError;
+use backup::RunError;
+use disk::progress::Monitor;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -29,15 +29,16 @@ use crate::server::serve::Server;
 #[cfg(feature = "kubernetes")]
 use crate::server::{follow, node_backup};
 use anyhow::Context;
-use backup_plan::cron::{self, Schedule};
-use backup_plan::history::{History, Keep, MAX_PERIODS};
-#[cfg(feature = "kubernetes")]
-use backup_plan::record::is_origin;
-use backup_plan::space::Window;
-use backup_store::disk::Disk;
-use backup_store::repository::DEFAULT_ROOT;
+use disk::Disk;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+#[cfg(feature = "kubernetes")]
+use policy::metadata::is_origin;
+use policy::retention::tiers::{History, Keep, MAX_PERIODS};
+use policy::schedule::cron;
+use policy::schedule::cron::Schedule;
+use policy::schedule::defrag_window::Window;
+use repository::directory::DEFAULT_ROOT;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;

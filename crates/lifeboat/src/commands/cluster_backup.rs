@@ -9,18 +9,18 @@ use crate::cli::runtime::runtime;
 use crate::cli::stop::{Stop, UntilStopped};
 use crate::sandbox;
 use anyhow::Context;
-use backup_plan::history::Keep;
-use backup_plan::printable::counted;
-use backup_plan::record::{ON_DEMAND, Record, Trigger, is_origin, names_of};
-use backup_plan::space::warning;
-use backup_store::disk::Disk;
-use backup_store::repository::{DEFAULT_ROOT, Repository, RepositoryError};
-use backup_store::run::{Finished, RunError, RunSettings, Runner};
+use backup::{Finished, RunError, RunSettings, Runner};
+use disk::Disk;
 use jiff::Timestamp;
+use policy::metadata::{ON_DEMAND, Record, Trigger, is_origin, names_of};
+use policy::quota::usage::warning;
+use policy::retention::tiers::Keep;
+use repository::directory::{DEFAULT_ROOT, Repository, RepositoryError};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use text::escape::counted;
 
 /// How long to wait before trying to get the lock again.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);

@@ -8,16 +8,17 @@ use crate::cli::source::SourceArgs;
 use crate::commands::objects::which::WhenArgs;
 use crate::commands::raw;
 use crate::commands::raw::select::{Keys, RawArgs, when_of};
-use backup_plan::printable::counted;
-use backup_store::past::When;
-use backup_store::repository::DEFAULT_ROOT;
-use backup_store::restore::{
-    ChangeType, ChangedKey, Difference, KeyRecord, Side, Source, Summary, Totals, Wanted, kind_of,
+use etcd_file::keyspace::ChangeType;
+use history::state_view::When;
+use kubernetes_objects::Object;
+use repository::directory::DEFAULT_ROOT;
+use restore::{
+    ChangedKey, Difference, KeyRecord, Side, Source, Summary, Totals, Wanted, kind_of,
     temporary_snapshot, write_json,
 };
-use kubernetes_objects::Object;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use text::escape::counted;
 
 /// Show which keys a restore would change
 ///

@@ -15,11 +15,11 @@ use crate::cli::stop::{Stop, UntilStopped};
 use crate::server_pod::{self, ANSWER_WITHIN, BackupOnNode, CHUNK_BYTES, Ending};
 use crate::volume_pod::VolumePod;
 use anyhow::{Context, anyhow, bail, ensure};
-use backup_store::transfer::{Arrived, TransferError, take};
+use cluster_client::names::{REPOSITORY, VOLUME_MOUNT};
+use cluster_client::pods::servers;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::Client;
-use operator::cluster::server_pods;
-use operator::names::{REPOSITORY, VOLUME_MOUNT};
+use repository::transfer::{Arrived, TransferError, take};
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -153,7 +153,7 @@ impl Expected {
         on_volume: bool,
     ) -> anyhow::Result<Expected> {
         let (node, name) = (&backup.node, backup.name.as_deref());
-        let asking = server_pods::node_backup(client, node);
+        let asking = servers::node_backup(client, node);
         let found = tokio::time::timeout(ANSWER_WITHIN, asking)
             .await
             .context("the API server is not responding")?

@@ -5,27 +5,27 @@ use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
 use anyhow::Context;
-use backup_plan::printable::counted;
-use backup_store::disk::durable_file;
-use cluster_api::group::Group;
+use cluster_api::api_group::Group;
 use cluster_api::resources;
+use cluster_client::api_error_message;
+use cluster_client::api_group::read_group;
+use cluster_client::names::{
+    CRON_APP, ETCD_POD_LABELS, ETCD_POD_NAMESPACE, JOB_APP, OPERATOR_APP, SERVER_APP,
+    SERVER_CONTAINER, VOLUME_APP, default_namespace,
+};
+use cluster_client::node_layout;
+use cluster_client::status::overview;
+use disk::durable_file;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DynamicObject, ListParams, LogParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Client, ResourceExt};
-use operator::api_error_message;
-use operator::cluster::group::read_group;
-use operator::cluster::node_layout;
-use operator::names::{
-    CRON_APP, ETCD_POD_LABELS, ETCD_POD_NAMESPACE, JOB_APP, OPERATOR_APP, SERVER_APP,
-    SERVER_CONTAINER, VOLUME_APP, default_namespace,
-};
-use operator::status::overview;
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use text::escape::counted;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// Of the end of each log.
@@ -174,7 +174,8 @@ async fn gather(client: &Client, gathered: &mut Gathered, now: Timestamp) -> any
     gathered.write("version.txt", &about)?;
     match tokio::time::timeout(ANSWER_WITHIN, overview::read_overview(client, now)).await {
         Ok(Ok(overview)) => {
-            let overview = overview.with_writes(operator::status::writes::observe(client).await);
+            let overview =
+                overview.with_writes(cluster_client::status::write_check::observe(client).await);
             gathered.write("status.json", &output::json(&overview)?)?;
         }
         Ok(Err(error)) => gathered.problems.push(format!(

@@ -2,7 +2,7 @@
 
 use crate::cli::exit_code;
 use crate::cli::output;
-use backup_store::repository::{DEFAULT_ROOT, Repository};
+use repository::directory::{DEFAULT_ROOT, Repository};
 use std::path::PathBuf;
 
 /// Protect a backup from automatic removal until you release it

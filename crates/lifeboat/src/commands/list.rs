@@ -3,19 +3,19 @@
 use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
-use backup_plan::printable::counted;
-use backup_plan::record::{Level, Record, SpaceRecord, names_of};
-use backup_plan::space::{fullness, warning};
-use backup_store::change_log::{ChangeLog, Reach};
-use backup_store::repository::Provenance;
-use backup_store::repository::disk_use::DiskUse;
-use backup_store::repository::{DEFAULT_ROOT, Entry, Kind, Repository, RepositoryError};
-use backup_store::restore::{RestoreError, reach};
-use backup_store::timeline::Timeline;
 use jiff::Timestamp;
+use policy::metadata::{Level, Record, SpaceRecord, names_of};
+use policy::quota::usage::{fullness, warning};
+use repository::change_log::{ChangeLog, Reach};
+use repository::directory::Provenance;
+use repository::directory::disk_use::DiskUse;
+use repository::directory::{DEFAULT_ROOT, Entry, Kind, Repository, RepositoryError};
+use repository::timeline::Timeline;
+use restore::{RestoreError, reach};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use text::escape::counted;
 
 const TIME: &str = "%Y-%m-%d %H:%M UTC";
 

@@ -2,20 +2,20 @@
 
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
-use backup_plan::logbook::day::Object;
-use backup_plan::logbook::event::{Because, Restore};
-use backup_plan::logbook::text::{date_of, days};
-use backup_plan::logbook::{At, Day, Event};
-use backup_plan::moment::moment;
-use backup_plan::printable::{counted, json_line};
-use backup_store::logbook::Logbook;
-use backup_store::repository::{DEFAULT_ROOT, Repository};
 use jiff::civil::Date;
 use jiff::{Timestamp, Zoned};
+use policy::point_in_time::moment;
+use repository::directory::{DEFAULT_ROOT, Repository};
+use repository::logbook::daily_summary::Object;
+use repository::logbook::event::{Because, Restore};
+use repository::logbook::file::Logbook;
+use repository::logbook::format::{date_of, days};
+use repository::logbook::{At, Day, Event};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use text::escape::{counted, json_line};
 
 /// Show a daily summary of backup and etcd activity on this node
 ///

@@ -2,7 +2,7 @@
 
 use crate::cli::exit_code;
 use crate::cli::output;
-use operator::cluster::node_layout::node_directory;
+use cluster_client::node_layout::node_directory;
 use operator::install::manifests::{InstallOptions, Target, all};
 use operator::install::monitoring::parse_docs_url;
 

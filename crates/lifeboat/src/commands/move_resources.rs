@@ -5,7 +5,7 @@ use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use cluster_api::group::Group;
+use cluster_api::api_group::Group;
 use operator::install::move_resources::Move;
 
 /// Move all Backups and EtcdBackups to or from the lifeboat.etcd.io API group

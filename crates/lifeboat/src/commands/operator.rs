@@ -9,11 +9,12 @@ use crate::cli::stop::Stop;
 use crate::http::{listener, secure};
 use crate::server::operator_metrics::OperatorMetrics;
 use anyhow::Context;
-use cluster_api::placement::Storage;
-use operator::cluster::cluster_info::FEATURE_GATE;
-use operator::cluster::node_layout::{NodeLayout, node_directory};
+use cluster_api::annotations::placement::Storage;
+use cluster_client::cluster_info::FEATURE_GATE;
+use cluster_client::node_layout::node_directory;
 use operator::options::{Controllers, Options};
-use operator::status::state::SharedState;
+use operator::state::SharedState;
+use platform::NodeLayout;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -88,10 +89,11 @@ async fn connect() -> anyhow::Result<kube::Client> {
     if settings.is_in_cluster {
         // This client reloads the cluster's CA certificate when it is rotated.
         let config = kube::Config::incluster()?;
-        return operator::connect(config).context("cannot use the in-cluster connection settings");
+        return cluster_client::connect(config)
+            .context("cannot use the in-cluster connection settings");
     }
     let client = kubeconfig::Connection::new(settings)?.client().await?;
-    Ok(operator::with_time_limits(client, None))
+    Ok(cluster_client::with_time_limits(client, None))
 }
 
 /// Runs until a signal to stop, or until its lease is lost.

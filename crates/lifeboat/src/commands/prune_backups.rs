@@ -3,15 +3,15 @@
 use crate::cli::exit_code;
 use crate::cli::flags::retention::{DEFAULT_NUMBER, RetentionArgs, Type};
 use crate::cli::output::{self, Format};
-use backup_plan::history::Keep;
-use backup_plan::printable::counted;
-use backup_plan::retention::{Policy, Removal};
-use backup_store::progress::Silent;
-use backup_store::repository::{DEFAULT_ROOT, Repository};
-use backup_store::run;
+use disk::progress::Silent;
+use policy::retention::rules::{Policy, Removal};
+use policy::retention::tiers::Keep;
+use repository::directory::{DEFAULT_ROOT, Repository};
+use repository::prune;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use text::escape::counted;
 
 /// Remove backups according to a retention policy
 ///
@@ -86,10 +86,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let mut problems: Vec<String> = Vec::new();
     let planned = || match (&args.forget, policy) {
         (Some(name), _) => {
-            let planned = run::planned_forgetting(&repository, name)?;
+            let planned = prune::planned_forgetting(&repository, name)?;
             planned.map_err(|problem| anyhow::anyhow!("{name}: {problem}"))
         }
-        (None, policy) => Ok(run::planned_removals(&repository, policy, None)?),
+        (None, policy) => Ok(prune::planned_removals(&repository, policy, None)?),
     };
     let removals: Vec<Removal> = if args.dry_run {
         planned()?
@@ -97,8 +97,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let locked = repository.lock()?;
         let swept = locked.sweep()?;
         let pruned = match &args.forget {
-            Some(_) => run::remove_all(&locked, planned()?, &|| ()),
-            None => run::prune(&locked, Keep::newest(policy), None, &Silent)?,
+            Some(_) => prune::remove_all(&locked, planned()?, &|| ()),
+            None => prune::prune(&locked, Keep::newest(policy), None, &Silent)?,
         };
         let stuck = swept
             .stuck

@@ -7,8 +7,10 @@ use crate::cli::runtime::runtime;
 use crate::cli::stop::Stop;
 use anyhow::{Context, anyhow, bail};
 use cluster_api::resources::NodeBackup;
+use cluster_client::request_result::RequestResult;
 use kube::api::{Api, ListParams};
-use operator::cluster::backup_request::{self, Owner, RequestOptions, RequestResult};
+use operator::requests::etcd_backup;
+use operator::requests::etcd_backup::{Owner, RequestOptions};
 use std::time::Duration;
 
 /// Create an EtcdBackup and wait for the result
@@ -74,14 +76,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let nodes: Api<NodeBackup> = Api::all(client.clone());
         let report = |what: &str| eprintln!("{}", output::one_line(what));
         let requested = tokio::select! {
-            requested = backup_request::run(client, &options, &report) => requested,
+            requested = etcd_backup::run(client, &options, &report) => requested,
             () = stop.wait() => bail!("interrupted. If the EtcdBackup was already created, the backup will continue; \
              check its status with `kubectl get etcdbackups`"),
         };
         let requested = requested.map_err(|error| {
             anyhow!(
                 "cannot create the EtcdBackup: {}",
-                operator::api_error_message(&error)
+                cluster_client::api_error_message(&error)
             )
         })?;
         // A person may think that it is in the copies at once. Who cannot read the NodeBackups is not told.

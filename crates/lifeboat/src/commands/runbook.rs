@@ -7,8 +7,8 @@ use crate::cli::runtime::runtime;
 use crate::document::{html, markdown};
 use anyhow::{Context, anyhow, ensure};
 use clap::ValueEnum;
+use cluster_client::status::runbook::{read_facts, remember};
 use jiff::Timestamp;
-use operator::status::runbook::{read_facts, remember};
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
@@ -53,7 +53,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .map_err(|error| {
                 anyhow!(
                     "cannot query the cluster: {}",
-                    operator::api_error_message(&error)
+                    cluster_client::api_error_message(&error)
                 )
             })?;
         ensure!(

@@ -2,8 +2,8 @@
 
 use crate::cli::exit_code;
 use crate::cli::output;
-use backup_store::repository::{DEFAULT_ROOT, Repository, describe_imported};
-use backup_store::transfer::send;
+use repository::directory::{DEFAULT_ROOT, Repository, describe_imported};
+use repository::transfer::send;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 

@@ -3,7 +3,7 @@
 use crate::cli::exit_code;
 use crate::cli::output;
 use anyhow::Context;
-use backup_store::disk::local_file::read_small;
+use disk::regular_file::read_small;
 use operator::install::sidecar::{kubeadm_patch, with_sidecar};
 use serde_json::Value;
 use std::path::PathBuf;

@@ -6,8 +6,8 @@ use crate::cli::output;
 use crate::cli::runtime::runtime;
 use crate::server::credential::{Credential, State};
 use anyhow::Context;
-use backup_store::repository::{DEFAULT_ROOT, Repository};
-use operator::names::default_namespace;
+use cluster_client::names::default_namespace;
+use repository::directory::{DEFAULT_ROOT, Repository};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     // The backup server connects directly, also if this command has used a proxy.
     let direct = runtime.block_on(async {
         let version = credential.client()?.apiserver_version().await;
-        version.map_err(|error| operator::api_error_message(&error))
+        version.map_err(|error| cluster_client::api_error_message(&error))
     });
     if let Err(problem) = direct {
         output::note(&format!(

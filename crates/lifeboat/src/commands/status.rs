@@ -7,11 +7,13 @@ use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use anyhow::{Context, anyhow};
 use cluster_api::resources::OffsiteStatus;
+use cluster_client::status::overview;
+use cluster_client::status::overview::{NodeOverview, Overview};
+use cluster_client::status::runbook;
+use cluster_client::status::runbook::RunbookStatus;
+use cluster_client::status::write_check;
 use jiff::Timestamp;
 use kube::Client;
-use operator::status::overview::{self, NodeOverview, Overview};
-use operator::status::runbook::{self, RunbookStatus};
-use operator::status::writes;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -52,7 +54,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             let reading = tokio::time::timeout(ANSWER_WITHIN, runbook::read_status(&client));
             Ok(reading.await.ok().flatten())
         };
-        let writes = async { Ok(writes::observe(&client).await) };
+        let writes = async { Ok(write_check::observe(&client).await) };
         let (overview, runbook, writes) =
             futures::try_join!(read_overview(&client, now), runbook, writes)?;
         anyhow::Ok((overview.with_writes(writes), runbook))
@@ -127,7 +129,7 @@ async fn read_overview(client: &Client, now: Timestamp) -> anyhow::Result<Overvi
          full",
     )?
     .map_err(|error| {
-        let problem = operator::api_error_message(&error);
+        let problem = cluster_client::api_error_message(&error);
         anyhow!("cannot read the cluster state: {problem}")
     })
 }

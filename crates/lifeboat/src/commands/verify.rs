@@ -7,10 +7,10 @@ use crate::cli::progress_bar::Bar;
 use crate::cli::report::for_people;
 use crate::cli::runtime::runtime;
 use crate::cli::source::{Source, SourceArgs};
-use backup_store::check::verify::{Level, Options, verify, verify_against_member};
-use backup_store::member::Connection;
-use backup_store::repository::DEFAULT_ROOT;
 use clap::ValueEnum;
+use etcd_client::Connection;
+use repository::directory::DEFAULT_ROOT;
+use repository::verify::snapshot::{Level, Options, verify, verify_against_member};
 use std::path::{Path, PathBuf};
 
 /// Verify that a snapshot is complete and restorable, and show its details

@@ -1,12 +1,13 @@
 //! The document, as Markdown.
 
 use crate::cli::output::one_line;
-use backup_plan::restore::instructions::cases::{Case, Node, cases};
-use backup_plan::restore::instructions::{Instruction, ours};
+use cluster_client::status::runbook::{RunbookFacts, RunbookNode};
 use jiff::Timestamp;
-use operator::status::runbook::{RunbookFacts, RunbookNode};
-use shell_command::ShellCommand;
+use recovery::instructions::cluster_restore;
+use recovery::instructions::scenarios::{Case, Node, cases};
 use std::net::IpAddr;
+use text::instruction::Instruction;
+use text::shell::ShellCommand;
 
 /// A line that a person fills in.
 const BLANK: &str = "………………………………………………";
@@ -25,11 +26,11 @@ pub(crate) fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> S
         plain(cluster),
         now.strftime("%Y-%m-%d %H:%M"),
         env!("CARGO_PKG_VERSION"),
-        fenced(&[ours::COMMAND.into()], ""),
+        fenced(&[cluster_restore::COMMAND.into()], ""),
     );
     let image = facts.image.as_deref().map(one_line);
     let image = image.as_deref().unwrap_or("ETCD-LIFEBOAT-IMAGE");
-    match ours::get_program(facts.platform, image) {
+    match cluster_restore::get_program(facts.platform, image) {
         Some(step) => text += &format!("{}\n\n{}\n", step.text, fenced(&step.commands, "")),
         None => {
             text += "If `etcd-lifeboat` is not installed on the node, copy the kubectl plugin \

@@ -11,8 +11,8 @@ mod tests {
     use super::*;
     use crate::Cli;
     use clap::Parser;
-    use operator::cluster::cluster_info::Platform;
-    use operator::status::runbook::{RunbookFacts, RunbookNode};
+    use cluster_client::status::runbook::{RunbookFacts, RunbookNode};
+    use platform::Platform;
 
     fn facts(platform: Platform) -> RunbookFacts {
         let node = |number| RunbookNode {

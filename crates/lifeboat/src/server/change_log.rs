@@ -8,15 +8,14 @@ use super::observed::Observed;
 use super::origin::ORIGIN;
 use crate::cli::flags::node::NodeArgs;
 use crate::cli::stop::{Stop, UntilStopped};
-use backup_plan::agenda::retry_delay;
-use backup_plan::record::Trigger;
-use backup_store::change_log::{
-    ChangeLog, ChangeLogError, Connected, Follower, Taken, Wishes, read_backup, tidy,
-};
-use backup_store::disk::Disk;
-use backup_store::progress::{SharedMonitor, Silent};
-use backup_store::repository::Repository;
+use backup::change_feed::follower::{Connected, Follower};
+use disk::Disk;
+use disk::progress::{SharedMonitor, Silent};
 use jiff::Timestamp;
+use policy::metadata::Trigger;
+use policy::schedule::scheduler::retry_delay;
+use repository::change_log::{ChangeLog, ChangeLogError, Taken, Wishes, read_backup, tidy};
+use repository::directory::Repository;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -381,7 +380,7 @@ fn report(taken: &Taken) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use backup_store::disk::DiskHangs;
+    use disk::DiskHangs;
 
     #[test]
     fn a_disk_that_hangs_for_long_is_reported_once() {

@@ -5,9 +5,11 @@
 //!
 //! It is not a certificate, because that cannot be revoked, and a person would have to approve each renewal.
 
-use backup_store::disk::durable_file;
-use backup_store::disk::local_file::read_small;
 use cluster_api::resources::BackupSpec;
+use cluster_client::api_error_message;
+use cluster_client::names::SIDECAR_ACCOUNT;
+use disk::durable_file;
+use disk::regular_file::read_small;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
@@ -15,8 +17,6 @@ use k8s_openapi::api::core::v1::{Node, ServiceAccount};
 use kube::api::{Api, PostParams};
 use kube::config::AuthInfo;
 use kube::{Client, Config, ResourceExt};
-use operator::api_error_message;
-use operator::names::SIDECAR_ACCOUNT;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -253,7 +253,8 @@ impl Credential {
             token: Some(self.token.clone().into()),
             ..AuthInfo::default()
         };
-        operator::connect(config).map_err(|error| format!("cannot use the credential: {error}"))
+        cluster_client::connect(config)
+            .map_err(|error| format!("cannot use the credential: {error}"))
     }
 }
 

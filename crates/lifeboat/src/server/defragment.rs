@@ -4,17 +4,17 @@ use super::observed::Observed;
 use super::origin::ORIGIN;
 use crate::cli::flags::node::{NodeArgs, NodeProblem};
 use crate::cli::output::with_causes;
-use backup_plan::freshness::Freshness;
-use backup_plan::printable::size;
-use backup_plan::record::Trigger;
-use backup_plan::space::Window;
-use backup_store::disk::Disk;
+use disk::Disk;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use policy::metadata::Trigger;
+use policy::schedule::defrag_window::Window;
+use policy::schedule::freshness::Freshness;
 use recovery::space::{OwnTurn, Place, defragment_own};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use text::escape::size;
 use tokio::sync::Mutex;
 
 /// How long one member has in each round of all members.

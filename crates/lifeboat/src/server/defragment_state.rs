@@ -1,8 +1,8 @@
 //! When members may be defragmented without a person, and how it went.
 
 use crate::http::openmetrics::{Metrics, flag, seconds};
-use backup_plan::space::Window;
 use jiff::Timestamp;
+use policy::schedule::defrag_window::Window;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! Why a run made no backup.
 
-use backup_plan::reason::Reason;
-use backup_store::member::MemberError;
-use backup_store::run::RunError;
+use backup::RunError;
+use etcd_client::MemberError;
+use policy::failure_reason::Reason;
 
 /// Why a run made no backup.
 pub(super) struct Failed {

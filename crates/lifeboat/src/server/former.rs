@@ -1,8 +1,8 @@
 //! The former clusters of which backups are kept.
 
-use backup_store::repository::{Entry, Repository};
-use backup_store::timeline::Timeline;
 use jiff::{SignedDuration, Timestamp};
+use repository::directory::{Entry, Repository};
+use repository::timeline::Timeline;
 use std::sync::{Mutex, PoisonError};
 
 /// So long a person should look whether etcd was restored or emptied on purpose.

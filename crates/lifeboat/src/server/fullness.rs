@@ -2,10 +2,10 @@
 
 use super::observed::View;
 use crate::http::openmetrics::{Metrics, flag, number, seconds};
-use backup_plan::freshness::Freshness;
-use backup_plan::record::SpaceRecord;
+use policy::metadata::SpaceRecord;
 #[cfg(feature = "kubernetes")]
-use backup_plan::space::warning;
+use policy::quota::usage::warning;
+use policy::schedule::freshness::Freshness;
 use prometheus_client::metrics::gauge::ConstGauge;
 use std::fmt;
 

@@ -2,15 +2,16 @@
 
 use super::former::FormerCluster;
 use super::origin::ORIGIN;
-use backup_plan::cron::Schedule;
-use backup_plan::freshness::{self, Freshness};
-use backup_plan::history::Cost;
-use backup_plan::record::Record;
-use backup_store::change_log::Reach;
-use backup_store::repository::{Entry, Kind, Repository, Space, describe_imported};
-use backup_store::run::history_cost;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
+use policy::metadata::Record;
+use policy::retention::tiers::Cost;
+use policy::schedule::cron::Schedule;
+use policy::schedule::freshness;
+use policy::schedule::freshness::Freshness;
+use repository::change_log::Reach;
+use repository::directory::{Entry, Kind, Repository, Space, describe_imported};
+use repository::prune::history_cost;
 use std::collections::BTreeMap;
 
 /// How many of the newest backups are kept in memory, for a `NodeBackup`.

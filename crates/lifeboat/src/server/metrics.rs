@@ -5,9 +5,9 @@
 
 use super::observed::View;
 use crate::http::openmetrics::{Metrics, flag, number, seconds};
-use backup_plan::freshness::Freshness;
-use backup_plan::reason::Reason;
 use jiff::Timestamp;
+use policy::failure_reason::Reason;
+use policy::schedule::freshness::Freshness;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::ConstCounter;

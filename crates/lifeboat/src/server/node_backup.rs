@@ -4,23 +4,23 @@
 use super::kept::{KeptBackup, NEWEST_KEPT};
 use super::observed::{Observed, OtherEtcd, View};
 use super::plan::Plan;
-use backup_plan::freshness::Freshness;
-use backup_plan::reason::Reason;
-use backup_plan::record::V2_DATA;
-use backup_store::repository::Entry;
 use cluster_api::conditions::StatusReason;
 use cluster_api::resources::{
     Attempt, ChangeLogStatus, FormerClusterStatus, HistoryStatus, NODE_BACKUP_ENTRIES, NodeBackup,
     NodeBackupEntry, NodeBackupStatus, NodeMember, OTHER_ETCD_ENTRIES, OffsiteCopy, OffsiteStatus,
     OtherEtcdStatus, UpgradeStatus,
 };
+use cluster_client::api_error_message;
+use cluster_client::names::SERVER_MANAGER;
+use cluster_client::status::events::Events;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, Config, Resource};
-use operator::api_error_message;
-use operator::names::SERVER_MANAGER;
-use operator::status::events::Events;
+use policy::failure_reason::Reason;
+use policy::metadata::V2_DATA;
+use policy::schedule::freshness::Freshness;
+use repository::directory::Entry;
 use serde_json::json;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(30);
 /// The API server, with the service account of this pod. `None` outside of a pod, and in a pod without a service account.
 pub(crate) fn client_of_pod() -> Option<Client> {
     let config = Config::incluster().ok()?;
-    operator::connect(config)
+    cluster_client::connect(config)
         .inspect_err(|error| {
             tracing::error!(
                 "cannot connect to the API server: {error}. Backups will continue, but their \

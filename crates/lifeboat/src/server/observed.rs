@@ -9,17 +9,17 @@ use super::origin::ORIGIN;
 use super::plan::{Plan, Settings};
 use crate::http::listener::Answers;
 use crate::http::openmetrics;
-use backup_plan::freshness::Freshness;
-use backup_plan::history::{Cost, History};
-use backup_plan::reason::Reason;
-use backup_plan::restore::journal::Step;
-use backup_plan::retention::Policy;
-use backup_store::change_log::ChangeLog;
-use backup_store::repository::disk_use::SharedSpace;
-use backup_store::repository::{Repository, RepositoryError};
-use backup_store::run::RunEvent;
+use backup::RunEvent;
 use jiff::Timestamp;
+use policy::failure_reason::Reason;
+use policy::retention::rules::Policy;
+use policy::retention::tiers::{Cost, History};
+use policy::schedule::freshness::Freshness;
 use recovery::JournalFile;
+use recovery::journal::Step;
+use repository::change_log::ChangeLog;
+use repository::directory::disk_use::SharedSpace;
+use repository::directory::{Repository, RepositoryError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -130,7 +130,7 @@ pub(crate) struct Observed {
     left_out_of_changes: Mutex<Option<Vec<String>>>,
     pub(crate) defragment: DefragmentState,
     /// The source that the annotation of the `Backup` requests. It overrides the flag.
-    pub(crate) source: watch::Sender<Option<backup_plan::record::SnapshotSource>>,
+    pub(crate) source: watch::Sender<Option<policy::metadata::SnapshotSource>>,
     /// `None` as long as it is not known.
     next_upgrade: Mutex<Option<NextUpgrade>>,
     changed: Notify,

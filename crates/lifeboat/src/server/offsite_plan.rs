@@ -1,12 +1,12 @@
 //! Where a server copies backups: fixed by flags, or as the `OffsiteTarget` of the cluster says it.
 
-use backup_plan::copy_schedule::Times;
-use backup_plan::cron::Schedule;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use offsite::encryption::{KeyError, Recipients};
 use offsite::format::Keep;
-use offsite::sealed::{KeyError, Recipients};
 use offsite::store::{StoreSettings, StoreUrl};
+use policy::schedule::cron::Schedule;
+use policy::schedule::uploads::Times;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ pub(crate) fn times(schedule: &str, zone: TimeZone) -> Result<Times, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use offsite::sealed::new_key;
+    use offsite::encryption::new_key;
 
     #[test]
     fn a_file_with_several_public_keys_can_be_one_entry() {

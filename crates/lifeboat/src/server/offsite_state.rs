@@ -3,8 +3,8 @@
 use super::kept::Kept;
 use super::plan::Settings;
 use crate::http::openmetrics::{Metrics, seconds};
-use backup_plan::copy_schedule::{Times, stale_at};
 use jiff::Timestamp;
+use policy::schedule::uploads::{Times, stale_at};
 use prometheus_client::metrics::counter::ConstCounter;
 use std::fmt;
 

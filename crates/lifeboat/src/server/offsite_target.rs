@@ -2,13 +2,13 @@
 
 use super::offsite_plan::{CopyPlan, PublicKeys, Wanted, times};
 use cluster_api::offsite_target::{CopyLock, DEFAULT_COPY_SCHEDULE, OffsiteTargetSpec};
+use cluster_client::watch::offsite_target::watch_target;
+use cluster_client::watch::single_object::Change;
 use futures::StreamExt;
 use jiff::tz::TimeZone;
 use kube::Client;
 use offsite::format::Keep;
 use offsite::store::{Lock, StoreSettings, StoreUrl};
-use operator::cluster::one_object::Change;
-use operator::cluster::target_watch::watch_target;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -137,7 +137,7 @@ mod tests {
     use std::sync::LazyLock;
 
     fn target() -> OffsiteTargetSpec {
-        static KEY: LazyLock<String> = LazyLock::new(|| offsite::sealed::new_key().1);
+        static KEY: LazyLock<String> = LazyLock::new(|| offsite::encryption::new_key().1);
         OffsiteTargetSpec {
             url: "s3://backups/etcd".into(),
             recipients: vec![KEY.clone()],

@@ -3,7 +3,7 @@
 use crate::http::listener::Answers;
 use crate::http::openmetrics::{self, Metrics, flag, number, seconds};
 use operator::options::Controllers;
-use operator::status::state::{OperatorState, SharedState};
+use operator::state::{OperatorState, SharedState};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::counter::ConstCounter;

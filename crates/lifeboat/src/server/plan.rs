@@ -1,8 +1,8 @@
 //! What a server does: by fixed flags, or by a `Backup` that can change at any time.
 
-use backup_plan::cron::Schedule;
-use backup_plan::history::Keep;
 use jiff::tz::TimeZone;
+use policy::retention::tiers::Keep;
+use policy::schedule::cron::Schedule;
 
 /// What a server does at the moment.
 #[derive(Debug, Clone)]

@@ -1,11 +1,11 @@
 //! Reads kept backups again, one a day, beside the runs.
 
 use crate::cli::stop::{Stop, UntilStopped};
-use backup_store::check::scrub::{ScrubError, ScrubResult, Scrubber};
-use backup_store::disk::Disk;
-use backup_store::progress::Silent;
-use backup_store::repository::{Repository, RepositoryError};
+use disk::Disk;
+use disk::progress::Silent;
 use jiff::Timestamp;
+use repository::directory::{Repository, RepositoryError};
+use repository::verify::scrub::{ScrubError, ScrubResult, Scrubber};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

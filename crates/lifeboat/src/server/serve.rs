@@ -11,23 +11,24 @@ use super::plan::{Plan, Settings};
 use super::scrub::Scrub;
 use crate::cli::flags::node::{NodeArgs, NodeRuns};
 use crate::cli::stop::{Stop, UntilStopped};
-use backup_plan::agenda::{Agenda, Next, retry_delay};
-use backup_plan::cron;
-use backup_plan::history::Keep;
-use backup_plan::logbook::Event;
-use backup_plan::logbook::event::{Failure, short};
-use backup_plan::reason::Reason;
-use backup_plan::record::{Trigger, names_of};
-use backup_plan::space::{Window, warning};
-use backup_plan::turns;
-use backup_store::disk::Disk;
-use backup_store::logbook::note_in;
-use backup_store::member::MemberClient;
-use backup_store::progress::Silent;
-use backup_store::repository::{Repository, Seat};
-use backup_store::run::{RunError, RunEvent, RunSettings, Runner};
+use backup::{RunError, RunEvent, RunSettings, Runner};
+use disk::Disk;
+use disk::progress::Silent;
+use etcd_client::MemberClient;
 use futures::FutureExt;
 use jiff::Timestamp;
+use policy::failure_reason::Reason;
+use policy::metadata::{Trigger, names_of};
+use policy::quota::usage::warning;
+use policy::retention::tiers::Keep;
+use policy::schedule::cron;
+use policy::schedule::defrag_window::Window;
+use policy::schedule::scheduler::{Agenda, Next, retry_delay};
+use policy::schedule::stagger;
+use repository::directory::{Repository, Seat};
+use repository::logbook::Event;
+use repository::logbook::event::{Failure, short};
+use repository::logbook::file::note_in;
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -468,7 +469,7 @@ impl Server {
                 .filter(|peer| !peer.learner)
                 .map(|peer| peer.id)
                 .collect();
-            Some(turns::delay(
+            Some(stagger::delay(
                 &voters,
                 status.member_id,
                 status.leader,

@@ -1,10 +1,10 @@
 //! Writes what is on the volume of a node to its `NodeBackup`, beside what the backup server of the node writes there.
 
 use cluster_api::resources::{NodeBackup, VolumeStatus};
+use cluster_client::api_error_message;
+use cluster_client::names::VOLUME_MANAGER;
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, Resource};
-use operator::api_error_message;
-use operator::names::VOLUME_MANAGER;
 use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;

@@ -9,15 +9,14 @@
     clippy::indexing_slicing
 )]
 
+mod interface;
 #[path = "../support/mod.rs"]
 mod support;
 
-mod interface;
-
 use crate::support::node::restore::start_restored;
 use crate::support::node::{assert_all_whole, backup_once, lifeboat, list, names, text, told};
-use backup_plan::logbook::{At, Day, Event};
-use backup_plan::restore::journal::Journal;
+use recovery::journal::Journal;
+use repository::logbook::{At, Day, Event};
 use rstest::rstest;
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;

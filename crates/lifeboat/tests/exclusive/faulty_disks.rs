@@ -6,8 +6,8 @@ use crate::support::node::{
     Agent, assert_all_whole, backup_command, backup_once, command, fill_with_noise, names,
     open_reads, renew_noise, text, told, wait_for_first_mib, wait_until,
 };
-use backup_store::change_log::ChangeLog;
-use backup_store::repository::Repository;
+use repository::change_log::ChangeLog;
+use repository::directory::Repository;
 use rstest::rstest;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
 //! A manifest: which units of which packs make the files of a backup, and who says so.
 
 use super::extents::{self, Extent};
-use super::key::{Key, Kind};
 use super::unit::UNIT_BYTES;
-use backup_plan::hex::hex;
+use crate::format::object_key::{Key, Kind};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
+use text::hex::hex;
 
 const VERSION: u32 = 1;
 const SIGNATURE_BYTES: usize = 64;
@@ -175,9 +175,9 @@ pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 #[cfg(test)]
 mod tests {
     use super::super::extents::Extents;
-    use super::super::keep::Class;
-    use super::super::key::{Holder, LineageId};
     use super::*;
+    use crate::format::object_key::{Holder, LineageId};
+    use crate::format::retention::Class;
 
     fn signer(seed: u8) -> Ed25519KeyPair {
         Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()

@@ -1,6 +1,6 @@
 //! Which objects can be removed: their names say it.
 
-use super::key::{Holder, Key, Kind};
+use crate::format::object_key::{Holder, Key, Kind};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -176,9 +176,9 @@ fn node(key: &Key) -> (u64, &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::keep::Class;
-    use super::super::key::{Holder, LineageId};
     use super::*;
+    use crate::format::object_key::{Holder, LineageId};
+    use crate::format::retention::Class;
 
     const HOUR: SignedDuration = SignedDuration::from_hours(1);
 

@@ -2,9 +2,9 @@
 
 use super::http::retries;
 use super::object_store::Clients;
-use super::opening::{Opening, Unusable};
 use super::settings::Variables;
-use super::variable::check_url;
+use crate::store::cloud_options::{Opening, Unusable};
+use crate::store::env_values::check_url;
 use ::object_store::azure::{AzureConfigKey as Config, MicrosoftAzureBuilder};
 use std::sync::Arc;
 

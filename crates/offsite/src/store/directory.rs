@@ -1,10 +1,10 @@
 //! Copies in a directory, for example on NFS.
 
 use super::interface::{MAX_LISTED, Put, Store, StoreError, StoredObject};
-use backup_store::disk::durable_file;
-use backup_store::disk::local_file::read_small;
-use backup_store::progress::{Limited, Monitor, Silent};
 use bytes::Bytes;
+use disk::durable_file;
+use disk::progress::{Limited, Monitor, Silent};
+use disk::regular_file::read_small;
 use std::fs::Metadata;
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::MetadataExt;

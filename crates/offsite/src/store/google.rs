@@ -2,15 +2,15 @@
 
 use super::http::retries;
 use super::object_store::Clients;
-use super::opening::{Opening, Unusable};
 use super::settings::Variables;
+use crate::store::cloud_options::{Opening, Unusable};
 use ::object_store::client::{
     ClientOptions, HttpClient, HttpConnector, HttpRequest, HttpRequestBody,
 };
 use ::object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use ::object_store::{CredentialProvider, Error};
 use async_trait::async_trait;
-use backup_store::disk::local_file::read_small;
+use disk::regular_file::read_small;
 use http_body_util::{BodyExt, Limited};
 use serde::Deserialize;
 use std::path::Path;

@@ -1,19 +1,19 @@
 //! The HTTP client of `object_store`: the one that the program has anyway.
 
 use super::interface::Expiration;
-use super::listed::readable;
 use super::proxy::{Proxies, Way};
 use super::settings::{StoreSettings, Variables};
-use crate::own_name::OWN;
+use crate::rule_name::OWN;
+use crate::store::list_response::readable;
 use ::object_store::RetryConfig;
 use ::object_store::client::{
     ClientOptions, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
     HttpRequestBody, HttpResponse, HttpResponseBody, HttpService,
 };
 use async_trait::async_trait;
-use backup_store::disk::local_file::read_small;
-use backup_store::member::Trust;
 use bytes::Bytes;
+use disk::regular_file::read_small;
+use etcd_client::Trust;
 use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};

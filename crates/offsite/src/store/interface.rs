@@ -3,8 +3,8 @@
 use super::settings::Lock;
 use bytes::Bytes;
 use jiff::Timestamp;
-use shell_command::ShellCommand;
 use std::path::Path;
+use text::shell::ShellCommand;
 
 /// An object, as a list shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,20 +1,20 @@
 //! Where copies go: an object store, or a directory. An object is written once, and never changed.
 
 mod azure;
+mod cloud_options;
 mod directory;
+mod env_values;
 mod google;
 mod http;
 mod interface;
-mod listed;
+mod list_response;
 mod object_store;
 mod open;
-mod opening;
 mod proxy;
 mod s3;
 mod s3_versions;
 mod settings;
 mod url;
-mod variable;
 
 pub use interface::{Expiration, Locked, Put, Store, StoreError, StoredObject};
 pub use settings::{Lock, LockError, StoreSettings};

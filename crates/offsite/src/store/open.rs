@@ -4,10 +4,10 @@ use super::directory::Directory;
 use super::http::{Connector, LastAnswer};
 use super::interface::Store;
 use super::object_store::{Clients, Objects};
-use super::opening::{Opening, Unusable};
 use super::settings::{Lock, StoreSettings, Variables};
 use super::url::{Protocol, StoreUrl, UrlError};
 use super::{azure, google, s3};
+use crate::store::cloud_options::{Opening, Unusable};
 
 impl StoreUrl {
     /// Opens it. Credentials are read again each time. Sends no request yet.

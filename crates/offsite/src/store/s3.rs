@@ -2,10 +2,10 @@
 
 use super::http::retries;
 use super::object_store::{Clients, Locking};
-use super::opening::{Opening, Unusable};
 use super::s3_versions::removing_versions;
 use super::settings::{Lock, Variables};
 use super::url::Protocol;
+use crate::store::cloud_options::{Opening, Unusable};
 use ::object_store::aws::{
     AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum, S3ConditionalPut,
 };

@@ -1,8 +1,8 @@
 //! How a store is used: its credentials, its address, and limits.
 
 use super::url::{Protocol, UrlError};
-use super::variable::check;
-use backup_store::disk::local_file::read_small;
+use crate::store::env_values::check;
+use disk::regular_file::read_small;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

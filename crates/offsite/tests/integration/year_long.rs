@@ -1,19 +1,19 @@
 //! A year of copies in one place, with everything that happens in a year.
 
-use backup_plan::record::Record;
-use backup_store::progress::Silent;
-use backup_store::repository::{Repository, name_of};
-use backup_store::transfer::chosen;
 use bytes::Bytes;
+use disk::progress::Silent;
 use jiff::{SignedDuration, Timestamp};
-use offsite::condition::{Condition, conditions};
-use offsite::copy::{Settings, copy};
-use offsite::fetch::{copies, fetch};
+use offsite::catalog::filter::Whose;
+use offsite::catalog::restorability::{Condition, conditions};
+use offsite::download::backup::{copies, fetch};
 use offsite::format::Keep;
 use offsite::prune::prune;
-use offsite::signer::Signer;
+use offsite::signing::Signer;
 use offsite::store::{Put, Store, StoreError, StoreSettings, StoreUrl, StoredObject};
-use offsite::whose::Whose;
+use offsite::upload::backup::{Settings, copy};
+use policy::metadata::Record;
+use repository::directory::{Repository, name_of};
+use repository::transfer::chosen;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;

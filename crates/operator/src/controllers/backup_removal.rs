@@ -2,15 +2,15 @@
 //! cluster-scoped and its owner is in a namespace.
 
 use super::on_change::{self, Answer};
-use crate::cluster::cache::Cache;
+use crate::cache::Cache;
 use crate::context::Context;
 use crate::options::BACKUP_REMOVAL as NAME;
-use backup_plan::record::is_origin;
 use cluster_api::resources::EtcdBackup;
 use futures::FutureExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Preconditions};
+use policy::metadata::is_origin;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

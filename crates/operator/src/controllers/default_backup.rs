@@ -2,20 +2,20 @@
 //! Deleting the CRD is not an opt-out.
 
 use super::saved_backups;
-use crate::api_error::api_error_message;
-use crate::cluster::cache::Cache;
-use crate::cluster::lenient::Lenient;
-use crate::cluster::watch::watch_objects;
+use crate::cache::Cache;
 use crate::context::Context;
 use crate::install::crds;
-use crate::names::{CONFIG_MAP, DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER};
 use crate::options::DEFAULT_BACKUP as NAME;
+use cluster_api::api_group::Group;
 use cluster_api::conditions::StatusReason;
-use cluster_api::group::Group;
 use cluster_api::resources::{
     Backup, BackupSpec, DEFAULT_BACKUP, DEFAULT_BACKUP_NUMBER, DEFAULT_SCHEDULE, DEFAULT_TIME_ZONE,
     EtcdBackupPolicy, RetentionNumber, RetentionPolicy, RetentionType,
 };
+use cluster_client::api_error_message;
+use cluster_client::lenient::Lenient;
+use cluster_client::names::{CONFIG_MAP, DEFAULT_BACKUP_CRD_KEY, FIELD_MANAGER};
+use cluster_client::watch::stream::watch_objects;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;

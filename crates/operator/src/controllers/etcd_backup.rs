@@ -4,29 +4,30 @@
 
 use super::etcd_backup_plan::{Action, JobEnd, JobView, RequestView, decide};
 use super::on_change;
-use crate::cluster::cache::Cache;
-use crate::cluster::node_layout::{Access, from_label};
-use crate::cluster::pod_problems::pod_problem;
-use crate::cluster::pvc::{pvc_exists, pvc_missing_message};
+use crate::cache::Cache;
 use crate::context::Context;
-use crate::names::FIELD_MANAGER;
-use crate::names::{JOB_APP, NODE_ANNOTATION};
 use crate::objects::job::{JobOptions, job};
 use crate::options::ETCD_BACKUP as NAME;
-use crate::status::outcome::{self, Outcome, outcome};
-use backup_plan::record::{ON_DEMAND, is_origin};
-use backup_plan::retention::Policy;
-use cluster_api::group::Group;
+use cluster_api::api_group::Group;
 use cluster_api::resources::{
     BACKUP_ANNOTATION, Backup, BackupJob, DEFAULT_BACKUP, DEFAULT_NUMBER, EtcdBackup,
     EtcdBackupStatus, NodeMember,
 };
 use cluster_api::validation::validate;
+use cluster_client::names::FIELD_MANAGER;
+use cluster_client::names::{JOB_APP, NODE_ANNOTATION};
+use cluster_client::node_layout::{Access, from_label};
+use cluster_client::pods::problems::pod_problem;
+use cluster_client::pvc::{pvc_exists, pvc_missing_message};
+use cluster_client::status::outcome;
+use cluster_client::status::outcome::{Outcome, outcome};
 use futures::FutureExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
+use policy::metadata::{ON_DEMAND, is_origin};
+use policy::retention::rules::Policy;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! The name of a Job follows from the name of its request, so a step that is repeated after a crash finds its work done.
 
-use crate::status::outcome::Outcome;
+use cluster_client::status::outcome::Outcome;
 
 /// Part of the message of a running Job. After the Job's pod was deleted, the message still has the pod's problem.
 const IS_RUNNING: &str = " is running";

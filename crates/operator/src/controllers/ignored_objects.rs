@@ -1,9 +1,9 @@
 //! Reports `Backup`s and `EtcdBackup`s that were written into the API group that is not in force: in the log, as an event of the object,
 //! and among the objects that cannot be read.
 
-use crate::cluster::group::ignored;
 use crate::context::Context;
 use cluster_api::conditions::StatusReason;
+use cluster_client::api_group::ignored;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Runs a controller after each change of the cluster.
 
-use crate::api_error::api_error_message;
-use crate::cluster::cache::Cache;
+use crate::cache::Cache;
 use crate::context::Context;
+use cluster_client::api_error_message;
 use futures::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;

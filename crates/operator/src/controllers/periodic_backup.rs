@@ -1,33 +1,39 @@
 //! Creates the objects for a `Backup`: for `Backup/default` a DaemonSet of backup servers, one on each control-plane node, and for
 //! any other a CronJob that creates `EtcdBackup`s.
 
-use crate::api_error::{api_error_message, ignore_not_found};
-use crate::cluster::cache::Cache;
-use crate::cluster::cluster_info::gate_off_message;
-use crate::cluster::node_layout::{NodeLayout, from_label};
-use crate::cluster::pvc::{pvc_exists, pvc_missing_message};
+use crate::cache::Cache;
 use crate::context::{Context, OtherFields};
-use crate::names::{DAEMON_SET, FIELD_MANAGER};
 use crate::objects::cron_job::{cron_job, cron_job_name};
 use crate::objects::daemon_set::{daemon_set, daemon_set_name};
 use crate::options::PERIODIC_BACKUP as NAME;
-use crate::status::conditions::ConditionUpdate;
-use backup_plan::cron::Schedule;
-use backup_plan::history::History;
-use cluster_api::changes::changes_without;
+use cluster_api::annotations::change_log::changes_without;
+use cluster_api::annotations::defragmentation::defragment_between;
+use cluster_api::annotations::placement::{
+    Placement, SERVERS, STORAGE, STORAGE_CLASS, Servers, VOLUME_SIZE,
+};
+use cluster_api::annotations::snapshot_source::source;
+use cluster_api::annotations::tiered_retention::{
+    KEEP_DAILY, KEEP_HOURLY, history, history_of_flags,
+};
 use cluster_api::conditions::{ConditionType, StatusReason};
-use cluster_api::defragmentation::defragment_between;
-use cluster_api::history::{KEEP_DAILY, KEEP_HOURLY, history, history_of_flags};
-use cluster_api::placement::{Placement, SERVERS, STORAGE, STORAGE_CLASS, Servers, VOLUME_SIZE};
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
-use cluster_api::source::source;
 use cluster_api::validation::{ValidBackup, validate};
+use cluster_client::api_error_message;
+use cluster_client::cluster_info::gate_off_message;
+use cluster_client::error::ignore_not_found;
+use cluster_client::names::{DAEMON_SET, FIELD_MANAGER};
+use cluster_client::node_layout::from_label;
+use cluster_client::pvc::{pvc_exists, pvc_missing_message};
+use cluster_client::status::conditions::ConditionUpdate;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, DeleteParams, ObjectMeta};
 use kube::{Resource, ResourceExt};
+use platform::NodeLayout;
+use policy::retention::tiers::History;
+use policy::schedule::cron::Schedule;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

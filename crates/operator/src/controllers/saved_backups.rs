@@ -6,18 +6,19 @@
 //! another uid, the operator first recreates the missing `Backup`s there.
 
 use super::on_change::{self, Answer};
-use crate::api_error::{api_error_message, ignore_not_found};
-use crate::cluster::api_schema::has_backup_fields;
-use crate::cluster::cache::Cache;
-use crate::cluster::cluster_info::Platform;
-use crate::cluster::group::read_group;
-use crate::cluster::lenient::{self, Lenient};
+use crate::cache::Cache;
 use crate::context::Context;
-use crate::names::{CONFIG_MAP, DEFAULT_BACKUP_CRD_KEY};
+use cluster_api::api_group::Group;
 use cluster_api::conditions::StatusReason;
-use cluster_api::group::Group;
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
 use cluster_api::settings::{FOLLOW_OPENSHIFT, Settings, follow_only, is_setting};
+use cluster_client::api_error_message;
+use cluster_client::api_group::read_group;
+use cluster_client::crd_schema::has_backup_fields;
+use cluster_client::error::ignore_not_found;
+use cluster_client::lenient;
+use cluster_client::lenient::Lenient;
+use cluster_client::names::{CONFIG_MAP, DEFAULT_BACKUP_CRD_KEY};
 use futures::FutureExt;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -25,6 +26,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ApiResource, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::{Resource, ResourceExt};
+use platform::Platform;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;

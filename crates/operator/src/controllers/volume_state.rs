@@ -1,11 +1,12 @@
 //! Judges the volumes of the nodes, by their pods and by what these report.
 
-use crate::cluster::node_backups::creation_time;
-use crate::cluster::pod_problems::{is_unscheduled, pod_problem};
-use crate::names::VOLUME_APP;
-use crate::objects::volume_set::{volume_claim_name, volume_set_name};
+use crate::objects::volume_set::volume_claim_name;
 use cluster_api::conditions::StatusReason;
 use cluster_api::resources::VolumeStatus;
+use cluster_client::names::VOLUME_APP;
+use cluster_client::names::volume_set_name;
+use cluster_client::node_backups::creation_time;
+use cluster_client::pods::problems::{is_unscheduled, pod_problem};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;

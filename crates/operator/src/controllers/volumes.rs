@@ -6,24 +6,23 @@
 
 use super::on_change::{self, Answer};
 use super::volume_state::{NodeState, node_state, sum_up};
-use crate::api_error::ignore_not_found;
-use crate::cluster::cache::Cache;
-use crate::cluster::cluster_info::infrastructure;
-use crate::cluster::node_backups::{creation_time, written_by};
+use crate::cache::Cache;
 use crate::context::{Context, OtherFields};
-use crate::names::VOLUME_MANAGER;
-use crate::objects::volume_set::{VolumeClass, volume_claim_name, volume_set, volume_set_name};
+use crate::objects::volume_set::{VolumeClass, volume_claim_name, volume_set};
 use crate::options::VOLUMES as NAME;
-use crate::status::conditions::ConditionUpdate;
-use backup_plan::record::is_origin;
-use backup_plan::retention::Policy;
-use cluster_api::conditions::{ConditionType, StatusReason};
-use cluster_api::freshness::shortened;
-use cluster_api::placement::{
+use cluster_api::annotations::placement::{
     DEFAULT_VOLUME_SIZE, Placement, Storage, Surroundings, Volumes, volumes,
 };
+use cluster_api::conditions::{ConditionType, StatusReason};
+use cluster_api::freshness::shortened;
 use cluster_api::resources::{Backup, DEFAULT_BACKUP};
 use cluster_api::validation::validate;
+use cluster_client::cluster_info::infrastructure;
+use cluster_client::error::ignore_not_found;
+use cluster_client::names::VOLUME_MANAGER;
+use cluster_client::names::volume_set_name;
+use cluster_client::node_backups::{creation_time, written_by};
+use cluster_client::status::conditions::ConditionUpdate;
 use futures::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -31,10 +30,12 @@ use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use kube::api::{Api, DeleteParams, ListParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
-use shell_command::ShellCommand;
+use policy::metadata::is_origin;
+use policy::retention::rules::Policy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use text::shell::ShellCommand;
 
 /// The field manager of this condition.
 const MANAGER: &str = "etcd-lifeboat-operator-volumes";
@@ -315,11 +316,12 @@ async fn delete_sets(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api_client::tests::FakeApiServer;
-    use crate::cluster::cluster_info::{ClusterInfo, Platform};
-    use crate::cluster::lease::Lease;
+    use crate::fake_api_server::FakeApiServer;
     use crate::options::{Controllers, Options};
-    use cluster_api::group::Group;
+    use cluster_api::api_group::Group;
+    use cluster_client::cluster_info::ClusterInfo;
+    use cluster_client::lease::Lease;
+    use platform::Platform;
     use serde_json::{Value, json};
     use tokio::task::JoinSet;
 
@@ -365,11 +367,11 @@ mod tests {
         };
         let cluster = ClusterInfo {
             platform: Platform::Kubeadm,
-            layout: crate::cluster::node_layout::NodeLayout::StaticPod,
+            layout: platform::NodeLayout::StaticPod,
             etcd_has_a_user: false,
             namespace: "etcd-lifeboat".into(),
             external: false,
-            api_problems: crate::cluster::api_schema::ApiProblems::default(),
+            api_problems: cluster_client::crd_schema::ApiProblems::default(),
             group: Group::Lifeboat,
         };
         let (namespace, group) = (cluster.namespace.clone(), cluster.group);

@@ -2,15 +2,16 @@
 //!
 //! The CRDs are updated before the backup servers: an older CRD would drop what newer servers report.
 
-use crate::cluster::cluster_info::{ClusterInfo, Platform};
-use crate::cluster::group::{IN_USE, read_group};
-use crate::names::{FIELD_MANAGER, MANAGED_BY, US, is_managed_by_us as is_ours};
-use cluster_api::group::Group;
+use cluster_api::api_group::Group;
 use cluster_api::resources::{self, Backup};
+use cluster_client::api_group::{IN_USE, read_group};
+use cluster_client::cluster_info::ClusterInfo;
+use cluster_client::names::{FIELD_MANAGER, MANAGED_BY, US, is_managed_by_us as is_ours};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt};
+use platform::Platform;
 use serde_json::json;
 
 /// Creates the namespace if it does not exist.

@@ -1,23 +1,23 @@
 //! The manifests to install the operator: namespace, service accounts, roles, admission policies, Deployment and
 //! monitoring.
 
-use crate::cluster::cluster_info::{KUBEADM_CONFIG, KUBEADM_NAMESPACE};
-use crate::install::constraints::constraints;
+use crate::install::admission_policies;
 use crate::install::monitoring::{
     DEFAULT_DOCS_URL, SECURE_PORT_NAME, monitoring, openshift_discovery,
 };
-use crate::install::policies;
-use crate::install::rights::{
+use crate::install::rbac::{
     agent_rules, granted, named, operator_rules, operator_rules_in_namespace, request_rules, rule,
 };
-use crate::names::{
+use crate::install::security_context::constraints;
+use crate::objects::pod::control_plane_affinity;
+use crate::objects::secure_metrics::{self, OPERATOR_PORT};
+use cluster_api::api_group::Group;
+use cluster_api::resources::crds;
+use cluster_client::cluster_info::{KUBEADM_CONFIG, KUBEADM_NAMESPACE};
+use cluster_client::names::{
     AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, OWN_NAMESPACE, REQUEST_ACCOUNT,
     SIDECAR_ACCOUNT, default_namespace,
 };
-use crate::objects::pod::control_plane_affinity;
-use crate::objects::secure_metrics::{self, OPERATOR_PORT};
-use cluster_api::group::Group;
-use cluster_api::resources::crds;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{ContainerPort, PodSpec};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -125,7 +125,7 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
         all.extend(constraints(home));
     }
     let earlier = (target == Target::OpenShift).then(|| Target::OpenShiftEtcd.namespace());
-    all.extend(policies::all(
+    all.extend(admission_policies::all(
         home,
         earlier,
         &install.image,

@@ -3,10 +3,10 @@
 //! The fields are those of the Prometheus operator (`Documentation/api-reference/api.md`, and `pkg/prometheus/promcfg.go` for what becomes of
 //! them).
 
-use crate::cluster::metrics_access::{METRICS_PATH, METRICS_VERB};
-use crate::install::rights::{bound, rule};
-use crate::names::{AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, SERVER_APP};
+use crate::install::rbac::{bound, rule};
 use crate::objects::secure_metrics::{CERTIFICATE_SECRET, OPERATOR_PORT, SERVER_PORT};
+use cluster_client::metrics_access::{METRICS_PATH, METRICS_VERB};
+use cluster_client::names::{AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, SERVER_APP};
 use serde_json::{Value, json};
 
 /// The port of the operator's metrics with TLS, in its pod and in its Service.

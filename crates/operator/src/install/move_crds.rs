@@ -4,13 +4,14 @@
 //! of its objects final. Each write is conditional on the version of the CRD whose ownership was
 //! checked, because OpenShift's updater can adopt it at any time.
 
-use crate::api_error::{api_error_message, ignore_not_found};
-use crate::cluster::group::IN_USE;
-use crate::cluster::legacy_crds::{Ownership, crd_names};
 use crate::context::abort_for_test;
-use crate::names::{MANAGED_BY, MOVE_MANAGER, US};
-use cluster_api::group::Group;
+use cluster_api::api_group::Group;
 use cluster_api::resources::{Backup, crds};
+use cluster_client::api_error_message;
+use cluster_client::api_group::IN_USE;
+use cluster_client::error::ignore_not_found;
+use cluster_client::legacy_crds::{Ownership, crd_names};
+use cluster_client::names::{MANAGED_BY, MOVE_MANAGER, US};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Client, ResourceExt};

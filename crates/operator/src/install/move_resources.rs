@@ -13,16 +13,15 @@
 
 pub use super::move_crds::MoveError;
 use super::move_crds::{Crds, READ_ONLY, wait_until, write};
-use crate::api_error::ignore_not_found;
-use crate::cluster::cluster_info::{Platform, is_openshift_gate_on, read_cluster_info};
-use crate::cluster::group::read_group;
-use crate::cluster::lease;
-use crate::cluster::legacy_crds::{Ownership, crd_names};
-use crate::names::{MOVE_MANAGER, REQUEST_ACCOUNT};
-use backup_plan::printable::counted;
-use cluster_api::group::Group;
+use cluster_api::api_group::Group;
 use cluster_api::resources::{BACKUP_ANNOTATION, Backup, EtcdBackup};
 use cluster_api::settings::{FOLLOW_OPENSHIFT, follows, is_setting};
+use cluster_client::api_group::read_group;
+use cluster_client::cluster_info::{is_openshift_gate_on, read_cluster_info};
+use cluster_client::error::ignore_not_found;
+use cluster_client::lease;
+use cluster_client::legacy_crds::{Ownership, crd_names};
+use cluster_client::names::{MOVE_MANAGER, REQUEST_ACCOUNT};
 use http::HeaderValue;
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -33,10 +32,12 @@ use kube::api::{
 };
 use kube::core::Request;
 use kube::{Client, Resource, ResourceExt};
+use platform::Platform;
 use serde_json::{Value, json};
-use shell_command::ShellCommand;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
+use text::escape::counted;
+use text::shell::ShellCommand;
 
 /// How long until every API server has applied a change of a CRD. It took a second with one API
 /// server. Several ones hear of a change one after another.

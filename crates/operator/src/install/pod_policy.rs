@@ -6,13 +6,14 @@
 //! that later Kubernetes releases add. The rules must also admit the pods of earlier operators,
 //! because the manifests are applied while the previous version is still running.
 
-use crate::cluster::node_layout::NodeLayout;
-use crate::names::{
+use crate::objects::offsite;
+use crate::objects::pod::{PVC_MOUNT, READ_CAPABILITY};
+use crate::objects::secure_metrics::{self, ADDRESS_VARIABLE, CERTIFICATE, SERVER_PORT};
+use cluster_client::names::ROLES;
+use cluster_client::names::{
     AGENT_ACCOUNT, NODE_ANNOTATION, REPOSITORY, REQUEST_ACCOUNT, VOLUME, VOLUME_MOUNT,
 };
-use crate::objects::offsite;
-use crate::objects::pod::{PVC_MOUNT, READ_CAPABILITY, ROLES};
-use crate::objects::secure_metrics::{self, ADDRESS_VARIABLE, CERTIFICATE, SERVER_PORT};
+use platform::NodeLayout;
 use serde_json::{Value, json};
 
 /// The fields that we set, that the API server defaults, or that only affect scheduling.

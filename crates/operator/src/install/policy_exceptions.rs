@@ -2,20 +2,22 @@
 //!
 //! Each pod is excepted only from what it does not follow, so Kyverno still sees everything else.
 
-use crate::cluster::api_schema::ApiProblems;
-use crate::cluster::cluster_info::{ClusterInfo, Platform};
-use crate::cluster::node_layout::{Access, NodeLayout};
-use crate::cluster::volume_reader;
 use crate::install::manifests::{InstallOptions, Target, all};
 use crate::objects::cron_job::cron_job;
 use crate::objects::daemon_set::daemon_set;
 use crate::objects::job::on_demand_job;
 use crate::objects::volume_set::{VolumeClass, volume_set};
 use crate::options::{Controllers, Options};
-use backup_plan::history::History;
-use cluster_api::group::Group;
-use cluster_api::placement::Storage;
+use crate::volume_reader;
+use cluster_api::annotations::placement::Storage;
+use cluster_api::api_group::Group;
 use cluster_api::validation::ValidBackup;
+use cluster_client::cluster_info::ClusterInfo;
+use cluster_client::crd_schema::ApiProblems;
+use cluster_client::node_layout::Access;
+use platform::NodeLayout;
+use platform::Platform;
+use policy::retention::tiers::History;
 use serde_json::{Value, json};
 
 /// Kyverno has two sorts of policies, and exceptions of their own for each.

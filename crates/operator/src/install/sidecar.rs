@@ -1,13 +1,13 @@
 //! A backup server as a container of etcd's own static pod. It is the last container, has no probe, and is never pulled: nothing of it can
 //! hold up etcd's start.
 
-use crate::names::{REPOSITORY, SERVER_CONTAINER};
 use crate::objects::pod::{field_variable, quantities, restricted, runtime_seccomp};
-use backup_plan::platform::NodeLayout;
 use cluster_api::resources::DEFAULT_BACKUP;
+use cluster_client::names::{REPOSITORY, SERVER_CONTAINER};
 use k8s_openapi::api::core::v1::{
     Container, HostPathVolumeSource, ResourceRequirements, SELinuxOptions, Volume, VolumeMount,
 };
+use platform::NodeLayout;
 use serde_json::{Value, json};
 
 /// The container of etcd in its static pod.

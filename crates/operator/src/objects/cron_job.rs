@@ -4,12 +4,12 @@ use super::pod::{
     control_plane_affinity, field_variable, quantities, restricted, runtime_seccomp,
     taints_of_a_node_that_works,
 };
-use crate::cluster::cluster_info::ClusterInfo;
-use crate::names::{
-    CRON_APP, CRON_JOB_CHARS, JOB_CONTAINER, LABEL_CHARS, NAME_LABEL, REQUEST_ACCOUNT, shortened,
-};
 use crate::options::Options;
 use cluster_api::validation::ValidBackup;
+use cluster_client::cluster_info::ClusterInfo;
+use cluster_client::names::{
+    CRON_APP, CRON_JOB_CHARS, JOB_CONTAINER, LABEL_CHARS, NAME_LABEL, REQUEST_ACCOUNT, shortened,
+};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, JobSpec, JobTemplateSpec};
 use k8s_openapi::api::core::v1::{
     Container, PodSecurityContext, PodSpec, PodTemplateSpec, ResourceRequirements,

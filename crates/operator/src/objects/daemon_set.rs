@@ -6,21 +6,23 @@ use super::offsite;
 use super::pod::{BackupTarget, backup_pod, layout_affinity};
 use super::retention_flags::retention_flags;
 use super::secure_metrics::{self, SERVER_PORT, add_to};
-use crate::cluster::cluster_info::{ClusterInfo, Platform};
-use crate::cluster::node_layout::{Access, LABEL, NodeLayout};
-use crate::names::{
+use crate::options::Options;
+use cluster_api::annotations::tiered_retention::history_flags;
+use cluster_api::validation::ValidBackup;
+use cluster_client::cluster_info::ClusterInfo;
+use cluster_client::names::{
     DAEMON_SET, SERVER_APP, SERVER_CONTAINER, SERVER_CONTAINER_ON_OPENSHIFT, default_namespace,
 };
-use crate::options::Options;
-use backup_plan::history::History;
-use cluster_api::history::history_flags;
-use cluster_api::validation::ValidBackup;
+use cluster_client::node_layout::{Access, LABEL};
 use k8s_openapi::api::apps::v1::{
     DaemonSet, DaemonSetSpec, DaemonSetUpdateStrategy, RollingUpdateDaemonSet,
 };
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use platform::NodeLayout;
+use platform::Platform;
+use policy::retention::tiers::History;
 use std::collections::BTreeMap;
 
 /// Name of the DaemonSet for nodes with this layout label, or for all other nodes.
@@ -110,8 +112,8 @@ pub(crate) fn daemon_set(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::REPOSITORY;
-    use backup_plan::retention::Policy;
+    use cluster_client::names::REPOSITORY;
+    use policy::retention::rules::Policy;
     use serde_json::{Value, json};
 
     fn valid(policy: Policy) -> ValidBackup {
@@ -131,7 +133,7 @@ mod tests {
             controllers: crate::options::Controllers::all(),
             layout: None,
             node_directories: vec!["/etc/audit".into()],
-            storage: cluster_api::placement::Storage::Auto,
+            storage: cluster_api::annotations::placement::Storage::Auto,
             secure_metrics: false,
             volume_flags: Vec::new(),
             server_flags: Vec::new(),
@@ -146,8 +148,8 @@ mod tests {
             etcd_has_a_user: false,
             namespace: "ns".into(),
             external: false,
-            api_problems: crate::cluster::api_schema::ApiProblems::default(),
-            group: cluster_api::group::Group::default(),
+            api_problems: cluster_client::crd_schema::ApiProblems::default(),
+            group: cluster_api::api_group::Group::default(),
         };
         let set = daemon_set(
             &info,

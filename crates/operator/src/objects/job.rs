@@ -4,19 +4,19 @@
 
 use super::pod::{BackupTarget, backup_pod, node_affinity, taints_of_a_node_that_works};
 use super::retention_flags::retention_flags;
-use crate::cluster::node_layout::Access;
-use crate::names::{
+use crate::options::Options;
+use cluster_api::api_group::Group;
+use cluster_api::resources::EtcdBackup;
+use cluster_client::names::{
     JOB_APP, JOB_CONTAINER, LABEL_CHARS, NAME_LABEL, NODE_ANNOTATION, REPOSITORY, shortened,
 };
-use crate::options::Options;
-use backup_plan::retention::Policy;
-use cluster_api::group::Group;
-use cluster_api::resources::EtcdBackup;
+use cluster_client::node_layout::Access;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
+use policy::retention::rules::Policy;
 use std::collections::BTreeMap;
 
 /// Time limit of a backup.

@@ -1,9 +1,9 @@
 //! The common parts of all pods that the operator creates: nodes, permissions and mounts.
 
-use crate::names::ROLES;
-use crate::cluster::node_layout::{Access, LABEL, NodeLayout};
-use crate::names::{AGENT_ACCOUNT, REPOSITORY};
 use crate::options::Options;
+use cluster_client::names::ROLES;
+use cluster_client::names::{AGENT_ACCOUNT, REPOSITORY};
+use cluster_client::node_layout::{Access, LABEL};
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, Container, EnvVar, EnvVarSource, HostPathVolumeSource, NodeAffinity,
     NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectFieldSelector,
@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{
     SELinuxOptions, SeccompProfile, SecurityContext, Toleration, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use platform::NodeLayout;
 use std::collections::BTreeMap;
 
 /// Where a Job's pod mounts its PersistentVolumeClaim.

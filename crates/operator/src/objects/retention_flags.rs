@@ -1,6 +1,6 @@
 //! The flags for a retention policy.
 
-use backup_plan::retention::Policy;
+use policy::retention::rules::Policy;
 
 pub(crate) fn retention_flags(policy: Policy) -> Vec<String> {
     match policy {

@@ -2,18 +2,17 @@
 //!
 //! One StatefulSet for all nodes would remove the pod with the highest number when a node leaves, and not the pod of that node.
 
-use crate::names::volume_set_name;
 use super::pod::{
     host_path_volume, node_affinity, quantities, reads_files_of_the_node, restricted,
     taints_of_a_node_in_service,
 };
 use super::retention_flags::retention_flags;
-use crate::names::{
-    AGENT_ACCOUNT, LABEL_CHARS, NODE_ANNOTATION, REPOSITORY, VOLUME, VOLUME_APP, VOLUME_CONTAINER,
-    VOLUME_MOUNT, shortened, without_dots,
-};
 use crate::options::Options;
-use backup_plan::retention::Policy;
+use cluster_client::names::volume_set_name;
+use cluster_client::names::{
+    AGENT_ACCOUNT, LABEL_CHARS, NODE_ANNOTATION, REPOSITORY, VOLUME, VOLUME_APP, VOLUME_CONTAINER,
+    VOLUME_MOUNT, shortened,
+};
 use k8s_openapi::api::apps::v1::{
     StatefulSet, StatefulSetPersistentVolumeClaimRetentionPolicy, StatefulSetSpec,
 };
@@ -22,10 +21,8 @@ use k8s_openapi::api::core::v1::{
     ResourceRequirements, VolumeMount, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
+use policy::retention::rules::Policy;
 use std::collections::BTreeMap;
-
-/// A name of a pod can have a few characters more than this.
-const NAME_CHARS: usize = 50;
 
 /// The volumes of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +32,6 @@ pub(crate) struct VolumeClass {
     /// Whether one pod alone can use a volume. Only CSI drivers know this mode.
     pub(crate) for_one_pod: bool,
 }
-
 
 /// The name of the PersistentVolumeClaim that a StatefulSet makes for its only pod.
 pub(crate) fn volume_claim_name(node: &str) -> String {
@@ -181,7 +177,7 @@ mod tests {
         let long = format!("{}.example.com", "a".repeat(60));
         let other = format!("{}.example.org", "a".repeat(60));
         assert_ne!(volume_set_name(&long), volume_set_name(&other));
-        assert!(volume_set_name(&long).len() <= NAME_CHARS);
+        assert!(volume_set_name(&long).len() <= 50);
         assert!(!volume_set_name("a.b").contains('.'));
         assert_ne!(volume_set_name("a.b"), volume_set_name("a-b"));
     }

@@ -1,6 +1,6 @@
 //! Why a step on a node failed.
 
-use backup_plan::restore::journal::JournalError;
+use crate::journal::JournalError;
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -1,9 +1,9 @@
 //! The journal on the disk.
 
 use super::error::NodeError;
-use backup_plan::restore::journal::{Journal, OWN_PREFIX};
-use backup_store::disk::durable_file;
-use backup_store::disk::local_file::read_small;
+use crate::journal::{Journal, OWN_PREFIX};
+use disk::durable_file;
+use disk::regular_file::read_small;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 use std::fs::File;

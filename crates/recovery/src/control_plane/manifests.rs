@@ -1,7 +1,7 @@
 //! Moves manifests out of the folder of the kubelet, and back.
 
 use super::error::NodeError;
-use backup_store::disk::durable_file;
+use disk::durable_file;
 use std::path::{Path, PathBuf};
 
 /// The folder of the kubelet, and the directory of what was moved out of it.

@@ -2,9 +2,9 @@
 //! in its place.
 
 use super::error::NodeError;
-use backup_plan::restore::journal::OWN_PREFIX;
-use backup_store::disk::durable_file;
-use backup_store::restore::RECORD;
+use crate::journal::OWN_PREFIX;
+use disk::durable_file;
+use restore::RECORD;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

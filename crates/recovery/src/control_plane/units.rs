@@ -5,10 +5,10 @@
 //! `/etc/systemd/system`, where kubespray's are.
 
 use super::error::NodeError;
-use backup_store::disk::durable_file;
-use shell_command::ShellCommand;
+use disk::durable_file;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use text::shell::ShellCommand;
 
 /// Where an administrator's drop-ins are.
 const DIR: &str = "/etc/systemd/system";

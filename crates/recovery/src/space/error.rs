@@ -1,7 +1,7 @@
 //! Errors that occur while inspecting a full etcd cluster or freeing space in it.
 
 use crate::error::RecoveryError;
-use backup_plan::space::Refusal;
+use crate::space::plan::Refusal;
 
 /// The reason why space was not freed.
 #[derive(Debug, thiserror::Error)]

@@ -6,20 +6,21 @@
 //! - `free`: step after step, with a person. `own`: only the member of this node, when it is its turn. `work`: what both do to a member.
 //! - `wait`: waits for members that are busy or restarting.
 
-mod backup;
+mod auto_defrag;
 mod error;
-mod free;
-mod look;
-mod own;
-mod place;
+mod inspect;
+mod member_ops;
+pub mod plan;
+mod reclaim;
+mod safety_backup;
+mod target;
 mod wait;
-mod work;
 
-pub use backup::{back_up_before_deletion, live_in, newest_of};
+pub use auto_defrag::{OwnTurn, defragment_own};
 pub use error::SpaceError;
-pub use free::{Options, free};
-pub use look::look;
-pub use own::{OwnTurn, defragment_own};
-pub use place::Place;
+pub use inspect::look;
+pub use member_ops::Shrunk;
+pub use reclaim::{Options, free};
+pub use safety_backup::{back_up_before_deletion, live_in, newest_of};
+pub use target::Place;
 pub use wait::look_when_running;
-pub use work::Shrunk;

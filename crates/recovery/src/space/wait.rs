@@ -1,12 +1,12 @@
 //! Waits for the end of a condition that passes without intervention.
 
 use super::error::{Result, SpaceError};
-use super::look::look;
-use super::place::Place;
 use crate::console::Console;
 use crate::error::RecoveryError;
-use backup_plan::platform::Platform;
-use backup_plan::space::{Facts, Refusal};
+use crate::space::inspect::look;
+use crate::space::plan::{Facts, Refusal};
+use crate::space::target::Place;
+use platform::Platform;
 use std::time::{Duration, Instant};
 
 /// How long a member has to answer again, and to catch up, after it was defragmented.

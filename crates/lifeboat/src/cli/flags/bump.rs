@@ -1,6 +1,6 @@
 //! Flags for the revision at which a restored cluster begins.
 
-use backup_plan::restore::revision::Bump;
+use restore::new_cluster::revision_bump::Bump;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BumpArgs {

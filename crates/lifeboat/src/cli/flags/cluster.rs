@@ -100,13 +100,16 @@ impl ClusterArgs {
     pub(crate) async fn client(&self) -> anyhow::Result<Client> {
         let client = self.connection()?.client().await?;
         let timeout = self.request_timeout.filter(|timeout| !timeout.is_zero());
-        Ok(operator::with_time_limits(client, timeout))
+        Ok(cluster_client::with_time_limits(client, timeout))
     }
 
     /// A client with the same credentials for one particular API server of the cluster.
     pub(crate) async fn client_at(&self, url: &str) -> anyhow::Result<Client> {
         let connection = self.connection()?.direct_to(url.parse()?);
-        Ok(operator::with_time_limits(connection.client().await?, None))
+        Ok(cluster_client::with_time_limits(
+            connection.client().await?,
+            None,
+        ))
     }
 
     /// The client, and its server and namespace. The `Config` contains no credentials.

@@ -1,8 +1,8 @@
 //! The flags for the connection to a member, and the environment variables of etcdctl for the same purpose.
 
-use backup_store::member::{Connection, User};
-use shell_command::ShellCommand;
+use etcd_client::{Connection, User};
 use std::path::PathBuf;
+use text::shell::ShellCommand;
 
 /// Flags for the connection to a member.
 #[derive(Debug, Clone, clap::Args)]

@@ -1,8 +1,8 @@
 //! Flags for a later moment than that of a backup.
 
-use backup_plan::moment::moment;
-use backup_store::restore::Wanted;
 use jiff::Zoned;
+use policy::point_in_time::moment;
+use restore::Wanted;
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Point-in-time recovery")]

@@ -1,16 +1,16 @@
 //! Finds this node's etcd from flags or from the node's files.
 
 use crate::cli::flags::connection::ConnectionArgs;
-use backup_plan::platform::{self, FoundEtcd, Platform, PlatformError};
-use backup_plan::reason::Reason;
-use backup_plan::record::{SnapshotSource, Trigger};
-use backup_store::member::Connection;
-use backup_store::node::host_root::HostRoot;
-use backup_store::node::own_address::is_here;
-use backup_store::run::RunSettings;
-use shell_command::ShellCommand;
+use backup::RunSettings;
+use etcd_client::Connection;
+use host::addresses::is_here;
+use host::host_root::HostRoot;
+use platform::{FoundEtcd, Platform, PlatformError};
+use policy::failure_reason::Reason;
+use policy::metadata::{SnapshotSource, Trigger};
 use std::fmt;
 use std::path::{Path, PathBuf};
+use text::shell::ShellCommand;
 
 /// What to back up on a node.
 pub(crate) struct NodeRuns {

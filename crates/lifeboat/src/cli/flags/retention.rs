@@ -1,8 +1,8 @@
 //! The flags of the retention policy, also as upstream spells them.
 
-use backup_plan::retention::Policy;
 use clap::ValueEnum;
-use shell_command::ShellCommand;
+use policy::retention::rules::Policy;
+use text::shell::ShellCommand;
 
 /// Number of backups to keep if `RetentionNumber` has no number.
 pub(crate) const DEFAULT_NUMBER: u64 = 15;

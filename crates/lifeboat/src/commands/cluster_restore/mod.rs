@@ -10,15 +10,13 @@ use crate::cli::flags::moment::MomentArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use crate::cli::source::SourceArgs;
-use backup_plan::restore::diagnosis::{
-    Advice, DiskState, MemberState, NodeFacts, Situation, advise,
-};
-use backup_plan::restore::initial_cluster::InitialCluster;
-use backup_plan::restore::journal::Together;
-use backup_plan::restore::token::RestoreId;
-use backup_store::repository::DEFAULT_ROOT;
-use backup_store::restore::random_id;
+use recovery::diagnosis::{Advice, DiskState, MemberState, NodeFacts, Situation, advise};
+use recovery::journal::Together;
 use recovery::{Node, RecoveryError, RestoreFrom, RestoreOptions};
+use repository::directory::DEFAULT_ROOT;
+use restore::new_cluster::initial_cluster::InitialCluster;
+use restore::new_cluster::token::RestoreId;
+use restore::random_id;
 use serde::Serialize;
 use std::path::PathBuf;
 use terminal::{Terminal, options_table};

@@ -3,10 +3,10 @@
 use crate::cli::ask::{Consent, choose, report_step};
 use crate::cli::output::{self, one_line, table};
 use crate::cli::progress_bar::Bar;
-use backup_plan::restore::options::{RecoveryOption, best};
-use backup_store::progress::Monitor;
+use disk::progress::Monitor;
 use kubernetes_objects::{Concern, VolumeAttachment};
 use recovery::{Console, NotConfirmed, Shown};
+use restore::options::ranking::{RecoveryOption, best};
 
 /// How many volumes are named.
 const MAX_ATTACHMENTS: usize = 20;

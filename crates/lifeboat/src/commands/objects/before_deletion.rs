@@ -3,10 +3,10 @@
 use super::object_source::ObjectSource;
 use super::which::{BEFORE_DELETION, WhichArgs};
 use anyhow::bail;
-use backup_store::past::{Changes, Counts, When};
-use backup_store::repository::Repository;
+use history::state_view::{Changes, Counts, When};
 use kubernetes_objects::selection::{ALL, VOLUMES, named};
 use kubernetes_objects::stored;
+use repository::directory::Repository;
 
 /// Controllers delete these all the time. Among all objects, their deletions say nothing about a person.
 const OFTEN_DELETED: &[&str] = &[

@@ -4,11 +4,11 @@ use super::line::{Event, Line};
 use super::log_table::LogPrinter;
 use super::versions::{State, Versions, event};
 use super::which::{PlaceArgs, WhichArgs};
-use backup_plan::moment::moment;
-use backup_store::past::Change;
+use history::state_view::Change;
 use jiff::{Timestamp, Zoned};
 use kubernetes_objects::Object;
 use kubernetes_objects::stored::Stored;
+use policy::point_in_time::moment;
 
 /// An object between the two moments.
 struct Between {

@@ -3,10 +3,10 @@
 use super::line::{Fill, Growth};
 use super::print::local;
 use crate::cli::output;
-use backup_plan::record::{Level, Record, SpaceRecord};
-use backup_plan::space::{days_until, fullness, warning};
-use backup_store::repository::{Entry, Repository, RepositoryError};
 use jiff::{SignedDuration, Timestamp};
+use policy::metadata::{Level, Record, SpaceRecord};
+use policy::quota::usage::{days_until, fullness, warning};
+use repository::directory::{Entry, Repository, RepositoryError};
 
 const DAY_S: u128 = 24 * 3600;
 /// In a shorter time, the size says nothing: a database grows in steps.
@@ -91,7 +91,7 @@ impl Fill {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use backup_plan::record::ForecastRecord;
+    use policy::metadata::ForecastRecord;
 
     #[test]
     fn the_file_tells_how_it_has_grown_and_what_is_live_when_it_will_be_full() {

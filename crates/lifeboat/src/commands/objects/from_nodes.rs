@@ -7,10 +7,10 @@ use crate::cli::output;
 use crate::memory::PROGRESS_PREFIX;
 use crate::server_pod::{self, ANSWER_WITHIN, CHUNK_BYTES};
 use anyhow::{Context, bail, ensure};
+use cluster_client::names::REPOSITORY;
+use cluster_client::pods::servers;
 use futures::future::join_all;
 use kube::Client;
-use operator::cluster::server_pods;
-use operator::names::REPOSITORY;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
@@ -35,7 +35,7 @@ impl NodesArgs {
         let nodes = match &self.node {
             Some(node) => vec![node.clone()],
             None => {
-                let asking = server_pods::nodes(client);
+                let asking = servers::nodes(client);
                 let found = tokio::time::timeout(ANSWER_WITHIN, asking).await;
                 found
                     .context("the API server is not responding")?

@@ -12,9 +12,9 @@ use super::which::{BEFORE_DELETION, WhenArgs, WhichArgs};
 use crate::cli::output;
 use crate::cli::runtime::runtime;
 use anyhow::Context;
-use backup_plan::moment::moment;
 use jiff::Zoned;
 use kube::Client;
+use policy::point_in_time::moment;
 
 /// Show objects as they were at a point in time
 ///

@@ -3,11 +3,11 @@
 
 use crate::cli::output;
 use anyhow::Context;
-use backup_store::disk::local_file::{read_small, text_of};
-use backup_store::repository::{Entry, Repository, RepositoryError};
-use backup_store::restore::Source;
+use disk::regular_file::{read_small, text_of};
 use kubernetes_objects::stored::{self, Encryption, Stored, Unreadable};
 use kubernetes_objects::{ENCRYPTION_CONFIGURATION, Keys};
+use repository::directory::{Entry, Repository, RepositoryError};
+use restore::Source;
 use std::cell::RefCell;
 use std::collections::{HashSet, VecDeque};
 use std::path::{Path, PathBuf};

@@ -1,13 +1,13 @@
 //! What a command finds, piece by piece. Between a node and `kubectl lifeboat`, each piece is a line of JSON.
 
-use backup_plan::printable::counted;
-use backup_plan::record::SpaceRecord;
 use jiff::Timestamp;
 use kubernetes_objects::stored::UnknownField;
 use kubernetes_objects::{FieldChange, kubectl_name};
+use policy::metadata::SpaceRecord;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use text::escape::counted;
 use upgrade_check::Answer;
 
 /// The end of the error of `get` for a named object. `kubectl lifeboat` recognizes it.

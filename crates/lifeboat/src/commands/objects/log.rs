@@ -9,9 +9,9 @@ use super::which::{PlaceArgs, WhichArgs};
 use crate::commands::raw;
 use crate::commands::raw::select::{Keys, RawArgs};
 use anyhow::Context;
-use backup_plan::moment::moment;
 use jiff::{Timestamp, Zoned};
 use kubernetes_objects::stored::Stored;
+use policy::point_in_time::moment;
 
 /// Show the change history of Kubernetes objects: who changed what, and when
 ///

@@ -2,8 +2,8 @@
 //! values, so they are kept in a sorter, which spills to temporary files.
 
 use super::line::{Event, Line};
-use backup_store::past::ScratchDir;
-use backup_store::past::sorter::{Sorted, Sorter, descending};
+use disk::scratch_file::ScratchDir;
+use etcd_file::sorter::{Sorted, Sorter, descending};
 use jiff::Timestamp;
 use serde_json::Value;
 

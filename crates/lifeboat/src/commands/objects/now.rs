@@ -1,9 +1,9 @@
 //! What was changed or deleted a moment ago: the running server is asked to read it, before a command answers.
 
 use crate::cli::output;
-use backup_store::change_log::{ANSWER_WITHIN, ChangeLog, Newest};
-use backup_store::repository::Repository;
 use jiff::Timestamp;
+use repository::change_log::{ANSWER_WITHIN, ChangeLog, Newest};
+use repository::directory::Repository;
 
 /// Brings the change log up to date, unless it already reaches `until`, which is `None` for the newest
 /// state. If the server cannot do that, prints a warning and returns it.

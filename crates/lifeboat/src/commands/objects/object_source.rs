@@ -6,15 +6,15 @@ use super::which::{PlaceArgs, WhichArgs};
 use crate::cli::output;
 use crate::cli::source::Source;
 use anyhow::anyhow;
-use backup_store::past::{About, Changes, Counts, Past, When};
-use backup_store::repository::Repository;
+use history::state_view::{About, Changes, Counts, Past, When};
 use kubernetes_objects::selection::{ALL, Part, Selection, named};
 use kubernetes_objects::{Resource, built_in, stored};
-use shell_command::ShellCommand;
+use repository::directory::Repository;
 use std::cell::{OnceCell, RefCell};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::rc::Rc;
+use text::shell::ShellCommand;
 
 /// What is read, and of which API server.
 pub(super) struct ObjectSource {

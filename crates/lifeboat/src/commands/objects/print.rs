@@ -8,18 +8,18 @@ use crate::cli::output;
 use anyhow::Context;
 #[cfg(feature = "kubernetes")]
 use anyhow::bail;
-use backup_plan::printable::printable;
 use clap::ValueEnum;
 use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
 use jiff::tz::TimeZone;
 use jiff::{SpanRound, Timestamp, Unit, Zoned};
-use kubernetes_objects::put_back::without_old_life;
+use object_restore::plan::without_old_life;
 use serde_json::Value;
 #[cfg(feature = "kubernetes")]
 use serde_json::json;
 use std::ffi::OsStr;
 use std::io::{IsTerminal, Write};
 use std::ops::ControlFlow;
+use text::escape::printable;
 
 /// How objects are shown.
 #[derive(Debug, Clone, clap::Args)]

@@ -7,13 +7,12 @@ use super::now::catch_up;
 use super::object_source::ObjectSource;
 use super::which::{BEFORE_DELETION, PlaceArgs, WhenArgs, WhichArgs};
 use anyhow::bail;
-use backup_plan::moment::moment;
-use backup_store::past::{
-    About, Changes, Found, KeySetBuilder, PastError, ScratchDir, Unsure, When,
-};
+use disk::scratch_file::ScratchDir;
+use history::state_view::{About, Changes, Found, KeySetBuilder, PastError, Unsure, When};
 use jiff::Zoned;
 use kubernetes_objects::selection::{Selection, VOLUMES};
 use kubernetes_objects::{Object, Selector};
+use policy::point_in_time::moment;
 use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::path::Path;

@@ -2,11 +2,11 @@
 
 use crate::cli::output;
 use anyhow::bail;
-use backup_store::disk::local_file::LocalFile;
-use backup_store::past::{Changes, Found, Past};
-use backup_store::repository::Repository;
+use disk::regular_file::LocalFile;
+use history::state_view::{Changes, Found, Past};
 use jiff::Timestamp;
 use kubernetes_objects::selection::{Roots, USUAL_ROOTS, begins_with_usual_root, root_of_flag};
+use repository::directory::Repository;
 use std::cell::RefCell;
 use std::ops::ControlFlow;
 

@@ -2,8 +2,8 @@
 //! 10,000 namespaces has hundreds of thousands of such groups.
 
 use super::line::Used;
-use backup_store::past::ScratchDir;
-use backup_store::past::sorter::Sorter;
+use disk::scratch_file::ScratchDir;
+use etcd_file::sorter::Sorter;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

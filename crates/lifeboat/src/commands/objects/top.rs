@@ -10,11 +10,12 @@ use super::tally::{Counts, Group, OTHERS, Tally};
 use crate::cli::exit_code;
 use crate::cli::output;
 use anyhow::Context;
-use backup_store::past::{About, Changes, Past, ScratchDir, When};
-use backup_store::repository::{DEFAULT_ROOT, Repository};
+use disk::scratch_file::ScratchDir;
+use history::state_view::{About, Changes, Past, When};
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::selection::{Part, Selection, USUAL_ROOTS, root_of};
 use kubernetes_objects::{kubectl_name, object_of};
+use repository::directory::{DEFAULT_ROOT, Repository};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 

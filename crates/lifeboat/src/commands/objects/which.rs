@@ -2,9 +2,9 @@
 
 use super::roots::PrefixArgs;
 use crate::cli::source::SourceArgs;
-use backup_store::repository::DEFAULT_ROOT;
 use kubernetes_objects::Selector;
 use kubernetes_objects::selection::named;
+use repository::directory::DEFAULT_ROOT;
 use std::ffi::OsString;
 use std::path::PathBuf;
 

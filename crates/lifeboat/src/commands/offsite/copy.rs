@@ -5,16 +5,16 @@ use crate::cli::exit_code;
 use crate::cli::logged_copy::log_copy;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::Bar;
-use backup_plan::printable::counted;
-use backup_store::repository::{DEFAULT_ROOT, time_of_name};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::{SignedDuration, Timestamp};
+use offsite::encryption::Recipients;
 use offsite::format::Keep;
-use offsite::newest::{NodeCopies, Signed};
-use offsite::sealed::Recipients;
 use offsite::store::{Lock, Store, StoreSettings, StoreUrl};
+use offsite::upload::latest_backup::{NodeCopies, Signed};
+use repository::directory::{DEFAULT_ROOT, time_of_name};
 use serde::Serialize;
 use std::path::PathBuf;
+use text::escape::counted;
 
 /// The next backup is due long before.
 const OLD: SignedDuration = SignedDuration::from_hours(48);

@@ -6,14 +6,14 @@ use crate::cli::exit_code;
 use crate::cli::output;
 use crate::cli::report;
 use anyhow::Context;
-use backup_plan::moment::moment;
-use backup_store::disk::durable_file;
-use backup_store::repository::Repository;
-use backup_store::restore::LATEST;
+use disk::durable_file;
 use jiff::{Timestamp, Zoned};
-use offsite::sealed::Identities;
-use shell_command::ShellCommand;
+use offsite::encryption::Identities;
+use policy::point_in_time::moment;
+use repository::directory::Repository;
+use restore::LATEST;
 use std::path::{Path, PathBuf};
+use text::shell::ShellCommand;
 
 /// Download and verify an off-site backup
 ///

@@ -2,8 +2,8 @@
 
 use crate::cli::exit_code;
 use crate::cli::output;
-use backup_store::disk::durable_file;
-use offsite::sealed::{new_key, public_keys};
+use disk::durable_file;
+use offsite::encryption::{new_key, public_keys};
 use std::path::PathBuf;
 
 /// Generate a key pair for encrypting off-site backups

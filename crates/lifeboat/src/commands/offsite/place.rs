@@ -1,8 +1,8 @@
 //! Where copies are, and which ones are meant.
 
 use jiff::Timestamp;
+use offsite::catalog::filter::Whose;
 use offsite::store::{Store, StoreSettings, StoreUrl};
-use offsite::whose::Whose;
 use std::path::PathBuf;
 
 /// Where copies are.

@@ -3,12 +3,12 @@
 use super::place::PlaceArgs;
 use crate::cli::exit_code;
 use crate::cli::output;
-use backup_plan::restore::instructions::numbered;
 use jiff::Timestamp;
-use offsite::probe::probe;
-use offsite::protection::protection;
+use offsite::bucket::credential_audit::Harm;
+use offsite::bucket::probe::probe;
+use offsite::bucket::protection::protection;
 use offsite::store::StoreUrl;
-use offsite::theft::Harm;
+use text::instruction::numbered;
 
 /// Test a destination and check whether stolen credentials can destroy backups
 ///

@@ -3,11 +3,11 @@
 use super::place::{PlaceArgs, Which};
 use crate::cli::exit_code;
 use crate::cli::output;
-use backup_plan::printable::counted;
-use offsite::fetch::{Copy, copies};
+use offsite::download::backup::{Copy, copies};
 use offsite::prune::prune;
-use shell_command::ShellCommand;
 use std::collections::BTreeSet;
+use text::escape::counted;
+use text::shell::ShellCommand;
 
 /// Delete expired off-site backups
 ///

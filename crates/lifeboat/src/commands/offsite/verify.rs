@@ -4,15 +4,15 @@ use super::place::{PlaceArgs, Which};
 use crate::cli::exit_code;
 use crate::cli::output;
 use crate::cli::progress_bar::Bar;
-use backup_plan::printable::counted;
 use jiff::Timestamp;
-use offsite::fetch::{Copy, copies};
+use offsite::download::backup::{Copy, copies};
+use offsite::download::verify::verify;
+use offsite::encryption::Identities;
 use offsite::format::last_of_lost;
-use offsite::proven_key;
-use offsite::sealed::Identities;
-use offsite::verify::verify;
+use offsite::key_marker;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use text::escape::counted;
 
 /// Verify that off-site backups are intact and can be decrypted
 ///
@@ -101,13 +101,13 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     }
     output::print(&output::table(["NAME", "NODE", "RESULT"], rows));
     for cluster in decrypted {
-        if let Some(newest) = proven_key::not_opened(&*store, cluster, identities.as_ref()) {
+        if let Some(newest) = key_marker::not_opened(&*store, cluster, identities.as_ref()) {
             output::note(&format!(
                 "the private key was not marked as verified because it cannot decrypt the \
                  cluster's most recent off-site backup ({} from node {})",
                 newest.backup, newest.key.holder.node
             ));
-        } else if let Err(error) = proven_key::note(&*store, cluster, Timestamp::now()) {
+        } else if let Err(error) = key_marker::note(&*store, cluster, Timestamp::now()) {
             output::note(&format!(
                 "the private key is valid, but this result could not be recorded at the \
                  destination: {error}. `kubectl lifeboat status` may still remind you to verify \

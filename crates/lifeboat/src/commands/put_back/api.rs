@@ -5,7 +5,7 @@ use kube::api::{
     DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions,
 };
 use kube::core::Request;
-use kubernetes_objects::put_back::Id;
+use object_restore::plan::Id;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

@@ -4,10 +4,10 @@ use super::api::{Api, FIELD_MANAGER};
 use super::receipt::Receipt;
 use super::write::{TRIES, Written, create, overwrite, status_of};
 use crate::cli::ask::report_step;
-use kubernetes_objects::put_back::{
+use cluster_client::api_error_message;
+use object_restore::plan::{
     Action, Done, Id, Item, Overwriting, Plan, account_patch, with_old_writers,
 };
-use operator::api_error_message;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -8,14 +8,14 @@ use crate::commands::objects::from_nodes::NodesArgs;
 use crate::commands::objects::in_cluster::{get_command, log_command};
 use crate::commands::objects::line::{Event, Line};
 use crate::commands::objects::which::{BEFORE_DELETION, WhenArgs, WhichArgs};
-use backup_plan::printable::counted;
+use cluster_client::api_error_message;
 use jiff::{SignedDuration, Timestamp};
 use kube::Client;
-use kubernetes_objects::put_back::{Id, uses_claim, volumes_in_question};
-use operator::api_error_message;
+use object_restore::plan::{Id, uses_claim, volumes_in_question};
 use serde_json::Value;
-use shell_command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
+use text::escape::counted;
+use text::shell::ShellCommand;
 
 /// What decides how many pods a workload has.
 const SCALERS: [(&str, &str); 2] = [

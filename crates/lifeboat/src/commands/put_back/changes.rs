@@ -2,7 +2,7 @@
 
 use crate::cli::output::one_line;
 use kubernetes_objects::FieldChange;
-use kubernetes_objects::put_back::{Id, Kept};
+use object_restore::plan::{Id, Kept};
 use serde_json::Value;
 
 /// More lines of a value, or longer ones, are cut.

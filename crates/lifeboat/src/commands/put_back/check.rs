@@ -3,12 +3,12 @@
 use super::api::Api;
 use super::changes::Changes;
 use super::write;
-use kubernetes_objects::put_back::{Action, Id, Plan, needs};
+use cluster_client::api_error_message;
 use kubernetes_objects::{FieldChange, difference};
-use operator::api_error_message;
+use object_restore::plan::{Action, Id, Plan, needs};
 use serde_json::{Value, json};
-use shell_command::{ShellCommand, quote};
 use std::collections::{BTreeMap, BTreeSet};
+use text::shell::{ShellCommand, quote};
 
 /// A `CronJob` that goes on makes up for the last time that it has missed.
 fn missed_run(changes: &Changes) -> Option<String> {

@@ -2,7 +2,7 @@
 
 use crate::cli::output;
 use crate::commands::objects::print::{for_reader, yaml};
-use kubernetes_objects::put_back::{Action, Id, Item, Plan, without_old_life};
+use object_restore::plan::{Action, Id, Item, Plan, without_old_life};
 use serde_json::Value;
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@ use crate::commands::objects::line::{
     Line, display_name, earlier_state, incomplete, unknown_state,
 };
 use jiff::Timestamp;
-use kubernetes_objects::put_back::Id;
+use object_restore::plan::Id;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

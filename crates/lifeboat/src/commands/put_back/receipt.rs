@@ -4,9 +4,9 @@
 
 use crate::cli::output;
 use anyhow::{Context, bail, ensure};
-use backup_store::disk::local_file::read_small;
+use disk::regular_file::read_small;
 use jiff::{SignedDuration, Timestamp};
-use kubernetes_objects::put_back::Done;
+use object_restore::plan::Done;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::fs::{DirBuilder, File, OpenOptions};

@@ -2,11 +2,11 @@
 
 use super::api::Api;
 use crate::cli::output;
-use kubernetes_objects::put_back::{Action, Id, Wishes, plan};
-use operator::api_error_message;
+use cluster_client::api_error_message;
+use object_restore::plan::{Action, Id, Wishes, plan};
 use serde_json::{Value, json};
-use shell_command::ShellCommand;
 use std::collections::{BTreeMap, BTreeSet};
+use text::shell::ShellCommand;
 
 const CLAIM: &str = "PersistentVolumeClaim";
 

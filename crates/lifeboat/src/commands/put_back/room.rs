@@ -5,7 +5,7 @@ use crate::commands::objects::from_nodes::NodesArgs;
 use crate::commands::objects::in_cluster::top_command;
 use crate::commands::objects::line::Line;
 use kube::Client;
-use kubernetes_objects::put_back::{Action, Plan};
+use object_restore::plan::{Action, Plan};
 
 /// Less than this fits nearly always, and to ask takes time.
 const MIN_BYTES: u64 = 1 << 20;

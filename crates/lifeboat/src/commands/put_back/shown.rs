@@ -4,9 +4,9 @@ use super::apply::Outcome;
 use crate::cli::output;
 use crate::commands::objects::print::local;
 use jiff::Timestamp;
-use kubernetes_objects::put_back::{Action, Item, Plan};
-use shell_command::ShellCommand;
+use object_restore::plan::{Action, Item, Plan};
 use std::collections::BTreeMap;
+use text::shell::ShellCommand;
 
 /// The plan for people: what happens, and why the rest stays out.
 pub(super) fn shown(plan: &Plan, at: Option<Timestamp>) -> String {

@@ -1,8 +1,8 @@
 //! Creates an object, or gives one that exists its old content. A dry run lets the API server check it.
 
 use super::api::{Api, FIELD_MANAGER, How};
-use kubernetes_objects::put_back::{Item, Merged, Overwriting, given_back, without_taken};
-use operator::api_error_message;
+use cluster_client::api_error_message;
+use object_restore::plan::{Item, Merged, Overwriting, given_back, without_taken};
 use serde_json::{Value, json};
 
 /// Controllers can write to an object between our reading and writing.

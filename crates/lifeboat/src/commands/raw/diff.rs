@@ -4,11 +4,12 @@ use super::select::{Keys, State};
 use super::text::{JsonArray, base64, shown};
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
-use backup_plan::printable::counted;
-use backup_store::past::sorter::Sorter;
-use backup_store::past::{ScratchDir, When};
+use disk::scratch_file::ScratchDir;
+use etcd_file::sorter::Sorter;
+use history::state_view::When;
 use serde_json::json;
 use std::path::Path;
+use text::escape::counted;
 
 const OLD: u8 = 0;
 const NEW: u8 = 1;

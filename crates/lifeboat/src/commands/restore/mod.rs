@@ -9,30 +9,30 @@ use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::Bar;
 use crate::cli::runtime::runtime;
 use crate::cli::source::{Source, SourceArgs};
-use backup_plan::logbook::Event;
-use backup_plan::logbook::event::{Restore, short};
-use backup_plan::restore::etcd_version::EtcdVersion;
-use backup_plan::restore::fit::quota_to_set;
-use backup_plan::restore::initial_cluster::{InitialCluster, peer_urls};
-use backup_plan::restore::revision::{Bump, Target};
-use backup_plan::restore::token::RestoreId;
-use backup_store::logbook::note_in;
-use backup_store::repository::DEFAULT_ROOT;
-use backup_store::restore::{
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use kubernetes_objects::encryption::EncryptedResources;
+use platform::etcd_version::EtcdVersion;
+use recovery::Node;
+use recovery::compatibility::quota_to_set;
+use repository::directory::DEFAULT_ROOT;
+use repository::logbook::Event;
+use repository::logbook::event::{Restore, short};
+use repository::logbook::file::note_in;
+use restore::new_cluster::initial_cluster::{InitialCluster, peer_urls};
+use restore::new_cluster::revision_bump::{Bump, Target};
+use restore::new_cluster::token::RestoreId;
+use restore::{
     Accepted, ChoiceError, Chosen, Identity, LATEST, OldMember, Placing, Plan, Proof, RestoreError,
     RestorePoint, RestoreSettings, Wanted, Witnesses, caveats, is_locked, one_before, plan,
     raise_snapshot, random_id, restore,
 };
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
-use kubernetes_objects::encryption::EncryptedResources;
-use recovery::Node;
 use serde::Serialize;
-use shell_command::{ShellCommand, quote};
 use std::ffi::OsString;
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+use text::shell::{ShellCommand, quote};
 
 const DEFAULT_NAME: &str = "default";
 const DEFAULT_URL: &str = "http://localhost:2380";
@@ -400,7 +400,7 @@ fn to_snapshot(
         return Ok(exit_code::USAGE);
     }
     let bar = Bar::new();
-    let mut source = backup_store::restore::Source::open(&chosen.path)?;
+    let mut source = restore::Source::open(&chosen.path)?;
     source.point = point;
     // An error comes again when the snapshot is written.
     let caveats = (!args.newest).then(|| caveats(&source, &bar));

@@ -4,10 +4,8 @@ use crate::cli::output;
 use crate::cli::progress_bar::Bar;
 use crate::commands::cluster_restore::terminal::options_table;
 use anyhow::Context;
-use backup_plan::restore::options::{RecoverySource, best};
-use backup_store::restore::{
-    Accepted, Backups, MemberFiles, OldMember, RecoveryOptions, RestorePoint,
-};
+use restore::options::ranking::{RecoverySource, best};
+use restore::{Accepted, Backups, MemberFiles, OldMember, RecoveryOptions, RestorePoint};
 use std::path::{Path, PathBuf};
 
 /// `restore` never starts another program.

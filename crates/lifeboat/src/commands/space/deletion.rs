@@ -6,17 +6,17 @@ use super::report::Deletable;
 use crate::cli::ask::{Consent, report_step};
 use crate::cli::output::{self, one_line};
 use anyhow::{Context, anyhow, bail};
-use backup_plan::printable::counted;
-use backup_plan::space::Deletion;
+use cluster_client::api_error_message;
 use futures::{StreamExt, stream};
 use kube::api::{
     Api, ApiResource, DeleteParams, DynamicObject, ListParams, PartialObjectMeta, Preconditions,
 };
 use kube::{Client, ResourceExt, discovery};
-use operator::api_error_message;
-use shell_command::ShellCommand;
+use recovery::space::plan::Deletion;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use text::escape::counted;
+use text::shell::ShellCommand;
 
 /// Objects of a page. Larger ones let the API server wait for too long when the objects are large.
 const PAGE: u32 = 500;

@@ -1,7 +1,7 @@
 //! What a person allows, on a node and through the API server.
 
 #[cfg(feature = "kubernetes")]
-use backup_plan::space::{Deletion, Stays, deletion};
+use recovery::space::plan::{Deletion, Stays, deletion};
 use std::time::Duration;
 
 #[derive(Debug, Clone, clap::Args)]

@@ -10,10 +10,10 @@ use crate::cli::runtime::runtime;
 use crate::commands::objects::from_nodes::NodesArgs;
 use crate::server_pod::{self, Said};
 use anyhow::{Context, anyhow, bail, ensure};
+use cluster_client::names::REPOSITORY;
 use kube::Client;
-use operator::names::REPOSITORY;
-use shell_command::ShellCommand;
 use std::time::Duration;
+use text::shell::ShellCommand;
 
 const FREE: &str = "kubectl lifeboat space --free";
 /// To read a large backup takes some seconds.

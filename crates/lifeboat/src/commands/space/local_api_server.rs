@@ -7,10 +7,10 @@
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use anyhow::{Context, anyhow};
-use backup_plan::platform::Platform;
-use backup_plan::platform::control_plane::OwnApiServer;
-use backup_store::node::host_root::HostRoot;
+use host::host_root::HostRoot;
 use kube::Client;
+use platform::Platform;
+use platform::control_plane::OwnApiServer;
 use std::path::Path;
 use std::time::Duration;
 
@@ -56,6 +56,6 @@ async fn connect_at(cluster: &ClusterArgs, url: &str) -> anyhow::Result<Client> 
     tokio::time::timeout(ANSWER_WITHIN, client.apiserver_version())
         .await
         .context("request timed out")?
-        .map_err(|error| anyhow!(operator::api_error_message(&error)))?;
+        .map_err(|error| anyhow!(cluster_client::api_error_message(&error)))?;
     Ok(client)
 }

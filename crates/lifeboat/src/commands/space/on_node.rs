@@ -15,15 +15,15 @@ use crate::commands::cluster_restore::terminal::Terminal;
 use crate::commands::objects::line::Top;
 use crate::commands::objects::roots::PrefixArgs;
 use crate::commands::objects::top;
-use backup_plan::record::{ON_DEMAND, Trigger};
-use backup_plan::space::{Done, Facts, Limits, Live, Refusal};
 #[cfg(feature = "kubernetes")]
-use backup_store::node::host_root::HostRoot;
-use backup_store::repository::{DEFAULT_ROOT, Repository};
+use host::host_root::HostRoot;
+use policy::metadata::{ON_DEMAND, Trigger};
 use recovery::space::SpaceError;
 #[cfg(feature = "kubernetes")]
 use recovery::space::look_when_running;
+use recovery::space::plan::{Done, Facts, Limits, Live, Refusal};
 use recovery::space::{Options, Place, back_up_before_deletion, free, look, newest_of};
+use repository::directory::{DEFAULT_ROOT, Repository};
 use std::mem::ManuallyDrop;
 use std::path::PathBuf;
 

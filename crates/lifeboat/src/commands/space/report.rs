@@ -4,13 +4,14 @@ use crate::cli::exit_code;
 use crate::cli::output::{self, one_line};
 use crate::commands::objects::line::Used;
 use crate::commands::objects::print::local;
-use backup_plan::space::{
-    Done, Facts, Limits, Refusal, Serving, State, Step, advice, caveats, deletion, refusals, steps,
-};
 use jiff::Timestamp;
+use policy::quota::advice::advice;
+use recovery::space::plan::{
+    Done, Facts, Limits, Refusal, Serving, State, Step, caveats, deletion, refusals, steps,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use shell_command::ShellCommand;
+use text::shell::ShellCommand;
 
 /// How many kinds of objects are named.
 const SHOWN: usize = 8;

@@ -2,8 +2,8 @@
 //!
 //! A certificate of our own only encrypts. That is what kube-rbac-proxy and controller-runtime do by default, too.
 
-use backup_store::disk::Disk;
-use backup_store::disk::local_file::read_small;
+use disk::Disk;
+use disk::regular_file::read_small;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;

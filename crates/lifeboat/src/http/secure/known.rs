@@ -2,7 +2,7 @@
 //!
 //! A token is known by its hash only. The times are those of controller-runtime (`pkg/metrics/filters/filters.go`).
 
-use operator::cluster::metrics_access::Access;
+use cluster_client::metrics_access::Access;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
 use super::*;
-use backup_plan::cron::Schedule;
-use backup_plan::history::Keep;
 use jiff::tz::TimeZone;
+use policy::retention::tiers::Keep;
+use policy::schedule::cron::Schedule;
 
 fn at(text: &str) -> Timestamp {
     text.parse().unwrap()

@@ -5,9 +5,9 @@ use crate::support::cluster::{
 };
 use crate::support::manual::page;
 use crate::support::node::{command, text, told, wait_until};
-use backup_store::repository::Repository;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::Request;
+use repository::directory::Repository;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};

@@ -6,8 +6,8 @@ use crate::support::node::{
     assert_all_whole, backup_command, backup_once, fill_with_noise, lifeboat, names, text, told,
     wait_until,
 };
-use backup_store::repository::Repository;
-use backup_store::repository::disk_use::DiskUse;
+use repository::directory::Repository;
+use repository::directory::disk_use::DiskUse;
 use rstest::rstest;
 use serde_json::Value;
 use std::collections::BTreeMap;

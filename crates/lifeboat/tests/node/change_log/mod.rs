@@ -7,8 +7,8 @@ use crate::support::node::clock::Clock;
 use crate::support::node::{
     Agent, SmallDisk, fill_with_noise, lifeboat, names, text, told, wait_until,
 };
-use backup_store::change_log::{ChangeLog, Reach};
-use backup_store::repository::Repository;
+use repository::change_log::{ChangeLog, Reach};
+use repository::directory::Repository;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;

@@ -4,8 +4,8 @@ use crate::change_log::{MAY_BE_MISSING, ONE_BACKUP, logged, reach};
 use crate::support::node::{
     Agent, fill_with_noise, http_get, lifeboat, names, text, told, wait_until,
 };
-use backup_store::change_log::ChangeLog;
-use backup_store::repository::Repository;
+use repository::change_log::ChangeLog;
+use repository::directory::Repository;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;

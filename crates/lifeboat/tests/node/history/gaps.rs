@@ -3,9 +3,9 @@
 use crate::support::node;
 use crate::support::node::restore::{read_log_of, restored, revision};
 use crate::support::node::{backup_once, names, text, told};
-use backup_store::change_log::ChangeLog;
-use backup_store::past::{About, Past, Unsure, When};
-use backup_store::repository::Repository;
+use history::state_view::{About, Past, Unsure, When};
+use repository::change_log::ChangeLog;
+use repository::directory::Repository;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl Story {
 fn at(repository: &Path, revision: i64, key: Option<&str>) -> (Vec<String>, Unsure) {
     let repository = Repository::open(repository).unwrap();
     let mut found = Vec::new();
-    let mut take = |one: backup_store::past::Found<'_>| {
+    let mut take = |one: history::state_view::Found<'_>| {
         let name = text(Path::new(std::str::from_utf8(one.key).unwrap())).replace(ALL, "");
         found.push(format!("{name}={}", String::from_utf8_lossy(one.value)));
         ControlFlow::Continue(())

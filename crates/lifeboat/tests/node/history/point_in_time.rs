@@ -3,12 +3,12 @@
 use crate::support::node;
 use crate::support::node::restore::{hash_kv, read_log, refused, start_restored};
 use crate::support::node::{lifeboat, text, told};
-use backup_store::change_log::ChangeLog;
-use backup_store::repository::Repository;
 use etcd_file::bolt::Bolt;
 use etcd_file::check::{Origin, check};
 use etcd_file::mvcc::hash_kv as offline_hash_kv;
 use etcd_file::{Part, Scratch};
+use repository::change_log::ChangeLog;
+use repository::directory::Repository;
 use serde_json::Value;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};

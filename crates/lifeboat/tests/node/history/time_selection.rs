@@ -2,10 +2,10 @@
 
 use crate::support::node::restore::{log_backup, read_log, read_log_of, refused, start_restored};
 use crate::support::node::{Agent, backup_once, lifeboat, text, told, wait_until};
-use backup_store::change_log::ChangeLog;
-use backup_store::repository::Repository;
 use etcd_file::wire::write_varint;
 use jiff::{SignedDuration, Timestamp};
+use repository::change_log::ChangeLog;
+use repository::directory::Repository;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::offsite::fixture::{HOUR, Stage};
 use crate::support::node;
 use crate::support::node::{command, lifeboat, text, told};
-use backup_plan::record::Record;
+use policy::metadata::Record;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use tempfile::TempDir;

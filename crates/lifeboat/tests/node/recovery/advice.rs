@@ -13,12 +13,12 @@ const PLUGIN: &str = "kubectl lifeboat";
 const RUN_BY_PODS: [&str; 4] = ["operator", "request-backup", "send-backup", "volume-server"];
 /// Messages in these places belong to one command, so a flag that they name must be one of its own.
 const PLACES: [(&str, &str); 6] = [
-    ("backup-plan/src/restore/diagnosis", "cluster-restore"),
-    ("recovery/src/begin.rs", "cluster-restore"),
-    ("recovery/src/restore.rs", "cluster-restore"),
-    ("recovery/src/undo.rs", "cluster-restore"),
-    ("backup-store/src/restore/refusal.rs", "cluster-restore"),
-    ("backup-store/src/restore/error.rs", "restore"),
+    ("recovery/src/diagnosis", "cluster-restore"),
+    ("recovery/src/operations/resume.rs", "cluster-restore"),
+    ("recovery/src/operations/restore.rs", "cluster-restore"),
+    ("recovery/src/operations/rollback.rs", "cluster-restore"),
+    ("restore/src/refusal.rs", "cluster-restore"),
+    ("restore/src/error.rs", "restore"),
 ];
 
 /// Runs the real parser. With `--help` as the last argument, no command ever starts.

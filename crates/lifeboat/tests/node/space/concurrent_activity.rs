@@ -3,7 +3,7 @@
 use super::{FREE, free, full_cluster, interrupted, space, takes_writes};
 use crate::support::full_etcd::{KEYS, QUOTA_MIB, fill_up, key, quota};
 use crate::support::node::{SmallDisk, backup_once, told};
-use backup_store::member::{Connection, MemberClient, SnapshotStream};
+use etcd_client::{Connection, MemberClient, SnapshotStream};
 use rstest::rstest;
 use tempfile::TempDir;
 use test_support::etcd_binaries::{Version, require, require_usual};

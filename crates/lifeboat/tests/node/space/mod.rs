@@ -9,8 +9,8 @@ use crate::support::full_etcd::{
     KEYS, MIB, QUOTA_MIB, fill_up, fill_with_objects, key, quota, with_one_smaller_quota,
 };
 use crate::support::node::{Agent, SmallDisk, backup_once, command, names, text, told, wait_until};
-use backup_store::change_log::ChangeLog;
-use backup_store::repository::Repository;
+use repository::change_log::ChangeLog;
+use repository::directory::Repository;
 use rstest::rstest;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};

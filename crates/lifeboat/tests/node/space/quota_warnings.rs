@@ -4,8 +4,8 @@ use crate::support::full_etcd::{
     KEYS, MIB, QUOTA_MIB, VALUE, fill_up, quota, with_one_smaller_quota,
 };
 use crate::support::node::{Agent, backup_once, command, list, text, told, wait_until};
-use backup_store::logbook::FILE;
 use jiff::{SignedDuration, Timestamp};
+use repository::logbook::file::FILE;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;

@@ -1,11 +1,11 @@
 //! Restores and the members that start from them.
 
 use super::{lifeboat, text, told};
-use backup_store::change_log::{ChangeLog, Reading, read_backup};
-use backup_store::disk::Disk;
-use backup_store::progress::{SharedMonitor, Silent};
-use backup_store::repository::Repository;
+use disk::Disk;
+use disk::progress::{SharedMonitor, Silent};
 use jiff::Timestamp;
+use repository::change_log::{ChangeLog, Reading, read_backup};
+use repository::directory::Repository;
 use serde_json::Value;
 use std::path::Path;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Azure Blob Storage, by Microsoft's emulator on loopback.
 
 use super::{BACKUPS, Node, open_with};
-use offsite::probe::probe;
+use offsite::bucket::credential_audit::Harm;
+use offsite::bucket::probe::probe;
 use offsite::store::{Put, StoreError, StoreSettings};
-use offsite::theft::Harm;
 use test_support::azure_store::{ACCOUNT, Azurite, CONTAINER};
 use test_support::http_server::{HttpServer, answer};
 

@@ -1,10 +1,10 @@
 //! What the provider of a store counts. `docs/how-to/offsite.md` calculates the price from it.
 
 use super::{BACKUPS, Node, open};
-use backup_store::progress::Silent;
+use disk::progress::Silent;
+use offsite::encryption::Recipients;
 use offsite::format::Keep;
-use offsite::newest::NodeCopies;
-use offsite::sealed::Recipients;
+use offsite::upload::latest_backup::NodeCopies;
 use test_support::http_server::HttpServer;
 use test_support::object_stores::S3;
 

@@ -2,21 +2,20 @@
 
 use super::broken::Broken;
 use super::{BACKUPS, Node, open_with};
-use backup_plan::hex::hex;
-use backup_store::progress::{Monitor, Silent};
-use backup_store::repository::name_of;
+use disk::progress::{Monitor, Silent};
 use jiff::{SignedDuration, Timestamp};
-use offsite::condition::{Condition, conditions};
-use offsite::copy::Copied;
-use offsite::fetch::{copies, fetch, manifest};
-use offsite::fetch_error::FetchError;
+use offsite::catalog::filter::Whose;
+use offsite::catalog::restorability::{Condition, conditions};
+use offsite::download::backup::{copies, fetch, manifest};
+use offsite::download::error::FetchError;
+use offsite::download::verify::verify;
+use offsite::encryption::Identities;
+use offsite::format::Loss;
 use offsite::format::{Beside, Key, Kind, LineageId};
 use offsite::prune::prune;
-use offsite::sealed::Identities;
 use offsite::store::{Lock, Store, StoreSettings, StoreUrl};
-use offsite::stored::Loss;
-use offsite::verify::verify;
-use offsite::whose::Whose;
+use offsite::upload::backup::Copied;
+use repository::directory::name_of;
 use ring::digest::{SHA256, digest};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -26,6 +25,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use test_support::http_server::{HttpServer, answer};
 use test_support::object_stores::S3;
+use text::hex::hex;
 
 fn directory(node: &Node) -> Box<dyn Store + Send> {
     let _ = std::fs::create_dir(node.path("store"));

@@ -1,9 +1,9 @@
 //! Copies that nobody can remove before their time.
 
 use super::{BACKUPS, Node, open_with};
+use offsite::catalog::filter::Whose;
 use offsite::prune::prune;
 use offsite::store::{Lock, StoreSettings};
-use offsite::whose::Whose;
 use test_support::object_stores::S3;
 
 #[test]

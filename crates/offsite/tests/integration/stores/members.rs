@@ -1,15 +1,15 @@
 //! Which copy is the latest one, if several servers have one place. etcd gives servers of their own one ID if nobody sets their addresses.
 
 use super::{BACKUPS, Node, open_with};
-use backup_plan::record::Record;
-use offsite::backups::of_clusters;
-use offsite::condition::conditions;
-use offsite::fetch::copies;
-use offsite::fetch_error::FetchError;
-use offsite::latest::{Latest, latest};
-use offsite::sealed::Identities;
+use offsite::catalog::cluster_backups::of_clusters;
+use offsite::catalog::filter::Whose;
+use offsite::catalog::restorability::conditions;
+use offsite::download::backup::copies;
+use offsite::download::error::FetchError;
+use offsite::encryption::Identities;
+use offsite::select::latest::{Latest, latest};
 use offsite::store::StoreSettings;
-use offsite::whose::Whose;
+use policy::metadata::Record;
 
 #[test]
 fn nobody_gets_the_data_of_another_server_as_the_latest_copy() {

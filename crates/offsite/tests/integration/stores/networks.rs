@@ -1,7 +1,7 @@
 //! What is between a node and its store in a company: a proxy, a certificate authority of its own, and buckets in other regions.
 
 use super::{open, open_with, secret};
-use offsite::foreign;
+use offsite::download::foreign_snapshots;
 use offsite::store::{StoreSettings, StoreUrl};
 use test_support::http_server::{HttpServer, answer};
 use test_support::object_stores::{BUCKET, S3, addresses};
@@ -162,8 +162,8 @@ fn credentials_that_see_only_the_prefix_of_the_copies_are_enough() {
         credentials: Some(secret.path().into()),
         ..StoreSettings::default()
     };
-    let silent = &backup_store::progress::Silent;
-    let found = foreign::fetch(&place, &settings, dir.path(), silent).unwrap();
+    let silent = &disk::progress::Silent;
+    let found = foreign_snapshots::fetch(&place, &settings, dir.path(), silent).unwrap();
     assert!(found.is_none(), "it is not a snapshot of another tool");
     let store = place.open(&settings).unwrap();
     store.put("lifeboat1/a", "b".into()).unwrap();

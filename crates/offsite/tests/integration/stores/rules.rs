@@ -3,9 +3,9 @@
 use super::{BACKUPS, Node, Opened, open_with};
 use jiff::fmt::rfc2822::DateTimePrinter;
 use jiff::{SignedDuration, Timestamp};
+use offsite::bucket::probe::probe;
 use offsite::format::{Class, Key, ROOT};
 use offsite::lifecycle::days;
-use offsite::probe::probe;
 use offsite::store::{StoreSettings, StoreUrl};
 use std::sync::{Arc, Mutex};
 use test_support::http_server::HttpServer;

@@ -2,10 +2,10 @@
 
 use super::{BACKUPS, Node, Opened, open_with};
 use jiff::Timestamp;
-use offsite::probe::{Probed, probe};
-use offsite::protection::protection;
+use offsite::bucket::credential_audit::{Harm, Theft, Tried};
+use offsite::bucket::probe::{Probed, probe};
+use offsite::bucket::protection::protection;
 use offsite::store::{StoreSettings, StoreUrl};
-use offsite::theft::{Harm, Theft, Tried};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;

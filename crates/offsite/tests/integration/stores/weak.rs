@@ -2,10 +2,10 @@
 
 use super::broken::Broken;
 use super::open;
+use offsite::catalog::filter::Whose;
 use offsite::format::{Class, Holder, Key, Kind, LineageId};
 use offsite::prune::prune;
 use offsite::store::{Put, Store, StoreSettings, StoreUrl};
-use offsite::whose::Whose;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use test_support::http_server::{HttpServer, answer};
 use test_support::object_stores::{S3, addresses};

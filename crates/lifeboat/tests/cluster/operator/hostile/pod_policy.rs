@@ -4,11 +4,11 @@ use crate::support::cluster::{
     IMAGE, Operated, Operator, bare_cluster, get, local_volumes, manifests, other_program,
 };
 use crate::support::node::wait_until;
-use backup_plan::platform::NodeLayout;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{
     Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams,
 };
+use platform::NodeLayout;
 use serde_json::{Value, json};
 use std::process::Command;
 use test_support::kubernetes::cluster::client_of;

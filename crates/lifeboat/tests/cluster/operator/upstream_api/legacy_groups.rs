@@ -5,7 +5,7 @@ use crate::support::cluster::{
     IMAGE, Operated, Operator, bare_cluster, cluster, get, kept, kubectl_lifeboat, manifests,
 };
 use crate::support::node::{told, wait_until};
-use cluster_api::group::Group;
+use cluster_api::api_group::Group;
 use cluster_api::resources::crds;
 use rstest::rstest;
 use serde_json::{Value, json};

@@ -2,9 +2,9 @@
 
 use crate::offsite::fixture::{HOUR, Stage};
 use crate::support::node::{backup_command, list, names, text, told, wait_until};
-use backup_plan::record::Record;
-use backup_store::progress::Silent;
-use backup_store::transfer::take;
+use disk::progress::Silent;
+use policy::metadata::Record;
+use repository::transfer::take;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;

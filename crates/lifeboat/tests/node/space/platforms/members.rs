@@ -2,7 +2,7 @@
 
 use crate::support::node::{list, text, told, wait_until};
 use crate::support::platform_node::{Node, own_network};
-use backup_store::member::{Connection, MemberClient};
+use etcd_client::{Connection, MemberClient};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

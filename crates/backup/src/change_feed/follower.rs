@@ -1,0 +1,420 @@
+//! A follower keeps the log up to date from one long-lived watch on a member.
+//!
+//! Invariant: a change enters the log only if it directly follows the log's last change in the same
+//! history. There are two ways to establish that for a new watch:
+//!
+//! - [`Connected::replay`] starts the watch at the log's last revision, and requires etcd to deliver the
+//!   same record again. This is limited to short interruptions, because etcd blocks writes while it
+//!   loads a watcher's backlog.
+//! - [`Connected::catch_up`] starts the watch at the current revision, then reads a complete snapshot and
+//!   compares it with the log. The watch buffers changes meanwhile, so nothing has to be replayed.
+//!
+//! Whatever ends a follower, the log stays valid, and one of the two continues it.
+
+use super::backlog::{Backlog, MAX_REPLAYED};
+use super::settings::FollowSettings;
+use crate::change_feed::catch_up::Download;
+use change_log::{Continuity, LastRecord, Progress, Start, WatchBatch, WatchedChange};
+use disk::Disk;
+use disk::progress::{SharedMonitor, Silent};
+use etcd_client::watch::WatchError;
+use etcd_client::{MemberClient, MemberError, Status};
+use jiff::Timestamp;
+use repository::change_log::ChangeLog;
+use repository::change_log::ChangeLogError;
+use repository::change_log::ChangeLogEvent;
+use repository::change_log::append::End;
+use repository::change_log::{Reading, Taken, Writer};
+use repository::directory::Repository;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long the watch may stay silent about a revision that the member has already applied.
+const MAX_SILENCE: Duration = Duration::from_secs(5);
+/// How long a change may wait in the backlog. The API server compacts revisions after five minutes, and
+/// a snapshot has to be taken before that if the log cannot keep up.
+const MAX_LAG: Duration = Duration::from_secs(120);
+/// etcd counts a lease lookup that the leader does not answer as a failed request, even if we cancel it
+/// (`leaseTimeToLive` in `server/etcdserver/v3_server.go`). Its alert rule fires if a five-minute window
+/// contains failures for five minutes, so two failures must be further apart than that.
+const LEASE_LOOKUP_PAUSE: Duration = Duration::from_secs(7 * 60);
+/// How long closing waits for the member to receive the cancellation of the watch.
+const CANCEL_WITHIN: Duration = Duration::from_millis(500);
+/// A backup holds the lock briefly when it removes old segments to make room.
+const LOCK_ATTEMPTS: u32 = 50;
+const LOCK_RETRY: Duration = Duration::from_millis(100);
+
+/// A connection to the member whose changes are logged.
+pub struct Connected {
+    log: ChangeLog,
+    settings: FollowSettings,
+    member: MemberClient,
+    status: Status,
+    tail: Option<(Start, LastRecord)>,
+    now: fn() -> Timestamp,
+    disk: Disk,
+}
+
+impl Connected {
+    /// Reads where the log ends, and connects to the member.
+    ///
+    /// # Errors
+    /// The log cannot be written, or the member is unreachable or a learner.
+    pub async fn new(
+        log: ChangeLog,
+        settings: FollowSettings,
+        now: fn() -> Timestamp,
+        disk: &Disk,
+    ) -> Result<Self, ChangeLogError> {
+        let (own, reserve_bytes) = (log.clone(), settings.reserve_bytes);
+        let read = move || lock(&own, reserve_bytes, now(), Arc::new(Silent))?.tail();
+        let tail = disk.run("reading the change log", read).await??;
+        let member = MemberClient::connect(&settings.connection).await?;
+        let status = member.status().await?;
+        // A learner rejects watches, and etcd would count each attempt as a failed request.
+        if status.learner {
+            return Err(ChangeLogError::Learner(status.member_id));
+        }
+        Ok(Connected {
+            log,
+            settings,
+            member,
+            status,
+            tail,
+            now,
+            disk: disk.clone(),
+        })
+    }
+
+    /// Continues the log with a watch that replays the few changes that were missed.
+    ///
+    /// # Errors
+    /// The watch cannot be created, or too much is missing; see [`ChangeLogError::requires_snapshot`].
+    pub async fn replay(self) -> Result<Follower, ChangeLogError> {
+        let tail = self.tail;
+        let tail = tail.filter(|(start, _)| start.life.cluster_id == self.status.cluster_id);
+        let (start, last) = tail.ok_or(ChangeLogError::NeedsSnapshot)?;
+        let missed = self.status.revision.saturating_sub(last.revision);
+        let is_partial = start.after.complete() < last.revision;
+        if is_partial || missed < 0 || missed.saturating_add(last.sub) >= MAX_REPLAYED {
+            return Err(ChangeLogError::NeedsSnapshot);
+        }
+        let backlog = self.watch(Some(last.revision)).await?;
+        let continuity = Continuity::replaying(last, start.after);
+        let end = Some((start.life, start.after));
+        Ok(self.into_follower(backlog, continuity, start, end))
+    }
+
+    /// Continues the log from a snapshot, which is stored in `repository` temporarily.
+    ///
+    /// # Errors
+    /// The snapshot cannot be taken, or the log cannot be written.
+    pub async fn catch_up(
+        mut self,
+        repository: &Repository,
+        monitor: &SharedMonitor,
+    ) -> Result<(Follower, Taken), ChangeLogError> {
+        let (db_bytes, disk) = (self.status.db_bytes, self.disk.clone());
+        let download = Download::prepare(repository, &self.settings, db_bytes, &disk).await?;
+        let backlog = self.watch(None).await?;
+        self.status = self.member.status().await?;
+        // Changes that arrive during the snapshot are processed late, but their times are exact.
+        let live_after = self.member.agreed_revision_given(&self.status).await?;
+        let (log, reserve_bytes, now) = (self.log.clone(), self.settings.reserve_bytes, self.now);
+        let writer =
+            move |monitor: &SharedMonitor| lock(&log, reserve_bytes, now(), monitor.clone());
+        let reading = Reading {
+            cluster_id: self.status.cluster_id,
+            at: now(),
+        };
+        let read = download.read(&self.member, &self.log, reading, writer, monitor);
+        let read = read.await?;
+        let continuity = Continuity::after_snapshot(read.revision);
+        let mut follower = self.into_follower(backlog, continuity, read.next, read.end);
+        follower.live_after = live_after;
+        Ok((follower, read.taken))
+    }
+
+    async fn watch(&self, start_revision: Option<i64>) -> Result<Backlog, ChangeLogError> {
+        let watch = self.member.watch(start_revision).await?;
+        Ok(Backlog::start(watch, self.log.dir(), &self.disk, self.now))
+    }
+
+    fn into_follower(
+        self,
+        backlog: Backlog,
+        continuity: Continuity,
+        start: Start,
+        end: End,
+    ) -> Follower {
+        Follower {
+            connected: self,
+            backlog,
+            continuity,
+            batch: WatchBatch::new(start),
+            end,
+            resumed_at: Instant::now(),
+            live_after: None,
+            has_leader: true,
+            failed_lease_lookup: None,
+            is_disconnected: false,
+            taken: Taken::default(),
+        }
+    }
+}
+
+/// Takes the writer's lock, waiting a few seconds for it if necessary.
+fn lock(
+    log: &ChangeLog,
+    reserve_bytes: Option<u64>,
+    now: Timestamp,
+    monitor: SharedMonitor,
+) -> Result<Writer, ChangeLogError> {
+    for _ in 0..LOCK_ATTEMPTS {
+        match log.writer(reserve_bytes, now, monitor.clone()) {
+            Err(ChangeLogError::Locked) => std::thread::sleep(LOCK_RETRY),
+            writer => return writer,
+        }
+    }
+    Err(ChangeLogError::Locked)
+}
+
+/// A watch that continues the log. After a canceled call, or an error other than a stalled
+/// member ([`ChangeLogError::is_stalled_member`]), only [`Self::close`] may be used.
+pub struct Follower {
+    connected: Connected,
+    backlog: Backlog,
+    continuity: Continuity,
+    batch: WatchBatch,
+    end: End,
+    /// Lag counts from here at the earliest, so that a snapshot or a merge does not count as lag.
+    resumed_at: Instant,
+    /// The cluster's revision when the member was last known to have rejoined it. Up to there, the member
+    /// may be applying changes long after they were made. `None` while it may be cut off.
+    live_after: Option<i64>,
+    /// Only the leader can answer lease lookups.
+    has_leader: bool,
+    /// When the last lease lookup failed, and why.
+    failed_lease_lookup: Option<(Instant, String)>,
+    is_disconnected: bool,
+    /// What has been written since it was last reported.
+    taken: Taken,
+}
+
+impl Follower {
+    /// Sets the key prefixes that future segments omit; see [`ChangeLog::without`].
+    pub fn leave_out(&mut self, left_out: Option<Vec<String>>) {
+        self.connected.log.left_out = left_out;
+    }
+
+    /// Notes that the caller was busy with other work until now.
+    pub fn resume(&mut self) {
+        self.resumed_at = Instant::now();
+    }
+
+    /// Whether etcd's history does not continue the log, but no segment shows that yet. A gap or a new
+    /// history is only recorded together with the next change.
+    #[must_use]
+    pub fn has_unrecorded_break(&self) -> bool {
+        let start = self.batch.start();
+        self.end.is_some_and(|end| end != (start.life, start.after))
+    }
+
+    /// Processes changes as they arrive, for this long.
+    ///
+    /// # Errors
+    /// The watch has ended, or the log cannot be written.
+    pub async fn follow(&mut self, duration: Duration) -> Result<(), ChangeLogError> {
+        let deadline = Instant::now() + duration;
+        while Instant::now() < deadline
+            && let Some(change) = self.backlog.next(deadline).await?
+        {
+            self.process(change).await?;
+        }
+        Ok(())
+    }
+
+    /// Processes every change that the member has applied so far.
+    ///
+    /// Calling this regularly also ends the watch promptly when the member shuts down. Otherwise etcd
+    /// would wait for it until its request timeout (`stopServers` in `server/embed/etcd.go`).
+    ///
+    /// # Errors
+    /// The watch has ended, the log cannot be written, or the member may lack changes of the cluster.
+    pub async fn sync(&mut self) -> Result<(), ChangeLogError> {
+        if self.is_disconnected {
+            return Err(WatchError::Canceled("the connection was lost".into()).into());
+        }
+        let status = self.connected.member.status().await;
+        let status = status.inspect_err(|error| self.note_failure(error))?;
+        self.has_leader = status.leader != 0;
+        if !self.has_leader || self.live_after.is_none() {
+            let agreed = self.connected.member.agreed_revision_given(&status).await;
+            self.live_after = agreed.inspect_err(|error| self.note_failure(error))?;
+        }
+        // The client reconnects transparently, so the status only counts while the watch is still open.
+        let revision = status.revision.max(self.live_after.unwrap_or_default());
+        while !self.continuity.has_reached(revision) || self.backlog.has_ended() {
+            let change = self.backlog.next(Instant::now() + MAX_SILENCE).await?;
+            self.process(change.ok_or(ChangeLogError::FellBehind)?)
+                .await?;
+        }
+        self.connected.status = status;
+        for lease in self.batch.unknown_leases() {
+            self.look_up_lease(lease).await;
+        }
+        self.live_after.map(drop).ok_or(ChangeLogError::NoQuorum)
+    }
+
+    /// Writes the processed changes to disk, and returns what has been written since the last call.
+    ///
+    /// # Errors
+    /// The log cannot be written.
+    pub async fn flush(&mut self) -> Result<Taken, ChangeLogError> {
+        self.write().await?;
+        Ok(std::mem::take(&mut self.taken))
+    }
+
+    /// Cancels the watch, and writes the processed changes.
+    ///
+    /// # Errors
+    /// The log cannot be written.
+    pub async fn close(mut self) -> Result<Taken, ChangeLogError> {
+        self.backlog.cancel();
+        // etcd may be lost for good, and then the backlog has the only copy of these changes.
+        while self.is_disconnected
+            && let Ok(Some(change)) = self.backlog.next(Instant::now()).await
+            && self.process(change).await.is_ok()
+        {}
+        self.write().await?;
+        if !self.is_disconnected {
+            // A round trip delivers the cancellation. If the process exits first, etcd can count the
+            // watch as `Unavailable` (gRPC: `mapRecvMsgError` in `transport/handler_server.go`).
+            let _ = tokio::time::timeout(CANCEL_WITHIN, self.connected.member.status()).await;
+        }
+        Ok(self.taken)
+    }
+
+    async fn process(&mut self, mut change: WatchedChange) -> Result<(), ChangeLogError> {
+        self.check_lag()?;
+        if !self.continuity.accept(&change)? {
+            return Ok(());
+        }
+        let main = change.revision.main;
+        change.is_live &= self.live_after.is_some_and(|revision| main > revision);
+        // Look up first, so that a failure never leaves an incomplete change in the batch.
+        let previous = match self.batch.needs_previous(&change) {
+            Some(key) => self.look_up_record(key, main - 1).await?,
+            None => None,
+        };
+        if let Some(lease) = self.batch.push(&change, previous)? {
+            self.look_up_lease(lease).await;
+        }
+        if self.batch.is_full() {
+            self.write().await?;
+        }
+        // Changes that need no lookup never wait, and must not starve the task that reads the watch.
+        tokio::task::consume_budget().await;
+        Ok(())
+    }
+
+    fn check_lag(&self) -> Result<(), ChangeLogError> {
+        let lag = self.backlog.received_at().max(self.resumed_at).elapsed();
+        if lag > MAX_LAG && !self.is_disconnected {
+            return Err(ChangeLogError::FellBehind);
+        }
+        Ok(())
+    }
+
+    fn note_failure(&mut self, error: &MemberError) {
+        (self.live_after, self.has_leader) = (None, false);
+        if matches!(
+            error,
+            MemberError::Closed { .. } | MemberError::Stalled { .. }
+        ) {
+            // The client would reconnect, perhaps to a member with another history.
+            self.is_disconnected = true;
+        }
+    }
+
+    async fn look_up_record(
+        &mut self,
+        key: &[u8],
+        revision: i64,
+    ) -> Result<Option<Vec<u8>>, ChangeLogError> {
+        while !self.is_disconnected {
+            let error = match self.connected.member.record_at(key, revision).await {
+                Err(WatchError::Member(error)) => error,
+                found => return Ok(found?),
+            };
+            self.note_failure(&error);
+            // A member does not answer while it is being defragmented.
+            if !self.is_disconnected && !matches!(error, MemberError::NoAnswer { .. }) {
+                return Err(error.into());
+            }
+            self.check_lag()?;
+        }
+        Ok(None)
+    }
+
+    /// The log continues even if this fails, because the last changes before a quorum loss matter more
+    /// than the TTL of a lease.
+    async fn look_up_lease(&mut self, lease: i64) {
+        let is_over = |(at, _): &mut (Instant, String)| at.elapsed() > LEASE_LOOKUP_PAUSE;
+        self.failed_lease_lookup.take_if(is_over);
+        if self.has_leader && self.failed_lease_lookup.is_none() && !self.is_disconnected {
+            match self.connected.member.lease_ttl(lease).await {
+                Ok(ttl_s) => self.batch.set_lease_ttl(lease, ttl_s),
+                Err(error) => self.failed_lease_lookup = Some((Instant::now(), error.to_string())),
+            }
+        }
+    }
+
+    async fn write(&mut self) -> Result<(), ChangeLogError> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        let count = self.batch.unknown_leases().len();
+        if count > 0 {
+            let problem = match &self.failed_lease_lookup {
+                Some((_, problem)) => problem.clone(),
+                None => "the member cannot reach its leader".into(),
+            };
+            let event = ChangeLogEvent::LeasesUnknown { count, problem };
+            self.connected.log.report(event);
+        }
+        let empty = WatchBatch::new(self.batch.start());
+        let batch = std::mem::replace(&mut self.batch, empty);
+        let Connected {
+            log,
+            settings,
+            status,
+            now,
+            disk,
+            ..
+        } = &self.connected;
+        let (log, reserve_bytes, now) = (log.clone(), settings.reserve_bytes, now());
+        let (end, raft) = (self.end, (status.revision, stored_progress(status)));
+        let append = move |monitor: &SharedMonitor| {
+            lock(&log, reserve_bytes, now, monitor.clone())?.append(batch, end, raft)
+        };
+        // This has to work after a stop signal, too: it saves a replay or a snapshot at the next start.
+        let monitor: SharedMonitor = Arc::new(Silent);
+        let appended = disk.run_watched("writing the change log", &monitor, append);
+        let (taken, next) = appended.await??;
+        self.taken.add(&taken);
+        self.end = Some((next.life, next.after));
+        self.batch = WatchBatch::new(next);
+        Ok(())
+    }
+}
+
+/// The Raft state that a snapshot taken together with this status would contain. etcd 3.4 does not store
+/// the term in its database, and a later snapshot must never appear to have a lower one.
+fn stored_progress(status: &Status) -> Progress {
+    let stores_term = !status.version.starts_with("3.4.");
+    Progress {
+        term: if stores_term { status.term } else { 0 },
+        index: status.applied_index,
+    }
+}

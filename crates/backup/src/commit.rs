@@ -1,0 +1,229 @@
+//! Writes what belongs to a proven snapshot: the block hashes, the archive, and last the record.
+
+use super::archive::archive;
+use super::error::{RunError, write_error};
+use super::settings::RunSettings;
+use super::source::Taken;
+use super::space_guard::SpaceGuard;
+use crate::timings::Steps;
+use disk::Disk;
+use disk::durable_file;
+use disk::progress::SharedMonitor;
+use etcd_client::{Peer, Status};
+use etcd_file::mvcc::Summary;
+use jiff::Timestamp;
+use kubernetes_objects::{created_at, uid_of};
+use policy::metadata;
+use policy::metadata::{
+    ClusterMember, ClusterRecord, Level, MemberRecord, ReadBack, Record, SnapshotSource,
+    SpaceRecord,
+};
+use repository::directory::Staging;
+use repository::directory::block_hashes;
+use repository::directory::names::{RECORD_FILE, archive_file, snapshot_file};
+use repository::verify::snapshot_facts::snapshot_record;
+use ring::digest::{SHA256, digest};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use text::hex::hex;
+
+/// The largest record that can be read.
+const MAX_RECORD_BYTES: u64 = repository::directory::backup::MAX_RECORD_BYTES;
+
+/// The paths of the files of a backup that is being made. They are owned, so that other threads can use them.
+#[derive(Clone)]
+pub(crate) struct Files {
+    pub(crate) snapshot: PathBuf,
+    snapshot_name: String,
+    archive: PathBuf,
+    archive_name: String,
+    blocks: PathBuf,
+    record: PathBuf,
+}
+
+impl Files {
+    pub(crate) fn of(staging: &Staging) -> Files {
+        let snapshot_name = snapshot_file(staging.name());
+        let archive_name = archive_file(staging.name());
+        Files {
+            snapshot: staging.path(&snapshot_name),
+            archive: staging.path(&archive_name),
+            snapshot_name,
+            archive_name,
+            blocks: staging.path(block_hashes::FILE),
+            record: staging.path(RECORD_FILE),
+        }
+    }
+
+    /// Removes the snapshot of an attempt that failed.
+    pub(crate) async fn clear(&self, disk: &Disk) -> Result<(), RunError> {
+        let path = self.snapshot.clone();
+        let clearing = move || match durable_file::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(write_error(&path)(error)),
+            _ => Ok(()),
+        };
+        disk.run("removing a snapshot", clearing).await?
+    }
+}
+
+/// Everything that is known of a proven snapshot.
+pub(crate) struct Proven {
+    pub(crate) sequence: u64,
+    pub(crate) source: SnapshotSource,
+    pub(crate) source_reason: String,
+    pub(crate) status: Status,
+    pub(crate) peers: Vec<Peer>,
+    pub(crate) linearized: bool,
+    pub(crate) started_at: Timestamp,
+    pub(crate) taken: Taken,
+    pub(crate) summary: Summary,
+    pub(crate) read_back: ReadBack,
+    pub(crate) verified: Vec<Level>,
+    /// Which records are missing. Then it is not proven at all.
+    pub(crate) incomplete: Option<String>,
+    /// Why a restore would refuse it.
+    pub(crate) not_restorable: Option<String>,
+    pub(crate) compared_at: Option<Timestamp>,
+    pub(crate) warnings: Vec<String>,
+    pub(crate) took: Steps,
+}
+
+/// Writes the block hashes and the archive, and returns the record.
+pub(crate) fn write_other_files(
+    settings: &RunSettings,
+    files: &Files,
+    space: &SpaceGuard,
+    proven: Proven,
+    now: fn() -> Timestamp,
+    monitor: &SharedMonitor,
+) -> Result<Record, RunError> {
+    let Proven {
+        status,
+        peers,
+        taken,
+        summary,
+        mut warnings,
+        mut took,
+        ..
+    } = proven;
+    let mut sha256 = BTreeMap::from([(files.snapshot_name.clone(), taken.file_sha256)]);
+    let written = taken.written;
+    let mut written_bytes = written.file_bytes;
+    durable_file::write(&files.blocks, &written.blocks).map_err(write_error(&files.blocks))?;
+    sha256.insert(
+        block_hashes::FILE.into(),
+        hex(digest(&SHA256, &written.blocks).as_ref()),
+    );
+    written_bytes += written.blocks.len() as u64;
+    let mut archive_missing = settings.archive_missing.clone();
+    if let Some((root, dirs)) = &settings.resources {
+        let archived = archive(root, dirs, &files.archive, space, monitor)?;
+        warnings.extend(archived.warnings);
+        archive_missing.extend(archived.lacks);
+        if let Some((digest, bytes)) = archived.file {
+            sha256.insert(files.archive_name.clone(), digest);
+            written_bytes += bytes;
+        }
+        took.end("resources");
+    }
+    if monitor.advance(0).is_break() {
+        return Err(RunError::Stopped);
+    }
+    Ok(Record {
+        is_brought: false,
+        seen_revision: None,
+        version: metadata::VERSION,
+        sequence: proven.sequence,
+        origin: settings.origin.clone(),
+        history_of: None,
+        trigger: settings.trigger.clone(),
+        started_at: proven.started_at,
+        finished_at: now(),
+        node: settings.node.clone(),
+        platform: settings.platform.clone(),
+        etcd: settings.etcd.clone(),
+        not_backed_up: settings.not_backed_up.clone(),
+        member: member_record(&status, &peers),
+        cluster: summary.noticed.values().find_map(cluster_record),
+        // Set when it is published.
+        life: None,
+        repository_id: None,
+        members: peers.iter().map(cluster_member).collect(),
+        linearized: proven.linearized,
+        snapshot: snapshot_record(&summary, taken.data_bytes, written.file_bytes),
+        space: Some(SpaceRecord {
+            full: summary.is_out_of_space,
+            defragmented_bytes: summary.in_use_bytes,
+            // Set when the members have answered.
+            quota_bytes: None,
+            unknown_quotas: 0,
+            forecast: None,
+        }),
+        sha256,
+        written_bytes,
+        source: proven.source,
+        source_reason: proven.source_reason,
+        shares_pages_with: written.shared.as_ref().map(|shared| shared.with.clone()),
+        changed_bytes: written.shared.as_ref().map(|shared| shared.changed_bytes),
+        verified: proven.verified,
+        incomplete: proven.incomplete,
+        not_restorable: proven.not_restorable,
+        damage: None,
+        read_back: Some(proven.read_back),
+        archive_missing,
+        encryption: settings.encryption.clone(),
+        compared_at: proven.compared_at,
+        took_ms: took.took_ms,
+        warnings,
+        record_sha256: None,
+    })
+}
+
+/// Writes the record, which completes the backup.
+pub(crate) fn write_record(files: &Files, record: &Record) -> Result<(), RunError> {
+    let path: &Path = &files.record;
+    let json = record
+        .to_json()
+        .map_err(|error| write_error(path)(io::Error::other(error)))?;
+    // A larger record could not be read.
+    if json.len() as u64 > MAX_RECORD_BYTES {
+        let problem = format!(
+            "the backup metadata is too large: {} bytes (limit {MAX_RECORD_BYTES})",
+            json.len()
+        );
+        return Err(write_error(path)(io::Error::other(problem)));
+    }
+    durable_file::write(path, &json).map_err(write_error(path))
+}
+
+fn member_record(status: &Status, peers: &[Peer]) -> MemberRecord {
+    let name = peers
+        .iter()
+        .find(|peer| peer.id == status.member_id)
+        .map(|peer| peer.name.clone());
+    MemberRecord {
+        id: format!("{:x}", status.member_id),
+        name: name.unwrap_or_default(),
+        cluster_id: format!("{:x}", status.cluster_id),
+        etcd_version: status.version.clone(),
+        leader: status.leader == status.member_id,
+    }
+}
+
+/// What the namespace of the cluster says. Nothing if it is encrypted.
+fn cluster_record(namespace: &[u8]) -> Option<ClusterRecord> {
+    Some(ClusterRecord {
+        uid: uid_of(namespace)?,
+        created_at: created_at(namespace),
+    })
+}
+
+fn cluster_member(peer: &Peer) -> ClusterMember {
+    ClusterMember {
+        id: format!("{:x}", peer.id),
+        name: peer.name.clone(),
+        peer_urls: peer.peer_urls.clone(),
+        learner: peer.learner,
+    }
+}

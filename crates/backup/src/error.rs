@@ -1,0 +1,192 @@
+//! Why a run made no backup.
+
+use disk::DiskHangs;
+use etcd_client::MemberError;
+use etcd_file::Failure;
+use policy::failure_reason::Reason;
+use policy::metadata::Record;
+use repository::directory::RepositoryError;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use text::size::mib;
+
+/// Why a run failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunError {
+    #[error(transparent)]
+    Member(#[from] MemberError),
+    #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    /// The member is a learner: it has no vote yet and may lag far behind.
+    #[error("member {id:x} is a learner; backups are only taken from voting members")]
+    Learner { id: u64 },
+    #[error("the member closed the snapshot stream after {received_bytes} bytes: {problem}")]
+    Cut {
+        received_bytes: u64,
+        problem: String,
+    },
+    #[error("cannot use database file {db}: {problem}")]
+    UnusableFile { db: PathBuf, problem: String },
+    #[error(
+        "the snapshot transfer is too slow: received {received_bytes} bytes in {}s, \
+         including {}s spent waiting for the backup disk. Check the backup disk first, then \
+         the member's disk", .took.as_secs(), .waited_for_disk.as_secs()
+    )]
+    TooSlow {
+        received_bytes: u64,
+        took: Duration,
+        waited_for_disk: Duration,
+    },
+    /// The member began to defragment its database during the snapshot stream. The run tries again after that.
+    #[error("the member started defragmenting its database while the snapshot was being streamed")]
+    Defragmentation,
+    #[error(
+        "the snapshot was corrupted in transit: the member sent SHA-256 {expected}, but the \
+         received data hashes to {found}"
+    )]
+    Trailer { expected: String, found: String },
+    #[error(
+        "the member's database is corrupt. Replace this member, but keep its older backups in \
+         case you need to restore from them. Details: {first} (error 1 of {errors})"
+    )]
+    Damaged { errors: u64, first: String },
+    #[error(
+        "backup {name} is incomplete: {missing}. The backup is retained but is not marked as \
+         verified. If this keeps happening, the member's database has lost data. In that case, \
+         keep the older backups and compare this member's data with that of the other members"
+    )]
+    Incomplete { name: String, missing: String },
+    #[error(
+        "backup {name} is not restorable: {reason}. The backup is retained but is not marked as \
+         verified, and it will not replace a verified backup. For a read-only diagnosis, run \
+         `etcd-lifeboat cluster-restore` with no arguments on this node"
+    )]
+    NotRestorable { name: String, reason: String },
+    #[error(
+        "the member is lagging: its snapshot ends at revision {found}, but the cluster had \
+         already reached revision {agreed}. Check the member's disk and network"
+    )]
+    Behind { found: i64, agreed: i64 },
+    #[error(
+        "not enough space on the backup disk: {} free, but the backup needs {} plus a \
+         reserve of {}. Free up space, retain fewer backups, or lower --min-free",
+        mib(*.free_bytes), mib(*.needed_bytes), mib(*.reserve_bytes)
+    )]
+    InsufficientSpace {
+        free_bytes: u64,
+        needed_bytes: u64,
+        reserve_bytes: u64,
+    },
+    #[error(
+        "not enough space on the backup disk: {} free, {} needed. Removing backup {removed} did \
+         not free the expected {}. Check whether another process, such as an export or a backup \
+         tool, has the deleted files open or is filling the disk. To protect the remaining \
+         backups, no more will be removed for up to an hour", mib(*.free_bytes), mib(*.wanted_bytes), mib(*.expected_bytes)
+    )]
+    SpaceAwaited {
+        removed: String,
+        expected_bytes: u64,
+        free_bytes: u64,
+        wanted_bytes: u64,
+    },
+    #[error(
+        "the backup disk returned corrupt data: {path} does not match what was written (offsets \
+         {places}). This is not an etcd problem. Check the backup disk, or store backups on a \
+         different disk"
+    )]
+    DiskCorruption {
+        path: PathBuf,
+        /// Offsets of the differences, in bytes.
+        places: String,
+    },
+    #[error(transparent)]
+    DiskHangs(#[from] DiskHangs),
+    #[error("cannot write or read back {path}: {source}")]
+    Write { path: PathBuf, source: io::Error },
+    #[error("cannot verify the snapshot: {0}")]
+    Check(#[from] Failure),
+    #[error(
+        "the snapshot does not match the member's data at revision {revision}: HashKV is \
+         {found:08x} for the snapshot and {expected:08x} for the member. The snapshot was \
+         discarded. If this keeps happening, check the member for corruption"
+    )]
+    Differs {
+        found: u32,
+        expected: u32,
+        revision: i64,
+    },
+    #[error("the backup was stopped")]
+    Stopped,
+    /// The run has panicked.
+    #[error(
+        "the backup failed because of a bug in etcd-lifeboat. See the log for details, and \
+         please report the bug. Run `etcd-lifeboat verify` on the most recent backup"
+    )]
+    Bug,
+}
+
+impl RunError {
+    /// The error of a run whose backup was published, but does not count.
+    pub(super) fn of_flawed(path: &Path, record: &Record) -> Option<Self> {
+        let name = path.file_name().unwrap_or_default();
+        let name = name.to_string_lossy().into_owned();
+        match (record.incomplete.clone(), record.not_restorable.clone()) {
+            (Some(missing), _) => Some(RunError::Incomplete { name, missing }),
+            (None, reason) => reason.map(|reason| RunError::NotRestorable { name, reason }),
+        }
+    }
+
+    /// Whether an immediate retry would fail in the same way and only cost the member time.
+    #[must_use]
+    pub fn waits_for_the_next_run(&self) -> bool {
+        // An incomplete snapshot was already tried again.
+        matches!(
+            self,
+            RunError::Damaged { .. }
+                | RunError::Differs { .. }
+                | RunError::Incomplete { .. }
+                | RunError::NotRestorable { .. }
+        )
+    }
+
+    /// The reason as one word.
+    #[must_use]
+    pub fn reason(&self) -> Reason {
+        match self {
+            RunError::Member(_) | RunError::Defragmentation => Reason::Member,
+            RunError::Repository(error) if error.is_disk_full() => Reason::InsufficientSpace,
+            RunError::Repository(RepositoryError::Locked { .. }) => Reason::Locked,
+            RunError::Repository(_) => Reason::Repository,
+            RunError::Learner { .. } => Reason::Learner,
+            RunError::Cut { .. } | RunError::TooSlow { .. } | RunError::Trailer { .. } => {
+                Reason::Stream
+            }
+            RunError::UnusableFile { .. } => Reason::File,
+            RunError::Damaged { .. } | RunError::Differs { .. } | RunError::Incomplete { .. } => {
+                Reason::Damaged
+            }
+            RunError::NotRestorable { .. } => Reason::NotRestorable,
+            RunError::Behind { .. } => Reason::Behind,
+            RunError::InsufficientSpace { .. } | RunError::SpaceAwaited { .. } => {
+                Reason::InsufficientSpace
+            }
+            RunError::DiskCorruption { .. } => Reason::DiskCorruption,
+            RunError::DiskHangs(_) => Reason::DiskHangs,
+            RunError::Write { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
+                Reason::InsufficientSpace
+            }
+            RunError::Write { .. } => Reason::Write,
+            RunError::Check(_) | RunError::Bug => Reason::Check,
+            RunError::Stopped => Reason::Stopped,
+        }
+    }
+}
+
+pub(crate) fn write_error(path: &Path) -> impl FnOnce(io::Error) -> RunError {
+    move |source| RunError::Write {
+        path: path.into(),
+        source,
+    }
+}

@@ -1,0 +1,111 @@
+//! Writes into the logbook how a run has ended, and what it has noticed.
+
+use super::error::RunError;
+use super::events::RunEvent;
+use super::runner::{Finished, Runner};
+use super::settings::RunSettings;
+use policy::failure_reason::Reason;
+use policy::metadata::Record;
+use policy::retention::tiers::Keep;
+use repository::logbook::Event;
+use repository::logbook::event::{Backup, Because, Failure, Life, short};
+use repository::logbook::file::Logbook;
+use std::sync::{Arc, Mutex, PoisonError};
+
+impl Runner {
+    /// Makes a backup, and then removes older backups of its origin that are not to be kept. If records are missing from it, it is kept,
+    /// does not count, and a second one is made.
+    ///
+    /// # Errors
+    /// Why there is no backup. What the run wrote is removed, at the latest by the next run, except an incomplete backup.
+    pub async fn run(&self, settings: &RunSettings, keep: Keep) -> Result<Finished, RunError> {
+        let began_again = Arc::new(Mutex::new(None));
+        let (noticed, on_event) = (began_again.clone(), self.on_event.clone());
+        let listened = Runner {
+            on_event: Arc::new(move |event| {
+                if let Some(because) = because(&event) {
+                    *noticed.lock().unwrap_or_else(PoisonError::into_inner) = Some(because);
+                }
+                on_event(event);
+            }),
+            ..self.clone()
+        };
+        let made = listened.make_backup(settings, keep).await;
+        let because = *began_again.lock().unwrap_or_else(PoisonError::into_inner);
+        match &made {
+            Ok(finished) => self.log(backup(finished, settings), because).await,
+            Err(error) if is_failure(error) => {
+                let failure = Failure {
+                    reason: error.reason().name().into(),
+                    problem: short(&error.to_string()),
+                };
+                self.log(Event::Failure(failure), None).await;
+            }
+            Err(_) => {}
+        }
+        made
+    }
+
+    async fn log(&self, event: Event, because: Option<Because>) {
+        let (logbook, now) = (Logbook::of(&self.repository), (self.now)());
+        let writing = move || {
+            logbook.note(now, |end| {
+                let mut events = Vec::new();
+                if let Event::Backup(backup) = &event {
+                    events.extend(because.map(|because| life(because, backup)));
+                    let before = end.last_backup.as_ref();
+                    let versions = before.map(|before| backup.new_versions(before));
+                    events.extend(versions.into_iter().flatten().map(Event::Version));
+                }
+                events.push(event);
+                events
+            })
+        };
+        // A disk that hangs is reported by the run, or by the next one.
+        if let Ok(Some(problem)) = self.disk.run("writing the logbook", writing).await {
+            (self.on_event)(RunEvent::LogbookFailed(problem));
+        }
+    }
+}
+
+/// Whether an event says that etcd was restored, emptied or created again.
+fn because(event: &RunEvent) -> Option<Because> {
+    match event {
+        RunEvent::ClusterChanged { .. } => Some(Because::OtherCluster),
+        RunEvent::RevisionFell { .. } => Some(Because::RevisionFell),
+        RunEvent::OtherData { .. } => Some(Because::OtherData),
+        _ => None,
+    }
+}
+
+/// Who waits for another run tries again all the time.
+fn is_failure(error: &RunError) -> bool {
+    !matches!(error.reason(), Reason::Stopped | Reason::Locked)
+}
+
+fn life(because: Because, backup: &Backup) -> Event {
+    Event::Life(Life {
+        because,
+        revision: backup.revision,
+        cluster_id: backup.cluster_id.clone(),
+    })
+}
+
+fn backup(finished: &Finished, settings: &RunSettings) -> Event {
+    let name = finished.path.file_name().unwrap_or_default();
+    let record: &Record = &finished.record;
+    let took = record.finished_at.duration_since(record.started_at);
+    Event::Backup(Backup {
+        name: name.to_string_lossy().into_owned(),
+        took_ms: u64::try_from(took.as_millis()).unwrap_or_default(),
+        bytes: record.snapshot.size_bytes,
+        written_bytes: record.written_on_disk_bytes(),
+        revision: record.snapshot.revision,
+        keys: record.snapshot.total_keys,
+        cluster_id: record.member.cluster_id.clone(),
+        life: record.life.clone(),
+        etcd: short(&record.member.etcd_version),
+        program: env!("CARGO_PKG_VERSION").into(),
+        kubernetes: settings.kubernetes.as_deref().map(short),
+    })
+}

@@ -1,0 +1,203 @@
+//! When etcd reaches its quota, by the growth of what is live. The file says nothing of it: it stays as it is while it has free pages, and grows then.
+//!
+//! A database that only breathes does not grow: what counts is more than there was at any time of the last month. And a single jump, as after an
+//! installation, is no growth either: the days before must have grown, too.
+
+use jiff::{SignedDuration, Timestamp};
+use policy::metadata::{ForecastRecord, SpaceRecord};
+use policy::quota::thresholds::is_full;
+use repository::logbook::At;
+use repository::logbook::resource_sizes::{Size, Sizes};
+
+const DAY: SignedDuration = SignedDuration::from_hours(24);
+/// Growth is judged over so many days and the same time before: a flood, and a slow growth with quiet weekends.
+const SPANS: [i32; 2] = [1, 7];
+/// What was before is forgotten.
+const REMEMBERED: SignedDuration = SignedDuration::from_hours(31 * 24);
+/// The sizes are counted with the first backup of a day, which can be a little earlier or later.
+const SLACK: SignedDuration = SignedDuration::from_hours(8);
+/// Of what comes later nobody knows anything.
+const MAX_DAYS: u64 = 30;
+const DAY_S: u64 = 24 * 3600;
+
+/// When etcd is full. `None` if it does not grow, is full already, or is below half of its quota.
+///
+/// `counted` is what was live on each day, the oldest first. `bytes` is the size of the file now.
+#[must_use]
+pub fn forecast(
+    counted: &[At<Sizes>],
+    bytes: u64,
+    space: &SpaceRecord,
+    now: Timestamp,
+) -> Option<ForecastRecord> {
+    let quota = space.quota_bytes?;
+    if space.full || bytes < quota / 2 {
+        return None;
+    }
+    let newest = counted.last()?;
+    // Without new numbers, nobody knows whether it still grows.
+    if now.duration_since(newest.at) > DAY * 2 {
+        return None;
+    }
+    let days = Days { counted, quota };
+    let growths = SPANS.into_iter().filter_map(|span| {
+        let per_day = days.growth(span, 0)?.min(days.growth(2 * span, span)?);
+        Some((per_day, span))
+    });
+    let (per_day, span) = growths.max().filter(|(per_day, _)| *per_day > 0)?;
+    let left = quota.saturating_sub(space.defragmented_bytes);
+    let seconds = u128::from(left) * u128::from(DAY_S) / u128::from(per_day);
+    let seconds = i64::try_from(seconds).ok()?;
+    if seconds > i64::try_from(MAX_DAYS * DAY_S).ok()? {
+        return None;
+    }
+    let (resource, size, bytes_per_day) = days.fastest(span)?;
+    Some(ForecastRecord {
+        full_at: now.checked_add(SignedDuration::from_secs(seconds)).ok()?,
+        writer: newest.what.writers.get(&resource).cloned(),
+        resource,
+        objects: size.objects,
+        bytes_per_day,
+    })
+}
+
+struct Days<'s> {
+    counted: &'s [At<Sizes>],
+    quota: u64,
+}
+
+impl Days<'_> {
+    /// The last numbers from so many days ago, or from before.
+    fn ago(&self, days: i32) -> Option<&At<Sizes>> {
+        let latest = self.counted.last()?.at.checked_sub(DAY * days).ok()?;
+        let latest = latest.checked_add(SLACK).ok()?;
+        self.counted.iter().rfind(|one| one.at <= latest)
+    }
+
+    /// By how much the database has grown a day between two days, above the most that it had before. `None` if that is not known.
+    fn growth(&self, from: i32, to: i32) -> Option<u64> {
+        let (from, to) = (self.ago(from)?, self.ago(to)?);
+        let since = to.at.checked_sub(REMEMBERED).ok()?;
+        let earlier = self.counted.iter().rev().filter(|one| one.at < from.at);
+        let earlier = earlier.take_while(|one| {
+            // What led to a full database is no comfort.
+            since <= one.at && !is_full(pages(one.what.total()), self.quota)
+        });
+        let size = pages(to.what.total());
+        let earlier: Vec<_> = earlier.map(|one| pages(one.what.total())).collect();
+        // A level that was left only once is no breathing: somebody has made room.
+        let levels = earlier.chunk_by(|one, next| (*one >= size) == (*next >= size));
+        let is_high = |level: &&[u64]| level.first().is_some_and(|one| *one >= size);
+        let is_breathing = levels.filter(is_high).count() > 1;
+        let known = earlier.iter().copied();
+        let known = known.take_while(|one| is_breathing || *one < size);
+        let most = known.chain([pages(from.what.total())]).max()?;
+        per_day(size.saturating_sub(most), from.at, to.at)
+    }
+
+    /// Which resource has grown most in so many days, how much there is of it, and how fast it grows.
+    fn fastest(&self, days: i32) -> Option<(String, Size, u64)> {
+        let (from, to) = (self.ago(days)?, self.counted.last()?);
+        let grown = to.what.resources.iter().map(|(name, size)| {
+            let had = from.what.resources.get(name);
+            let grown = size.bytes.saturating_sub(had.map_or(0, |had| had.bytes));
+            (grown, name, size)
+        });
+        let (grown, name, size) = grown.max_by_key(|(grown, ..)| *grown)?;
+        Some((name.clone(), *size, per_day(grown, from.at, to.at)?))
+    }
+}
+
+/// `None` if no time lies between.
+fn per_day(bytes: u64, from: Timestamp, to: Timestamp) -> Option<u64> {
+    let seconds = u128::try_from(to.duration_since(from).as_secs()).ok()?;
+    let per_day = (u128::from(bytes) * u128::from(DAY_S)).checked_div(seconds)?;
+    Some(u64::try_from(per_day).unwrap_or(u64::MAX))
+}
+
+/// What so many objects need in the file: each has a head and some numbers, and etcd fills pages to 90 %.
+fn pages(size: Size) -> u64 {
+    const OF_A_RECORD: u64 = 70;
+    let records = size.objects.saturating_mul(OF_A_RECORD);
+    size.bytes.saturating_add(records) / 9 * 10
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const REPORTS: &str = "wgpolicyk8s.io/policyreports";
+
+    fn now() -> Timestamp {
+        "2026-12-20T10:00:00Z".parse().unwrap()
+    }
+
+    /// One number of MiB for each day, the last one today. Beside them, 100 MiB do not change.
+    fn counted(mib: &[u64]) -> Vec<At<Sizes>> {
+        let size = |mib: u64| Size {
+            objects: mib,
+            bytes: mib * MIB,
+        };
+        let days = (0..mib.len()).rev().zip(mib);
+        let day = |(ago, mib): (usize, &u64)| At {
+            at: now() - DAY * i32::try_from(ago).unwrap(),
+            what: Sizes {
+                resources: [(REPORTS.into(), size(*mib)), ("pods".into(), size(100))].into(),
+                writers: [(REPORTS.into(), "kyverno".into())].into(),
+                ..Sizes::default()
+            },
+        };
+        days.map(day).collect()
+    }
+
+    /// In how many days a database with a quota of 2 GiB is full.
+    fn full_in_days(mib: &[u64]) -> Option<i64> {
+        let used = mib.last().unwrap() * MIB * 10 / 9;
+        let space = SpaceRecord {
+            full: false,
+            defragmented_bytes: used,
+            quota_bytes: Some(2048 * MIB),
+            unknown_quotas: 0,
+            forecast: None,
+        };
+        let forecast = forecast(&counted(mib), used, &space, now())?;
+        assert_eq!(forecast.resource, REPORTS);
+        assert_eq!(forecast.writer.as_deref(), Some("kyverno"));
+        Some(forecast.full_at.duration_since(now()).as_hours() / 24)
+    }
+
+    #[test]
+    fn a_flood_is_foreseen_on_its_second_day_and_slow_growth_in_time() {
+        assert_eq!(full_in_days(&[900, 900, 900, 1200, 1500]), Some(1));
+        let slow: Vec<_> = (0..20).map(|day| 1000 + 20 * day).collect();
+        assert_eq!(full_in_days(&slow), Some(23));
+        // Nothing happens at weekends.
+        let weeks = (0..21).map(|day| 1000 + 30 * (day / 7 * 5 + (day % 7).min(5)));
+        assert_eq!(full_in_days(&weeks.collect::<Vec<_>>()), Some(18));
+    }
+
+    #[test]
+    fn a_database_that_breathes_has_jumped_or_is_new_is_not_full_soon() {
+        let breathing: Vec<_> = (0..30).map(|day| 1000 + 50 * (day % 7)).collect();
+        for last in 15..30 {
+            assert_eq!(full_in_days(&breathing[..last]), None, "{last}");
+        }
+        assert_eq!(full_in_days(&[1000, 1000, 1000, 1500]), None);
+        assert_eq!(full_in_days(&[1000, 1000, 1500, 1500]), None);
+        assert_eq!(full_in_days(&[1000]), None);
+        assert_eq!(full_in_days(&[1000, 1500]), None);
+        assert_eq!(full_in_days(&[1500, 1400, 1300]), None);
+    }
+
+    #[test]
+    fn half_of_the_quota_is_no_reason_to_wake_anybody() {
+        assert_eq!(full_in_days(&[300, 500, 700, 900]), None);
+    }
+
+    #[test]
+    fn who_was_full_before_is_warned_again() {
+        let again = [1000, 1400, 1800, 1840, 700, 900, 1100, 1300];
+        assert_eq!(full_in_days(&again), Some(2));
+    }
+}

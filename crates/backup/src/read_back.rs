@@ -1,0 +1,124 @@
+//! Compares a file on the disk with what was written to it.
+
+use super::error::RunError;
+use disk::direct_read::DeviceFile;
+use disk::progress::Monitor;
+use policy::metadata::ReadBack;
+use repository::directory::block_hashes;
+use repository::directory::block_hashes::{BLOCK_BYTES, Hashes};
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+/// How many damaged places are reported.
+const PLACES: usize = 5;
+
+/// Reads a complete file from its disk, and compares it with the hashes in `blocks.b3`.
+pub(crate) fn compare(
+    path: &Path,
+    hashes: &[u8],
+    monitor: &dyn Monitor,
+) -> Result<ReadBack, RunError> {
+    compare_blocks(
+        path,
+        hashes,
+        std::slice::from_ref(&(0..usize::MAX)),
+        monitor,
+    )
+}
+
+/// Reads some blocks of a file from its disk, and compares them with the hashes in `blocks.b3`.
+pub(crate) fn compare_blocks(
+    path: &Path,
+    hashes: &[u8],
+    blocks: &[Range<usize>],
+    monitor: &dyn Monitor,
+) -> Result<ReadBack, RunError> {
+    let read_error = |source| RunError::Write {
+        path: path.into(),
+        source,
+    };
+    let file = DeviceFile::open(path).map_err(|error| read_error(io::Error::other(error)))?;
+    let hashes = Hashes::parse(hashes).map_err(|problem| read_error(io::Error::other(problem)))?;
+    let blocks = blocks
+        .iter()
+        .map(|some| some.start..some.end.min(hashes.len()));
+    let number: usize = blocks.clone().map(|some| some.len()).sum();
+    monitor.step("read back", (number * BLOCK_BYTES) as u64);
+    let mut places = Vec::new();
+    for some in blocks {
+        let mut stopped = false;
+        let most = PLACES - places.len();
+        places.extend(block_hashes::damaged_among(
+            some,
+            &file,
+            &hashes,
+            most,
+            &mut |bytes| {
+                let next = monitor.advance(bytes);
+                stopped = next.is_break();
+                next
+            },
+        ));
+        if stopped {
+            return Err(RunError::Stopped);
+        }
+        if places.len() == PLACES {
+            break;
+        }
+    }
+    if places.is_empty() {
+        return Ok(file.how);
+    }
+    let mut named: Vec<_> = places
+        .iter()
+        .map(|place| format!("{} to {}", place.start, place.end))
+        .collect();
+    if places.len() == PLACES {
+        named.push("and possibly more".into());
+    }
+    Err(RunError::DiskCorruption {
+        path: path.into(),
+        places: named.join(", "),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use disk::progress::Silent;
+    use etcd_file::ReadAt;
+    use std::fs::File;
+
+    #[test]
+    fn a_file_is_read_as_it_is_wherever_a_piece_begins_and_ends() {
+        let dir = tempfile::tempdir_in(".").unwrap();
+        let path = dir.path().join("file");
+        let bytes: Vec<u8> = (0..300_001u32).map(|number| (number / 7) as u8).collect();
+        std::fs::write(&path, &bytes).unwrap();
+        File::open(&path).unwrap().sync_all().unwrap();
+        let file = DeviceFile::open(&path).unwrap();
+        for (start, end) in [
+            (0, 1),
+            (0, 300_001),
+            (4095, 4097),
+            (300_000, 300_001),
+            (5, 5),
+        ] {
+            let mut buf = vec![0; end - start];
+            file.read_exact_at(&mut buf, start as u64).unwrap();
+            assert_eq!(buf, bytes[start..end], "{start} to {end}");
+        }
+        assert!(file.read_exact_at(&mut [0; 2], 300_000).is_err());
+        let mut hasher = block_hashes::Hasher::default();
+        hasher.update(&bytes);
+        let hashes = hasher.finish();
+        assert_eq!(compare(&path, &hashes, &Silent).unwrap(), file.how);
+        std::fs::write(&path, vec![1; 300_001]).unwrap();
+        let message = compare(&path, &hashes, &Silent).unwrap_err().to_string();
+        assert!(
+            message.contains("(offsets 0 to 65536, 65536 to 131072"),
+            "{message}"
+        );
+    }
+}

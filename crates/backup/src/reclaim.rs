@@ -1,0 +1,346 @@
+//! Frees space for a run: removes old backups, and if that is not enough, the oldest changes of the change log. Never more than necessary.
+//!
+//! The log comes last. It is small, and leads to any moment of a week. The oldest backup is large, and retention removes it after the run anyway.
+//!
+//! Filesystems free space late: btrfs with a transaction, XFS in the background, all of them when the last process has closed a
+//! file. So after each removal the run waits for the space. If it does not become free, nothing else is removed.
+//!
+//! `syncfs` would make btrfs free the space at once, but it would also write all other dirty pages beside etcd.
+
+use super::error::RunError;
+use super::notes::{AwaitedSpace, Notes};
+use disk::direct_read::BTRFS;
+use disk::progress::SharedMonitor;
+use jiff::Timestamp;
+use policy::retention::rules::{Candidate, Removal, removals_for_space};
+use repository::change_log::{ChangeLog, ChangeLogError};
+use repository::directory::Locked;
+use repository::directory::disk_use::DiskUse;
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// btrfs commits every 30 s. It frees the space of removed files at the latest with the second commit.
+const PATIENCE: Duration = Duration::from_secs(90);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// After this time a run no longer waits for the freed space: other files may have used it.
+const AWAITED_HOURS: i64 = 1;
+/// Metadata may use some of the freed space.
+const EXPECTED_PERCENT: u64 = 90;
+
+/// The space that a run needs for a database of this size, including the block hashes and the archive.
+pub(crate) fn needed_bytes(db_bytes: u64) -> u64 {
+    db_bytes.saturating_add(other_files_bytes(db_bytes))
+}
+
+/// The space for the block hashes and the archive.
+pub(crate) fn other_files_bytes(db_bytes: u64) -> u64 {
+    (db_bytes / 100).saturating_add(1 << 20)
+}
+
+/// The same, if most of the pages are those of an earlier backup. If that turns out to be wrong, the run begins again.
+pub(crate) fn needed_if_shared_bytes(db_bytes: u64) -> u64 {
+    const PART: u64 = 8;
+    needed_bytes(db_bytes / PART)
+}
+
+pub(crate) struct Room<'r> {
+    pub(crate) repository: &'r Locked,
+    pub(crate) monitor: &'r SharedMonitor,
+    /// Receives each backup that is removed.
+    pub(crate) given_up: &'r dyn Fn(&Removal),
+    /// Receives when the change log begins, after its oldest changes were removed.
+    pub(crate) shortened: &'r dyn Fn(Timestamp),
+    /// Receives why a backup cannot be removed.
+    pub(crate) failed: &'r dyn Fn(String),
+    pub(crate) now: Timestamp,
+    /// What was there at the beginning. Their data is read once, because removals change nothing in the others.
+    pub(crate) candidates: OnceCell<Vec<Candidate>>,
+}
+
+impl Room<'_> {
+    /// Removes old backups and changes until `needed_bytes` are free in addition to the reserve.
+    pub(crate) fn make(&self, needed_bytes: u64, reserve_bytes: u64) -> Result<(), RunError> {
+        let wanted_bytes = needed_bytes.saturating_add(reserve_bytes);
+        let mut notes = Notes::of(self.repository);
+        let free_bytes = self.free_bytes()?;
+        if free_bytes >= wanted_bytes {
+            return self.clear_awaited(&mut notes);
+        }
+        if let Some(awaited) = &notes.awaited
+            && awaited.is_removed(self.repository.root())
+            && self.now.duration_since(awaited.at).as_hours().abs() < AWAITED_HOURS
+            && free_bytes < awaited.enough()
+        {
+            return Err(awaited.error(free_bytes, wanted_bytes));
+        }
+        let insufficient = |free_bytes| RunError::InsufficientSpace {
+            free_bytes,
+            needed_bytes,
+            reserve_bytes,
+        };
+        // Those that cannot be removed: others go instead.
+        let mut stuck = BTreeSet::new();
+        let changes = ChangeLog::of(self.repository);
+        let mut of_changes_bytes = changes.removable_bytes();
+        loop {
+            let free_bytes = self.free_bytes()?;
+            if free_bytes >= wanted_bytes {
+                return self.clear_awaited(&mut notes);
+            }
+            let shortage_bytes = wanted_bytes - free_bytes;
+            let removals = match self.plan(shortage_bytes, &stuck)? {
+                Ok(removals) => removals,
+                Err(of_backups_bytes) => {
+                    // Once: what others take meanwhile does not cost more of the log.
+                    let of_changes_bytes = std::mem::take(&mut of_changes_bytes);
+                    let rest_bytes = shortage_bytes.saturating_sub(of_backups_bytes);
+                    if of_changes_bytes < rest_bytes {
+                        return Err(insufficient(free_bytes));
+                    }
+                    self.remove_changes(&changes, rest_bytes, wanted_bytes)?;
+                    continue;
+                }
+            };
+            let (history, others): (Vec<_>, Vec<_>) =
+                removals.into_iter().partition(|removal| removal.is_history);
+            if !history.is_empty() {
+                self.remove_history(&history, wanted_bytes, &mut stuck)?;
+            } else if self.remove_others(others, wanted_bytes, &mut notes, &mut stuck)? {
+                break;
+            }
+        }
+        match self.free_bytes()? {
+            free_bytes if free_bytes < wanted_bytes => Err(insufficient(free_bytes)),
+            _ => self.clear_awaited(&mut notes),
+        }
+    }
+
+    /// Removes backups one by one until there is enough space, and waits for the space of each. `false` if one cannot be removed: without it
+    /// the others may not free enough.
+    fn remove_others(
+        &self,
+        removals: Vec<Removal>,
+        wanted_bytes: u64,
+        notes: &mut Notes,
+        stuck: &mut BTreeSet<String>,
+    ) -> Result<bool, RunError> {
+        for removal in removals {
+            if self.monitor.advance(0).is_break() {
+                return Err(RunError::Stopped);
+            }
+            let free_bytes_before = self.free_bytes()?;
+            if free_bytes_before >= wanted_bytes {
+                break;
+            }
+            let awaited = AwaitedSpace {
+                removed: removal.name.clone(),
+                at: self.now,
+                free_bytes_before,
+                expected_bytes: removal.disk_bytes,
+            };
+            // Written before the removal, so that after a crash the next run knows that this space may still become free. On a
+            // disk that is completely full, it can only be written after the removal.
+            notes.awaited = Some(awaited.clone());
+            let noted = notes.keep(self.repository);
+            if !self.remove(&removal, stuck) {
+                notes.awaited = None;
+                // On a full disk it stays, and is not believed as long as the backup is there.
+                let _ = notes.keep(self.repository);
+                return Ok(false);
+            }
+            if noted.is_err() {
+                notes.keep(self.repository)?;
+            }
+            match self.wait_for(&awaited, wanted_bytes) {
+                // btrfs frees the pieces of a file only when no part of a piece is used, which cannot be known before.
+                Err(RunError::SpaceAwaited { .. }) if is_btrfs(self.repository.root()) => {}
+                waited => waited?,
+            }
+        }
+        Ok(true)
+    }
+
+    /// Removes a backup. `false` if that is not possible, or if somebody holds it now.
+    fn remove(&self, removal: &Removal, stuck: &mut BTreeSet<String>) -> bool {
+        match self.repository.remove(&removal.name) {
+            Ok(true) => {
+                (self.given_up)(removal);
+                return true;
+            }
+            Ok(false) => {}
+            Err(error) => (self.failed)(error.to_string()),
+        }
+        stuck.insert(removal.name.clone());
+        false
+    }
+
+    /// The backups to remove. The inner error is what all of them would free, if that is not enough.
+    fn plan(
+        &self,
+        shortage_bytes: u64,
+        stuck: &BTreeSet<String>,
+    ) -> Result<Result<Vec<Removal>, u64>, RunError> {
+        let entries = self.repository.entries()?;
+        // Reports progress only. A request to stop is handled before each removal.
+        let progress = || {
+            let _ = self.monitor.advance(0);
+        };
+        let reading = || self.repository.candidates_local_newest(&entries, &progress);
+        let known = self.candidates.get_or_init(reading);
+        let left = entries.iter().filter_map(|entry| {
+            let known = known.iter().find(|one| one.name == entry.name)?;
+            let held = entry.held || stuck.contains(&entry.name);
+            Some(Candidate {
+                held,
+                ..known.clone()
+            })
+        });
+        let candidates: Vec<_> = left.collect();
+        let disk_use = DiskUse::of(self.repository, &entries, &progress);
+        let freed_by = |names: &[&str]| {
+            progress();
+            disk_use.freed_by(&names.iter().copied().collect())
+        };
+        Ok(removals_for_space(&candidates, shortage_bytes, freed_by))
+    }
+
+    /// Removes the oldest changes, and waits for their space.
+    fn remove_changes(
+        &self,
+        changes: &ChangeLog,
+        rest_bytes: u64,
+        wanted_bytes: u64,
+    ) -> Result<(), RunError> {
+        let free_bytes_before = self.free_bytes()?;
+        let deadline = Instant::now() + PATIENCE;
+        let freed = loop {
+            let freed = changes.free(rest_bytes);
+            let is_locked = matches!(freed.problem, Some(ChangeLogError::Locked));
+            if !is_locked || Instant::now() >= deadline {
+                break freed;
+            }
+            if self.monitor.advance(0).is_break() {
+                return Err(RunError::Stopped);
+            }
+            std::thread::sleep(LOOK_EVERY);
+        };
+        if let Some(problem) = freed.problem {
+            (self.failed)(problem.to_string());
+        }
+        let Some(since) = freed.since else {
+            return Ok(());
+        };
+        (self.shortened)(since);
+        self.wait_for_some(
+            ".changes".into(),
+            free_bytes_before,
+            freed.bytes,
+            wanted_bytes,
+        )
+    }
+
+    /// Removes history. Each of it frees little, so all of it is awaited together. If it frees less than expected, the run goes on with more of it.
+    fn remove_history(
+        &self,
+        history: &[Removal],
+        wanted_bytes: u64,
+        stuck: &mut BTreeSet<String>,
+    ) -> Result<(), RunError> {
+        let free_bytes_before = self.free_bytes()?;
+        let mut expected_bytes: u64 = 0;
+        for removal in history {
+            if self.monitor.advance(0).is_break() {
+                return Err(RunError::Stopped);
+            }
+            if !self.remove(removal, stuck) {
+                break;
+            }
+            expected_bytes = expected_bytes.saturating_add(removal.disk_bytes);
+        }
+        if expected_bytes == 0 {
+            return Ok(());
+        }
+        let newest = history.last().map(|removal| removal.name.clone());
+        let removed = newest.unwrap_or_default();
+        self.wait_for_some(removed, free_bytes_before, expected_bytes, wanted_bytes)
+    }
+
+    /// Waits for space. If less becomes free than expected, the run goes on with other removals.
+    fn wait_for_some(
+        &self,
+        removed: String,
+        free_bytes_before: u64,
+        expected_bytes: u64,
+        wanted_bytes: u64,
+    ) -> Result<(), RunError> {
+        let awaited = AwaitedSpace {
+            removed,
+            at: self.now,
+            free_bytes_before,
+            expected_bytes,
+        };
+        match self.wait_for(&awaited, wanted_bytes) {
+            Err(RunError::SpaceAwaited { .. }) | Ok(()) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn free_bytes(&self) -> Result<u64, RunError> {
+        Ok(self.repository.space()?.free_bytes)
+    }
+
+    fn clear_awaited(&self, notes: &mut Notes) -> Result<(), RunError> {
+        if notes.awaited.take().is_some() {
+            notes.keep(self.repository)?;
+        }
+        Ok(())
+    }
+
+    fn wait_for(&self, awaited: &AwaitedSpace, wanted_bytes: u64) -> Result<(), RunError> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let free_bytes = self.free_bytes()?;
+            if free_bytes >= wanted_bytes.min(awaited.enough()) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(awaited.error(free_bytes, wanted_bytes));
+            }
+            if self.monitor.advance(0).is_break() {
+                return Err(RunError::Stopped);
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+    }
+}
+
+fn is_btrfs(dir: &Path) -> bool {
+    rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == BTRFS)
+}
+
+impl AwaitedSpace {
+    /// The note is written before the removal, which may have failed.
+    fn is_removed(&self, root: &Path) -> bool {
+        let path = root.join(&self.removed);
+        path.symlink_metadata()
+            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    }
+
+    /// The free space at which a removal has freed what was expected.
+    fn enough(&self) -> u64 {
+        let expected_bytes = self.expected_bytes / 100 * EXPECTED_PERCENT;
+        self.free_bytes_before.saturating_add(expected_bytes)
+    }
+
+    fn error(&self, free_bytes: u64, wanted_bytes: u64) -> RunError {
+        RunError::SpaceAwaited {
+            removed: self.removed.clone(),
+            expected_bytes: self.expected_bytes,
+            free_bytes,
+            wanted_bytes,
+        }
+    }
+}

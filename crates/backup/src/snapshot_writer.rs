@@ -1,0 +1,341 @@
+//! Writes a snapshot. With a base, the file begins as a clone of the base, and only the pages that differ are written.
+//!
+//! Each page is compared with what the new file has on the disk. So this is also the proof that the pages that are not written are on the
+//! disk. Those that are written must be read back.
+//!
+//! Pages are compared, and not their hashes: otherwise the whole new file would have to be read afterwards. The base is never etcd's own
+//! file, whose bad blocks must not reach the backups.
+//!
+//! A page that differs is written into a hole. On XFS, 60 backups with 23 MiB of changes took 30 MiB in this way, and 730 MiB without
+//! holes.
+
+use super::error::{RunError, write_error};
+use super::space_guard::{SPACE_CHECK_BYTES, SpaceGuard};
+use crate::base_snapshot::{Base, can_share};
+use crate::reclaim::other_files_bytes;
+use disk::durable_file;
+use disk::durable_file::SYNCED_EVERY_BYTES;
+use etcd_file::ReadAt;
+use repository::directory::block_hashes;
+use repository::directory::block_hashes::{BLOCK_BYTES, Hashes};
+use rustix::fs::Advice;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The blocks of filesystems, and the pages of bbolt on almost all machines.
+const PAGE_BYTES: usize = 4096;
+/// Pages that are equal, between two that differ, are written too if there are so few: each gap makes the file come in more pieces.
+const SMALL_GAP_PAGES: usize = 2;
+/// This many bytes are compared and written at once: whole blocks.
+const PIECE_BYTES: usize = 8 * BLOCK_BYTES;
+
+/// A snapshot that is being written.
+pub(crate) struct SnapshotWriter {
+    path: PathBuf,
+    file: File,
+    cloned: Option<Cloned>,
+    /// Why the base could not be cloned.
+    not_cloned: Option<String>,
+    space: SpaceGuard,
+    piece: Vec<u8>,
+    /// Where the piece begins.
+    at: u64,
+    hashes: block_hashes::Hasher,
+    written_blocks: Vec<Range<usize>>,
+    changed_bytes: u64,
+    unsynced_bytes: u64,
+    unchecked_bytes: u64,
+}
+
+/// What the new file is a clone of.
+struct Cloned {
+    base: Arc<Base>,
+    /// The contents of its `blocks.b3`.
+    hashes: Vec<u8>,
+    /// The piece of the base that is compared.
+    buf: Vec<u8>,
+    damage: Option<String>,
+}
+
+/// A snapshot that is on the disk.
+pub(crate) struct Written {
+    /// Its length.
+    pub(crate) file_bytes: u64,
+    /// The contents of `blocks.b3`.
+    pub(crate) blocks: Vec<u8>,
+    /// The blocks that were written. The others were read from the disk.
+    pub(crate) written_blocks: Vec<Range<usize>>,
+    /// The base, if it has one.
+    pub(crate) shared: Option<Shared>,
+    /// Why it shares nothing although there is a base. Missing if the filesystem cannot do it.
+    pub(crate) shares_nothing: Option<String>,
+}
+
+/// With which backup a snapshot shares pages.
+pub(crate) struct Shared {
+    /// The name of the backup.
+    pub(crate) with: String,
+    /// How many bytes differ from it.
+    pub(crate) changed_bytes: u64,
+    /// The first place where the disk has damaged it. Nothing is shared there.
+    pub(crate) damage: Option<String>,
+}
+
+impl SnapshotWriter {
+    /// Creates the file. Without a base, or if the filesystem cannot clone, everything is written. It will have about `expected_bytes`.
+    pub(crate) fn create(
+        path: &Path,
+        expected_bytes: u64,
+        base: Option<Arc<Base>>,
+        space: SpaceGuard,
+    ) -> Result<Self, RunError> {
+        let file = durable_file::create(path).map_err(write_error(path))?;
+        let mut cloned = None;
+        let mut not_cloned = None;
+        let has_base = base.is_some();
+        if let Some(base) = base {
+            let hashes = base.block_hashes().map_err(io::Error::other);
+            let is_cloned = durable_file::clone_from(&file, &base.snapshot);
+            match hashes.and_then(|hashes| Ok(is_cloned?.then_some(hashes))) {
+                Ok(Some(hashes)) => {
+                    // The disk should have no more to do at once than what is compared: etcd waits for the same disk.
+                    let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
+                    cloned = Some(Cloned {
+                        base,
+                        hashes,
+                        buf: Vec::new(),
+                        damage: None,
+                    });
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    not_cloned = Some(format!("cannot reuse backup {}: {error}", base.name()))
+                }
+            }
+        }
+        if cloned.is_none() {
+            // Whatever is wrong with the older file, this one is written whole.
+            durable_file::set_len(&file, 0).map_err(write_error(path))?;
+            // The run may have asked only for the space of what changes.
+            if has_base {
+                space.check_for(expected_bytes)?;
+            }
+            // Later backups are clones of this one, and each piece takes time then.
+            if expected_bytes > 0 && path.parent().is_some_and(can_share) {
+                durable_file::reserve(&file, expected_bytes).map_err(write_error(path))?;
+            }
+        }
+        Ok(SnapshotWriter {
+            path: path.into(),
+            file,
+            cloned,
+            not_cloned,
+            space,
+            piece: Vec::with_capacity(PIECE_BYTES),
+            at: 0,
+            hashes: block_hashes::Hasher::default(),
+            written_blocks: Vec::new(),
+            changed_bytes: 0,
+            unsynced_bytes: 0,
+            unchecked_bytes: 0,
+        })
+    }
+
+    /// Takes the next bytes.
+    pub(crate) fn write(&mut self, mut bytes: &[u8]) -> Result<(), RunError> {
+        while !bytes.is_empty() {
+            // Whole pieces need no copy.
+            if self.piece.is_empty()
+                && let Some((piece, later)) = bytes.split_at_checked(PIECE_BYTES)
+            {
+                self.write_piece(piece)?;
+                bytes = later;
+                continue;
+            }
+            let missing = PIECE_BYTES - self.piece.len();
+            let (now, later) = bytes.split_at(missing.min(bytes.len()));
+            self.piece.extend_from_slice(now);
+            if self.piece.len() == PIECE_BYTES {
+                self.end_piece()?;
+            }
+            bytes = later;
+        }
+        Ok(())
+    }
+
+    /// Syncs the file.
+    pub(crate) fn finish(mut self) -> Result<Written, RunError> {
+        if !self.piece.is_empty() {
+            self.end_piece()?;
+        }
+        let path = self.path.as_path();
+        let file_bytes = self.at;
+        // The base or the expected size may have been longer.
+        durable_file::set_len(&self.file, file_bytes).map_err(write_error(path))?;
+        durable_file::sync(&self.file).map_err(write_error(path))?;
+        // The other files of the backup come after it.
+        self.space.check_for(other_files_bytes(file_bytes))?;
+        let changed_bytes = self.changed_bytes;
+        Ok(Written {
+            file_bytes,
+            blocks: self.hashes.finish(),
+            written_blocks: self.written_blocks,
+            shared: self.cloned.map(|cloned| Shared {
+                with: cloned.base.name().into(),
+                changed_bytes,
+                damage: cloned.damage,
+            }),
+            shares_nothing: self.not_cloned,
+        })
+    }
+
+    fn end_piece(&mut self) -> Result<(), RunError> {
+        let mut piece = std::mem::take(&mut self.piece);
+        self.write_piece(&piece)?;
+        piece.clear();
+        self.piece = piece;
+        Ok(())
+    }
+
+    fn write_piece(&mut self, piece: &[u8]) -> Result<(), RunError> {
+        let old = match &mut self.cloned {
+            Some(cloned) => cloned.read(&self.file, self.at, piece.len()),
+            None => &[],
+        };
+        let runs = runs(piece, old);
+        let write = match self.cloned {
+            Some(_) => durable_file::write_over_shared,
+            None => durable_file::write_at,
+        };
+        for (start, end) in &runs {
+            let differing = piece.get(*start..*end).unwrap_or_default();
+            write(&self.file, differing, self.at + *start as u64)
+                .map_err(write_error(&self.path))?;
+            self.changed_bytes += differing.len() as u64;
+            self.unsynced_bytes += differing.len() as u64;
+        }
+        self.hash(piece, &runs);
+        self.unchecked_bytes += piece.len() as u64;
+        if self.unsynced_bytes >= SYNCED_EVERY_BYTES {
+            self.unsynced_bytes = 0;
+            durable_file::sync_data(&self.file).map_err(write_error(&self.path))?;
+        }
+        if self.unchecked_bytes >= SPACE_CHECK_BYTES {
+            self.unchecked_bytes = 0;
+            self.space.check()?;
+        }
+        self.at += piece.len() as u64;
+        Ok(())
+    }
+
+    /// A block without a run is that of the base, and has its hash.
+    fn hash(&mut self, piece: &[u8], runs: &[(usize, usize)]) {
+        let first = (self.at / BLOCK_BYTES as u64) as usize;
+        for (number, block) in piece.chunks(BLOCK_BYTES).enumerate() {
+            let (index, start) = (first + number, number * BLOCK_BYTES);
+            let is_written = runs
+                .iter()
+                .any(|(from, to)| *from < start + block.len() && start < *to);
+            let known = self.cloned.as_mut().and_then(|cloned| {
+                if is_written {
+                    cloned.examine(index, start);
+                }
+                cloned.hash_of_block(index, block.len())
+            });
+            match known {
+                Some(hash) if !is_written => self.hashes.add_block(hash, block.len()),
+                _ => self.hashes.update(block),
+            }
+            if is_written {
+                match self.written_blocks.last_mut() {
+                    Some(last) if last.end == index => last.end += 1,
+                    _ => self.written_blocks.push(index..index + 1),
+                }
+            }
+        }
+    }
+}
+
+impl Cloned {
+    /// The bytes at this place of the new file, which are still those of the base, and which no page cache has yet. Fewer at its end, and
+    /// none where they cannot be read.
+    fn read(&mut self, file: &File, at: u64, most: usize) -> &[u8] {
+        let rest = self.base.snapshot.size_bytes().saturating_sub(at);
+        let wanted = most.min(usize::try_from(rest).unwrap_or(usize::MAX));
+        self.buf.resize(wanted, 0);
+        if let Err(error) = ReadAt::read_exact_at(file, &mut self.buf, at) {
+            let problem = format!("{at} to {}: {error}", at + wanted as u64);
+            self.damage.get_or_insert(problem);
+            self.buf.clear();
+        }
+        &self.buf
+    }
+
+    /// The hash of a block of this length. `None` behind the last block, and if the length differs, which is only possible for the last one.
+    fn hash_of_block(&self, index: usize, bytes: usize) -> Option<[u8; 32]> {
+        let hashes = Hashes::parse(&self.hashes).ok()?;
+        let hash = hashes.of_block(index as u64)?;
+        let place = hashes.place(index);
+        (place.end - place.start == bytes as u64).then_some(hash)
+    }
+
+    /// Whether a block of the base, which is at `start` of what was read, is as it was written.
+    fn examine(&mut self, index: usize, start: usize) {
+        let old = self.buf.get(start..).unwrap_or_default();
+        let old = old.get(..BLOCK_BYTES).unwrap_or(old);
+        let known = self.hash_of_block(index, old.len());
+        if known.is_some_and(|known| known != *blake3::hash(old).as_bytes()) {
+            let from = index * BLOCK_BYTES;
+            let problem = format!("{from} to {}", from + old.len());
+            self.damage.get_or_insert(problem);
+        }
+    }
+}
+
+/// The runs of pages that differ, as offsets in a block.
+fn runs(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
+    let mut runs: Vec<(usize, usize)> = Vec::new();
+    for (number, page) in new.chunks(PAGE_BYTES).enumerate() {
+        let start = number * PAGE_BYTES;
+        let end = start + page.len();
+        if old.get(start..end).is_some_and(|old| is_equal(page, old)) {
+            continue;
+        }
+        match runs.last_mut() {
+            Some((_, last)) if start - *last <= SMALL_GAP_PAGES * PAGE_BYTES => *last = end,
+            _ => runs.push((start, end)),
+        }
+    }
+    runs
+}
+
+/// Compares two pages. The comparison of long slices is that of the C library, and that of the shipped program goes byte by byte.
+fn is_equal(one: &[u8], other: &[u8]) -> bool {
+    let ((one, end), (other, other_end)) = (one.as_chunks::<32>(), other.as_chunks::<32>());
+    one.len() == other.len()
+        && end == other_end
+        && one.iter().zip(other).all(|(one, other)| one == other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pages_that_differ_are_written_in_few_pieces() {
+        let old = vec![0u8; 16 * PAGE_BYTES];
+        let mut new = old.clone();
+        assert_eq!(runs(&new, &old), []);
+        for page in [1, 2, 5, 9] {
+            new[page * PAGE_BYTES + 7] = 1;
+        }
+        let pages = |start: usize, end: usize| (start * PAGE_BYTES, end * PAGE_BYTES);
+        assert_eq!(runs(&new, &old), [pages(1, 6), pages(9, 10)]);
+        // The base ends in the block.
+        assert_eq!(runs(&old, &old[..10 * PAGE_BYTES + 32]), [pages(10, 16)]);
+        assert_eq!(runs(&old[..PAGE_BYTES + 32], &old), []);
+    }
+}

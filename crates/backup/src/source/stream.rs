@@ -1,0 +1,281 @@
+//! Writes a member's snapshot stream to the disk. A separate thread writes to the disk, and nothing
+//! is read while the run waits for that thread.
+//!
+//! etcd 3.4 to 3.7 count a stream that the client cancels as `grpc_code="Unknown"` (`Snapshot` and
+//! `togRPCError` in `etcdserver/api/v3rpc`). Snapshots are rare, so two such failures within five
+//! minutes fire the critical alert `etcdHighNumberOfFailedGRPCRequests` of etcd's mixin. Therefore
+//! the stream is read to its end even if the snapshot cannot be stored.
+//!
+//! One thread hashes and writes. More threads would take their time from etcd, which works on the same stream. The pages are checked
+//! afterwards: they arrive in any order, so a check on the way would have to remember most of them.
+
+use super::super::error::RunError;
+use super::super::snapshot_writer::SnapshotWriter;
+use super::super::space_guard::SpaceGuard;
+use super::defragmentation::Defragmentation;
+use super::{Source, Taken, allowed};
+use crate::base_snapshot::Base;
+use disk::progress::SharedMonitor;
+use disk::watchdog::HANGS_AFTER;
+use disk::{Disk, DiskHangs};
+use etcd_client::{MemberClient, SnapshotStream};
+use etcd_file::snapshot_file::{TRAILER_BYTES, Trailer};
+use policy::metadata::{Level, SnapshotSource};
+use ring::digest::{Context, SHA256};
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use text::hex::hex;
+use tokio::sync::mpsc::{self, Receiver, Sender};
+use tonic::codegen::Bytes;
+
+/// Members send 32 or 64 KiB at once. Waking the writer for each of these costs more than the writing.
+const BATCH_BYTES: usize = 512 << 10;
+/// How many batches may wait for the disk.
+const BATCHES_WAITING: usize = 4;
+const WRITING: &str = "writing the snapshot";
+/// How often a run checks whether it should stop, also without data.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How long a run that was told to stop continues to read the stream. It has 4 s to clean up and end.
+const DRAIN_AFTER_STOP: Duration = Duration::from_secs(2);
+
+/// The snapshot stream of a member.
+pub(crate) struct StreamSource<'m> {
+    pub(crate) member: &'m MemberClient,
+    /// The size of the member's database.
+    pub(crate) expected_bytes: u64,
+    /// Ends the stream, because the member would wait for it.
+    pub(crate) defragmentation: &'m Defragmentation,
+}
+
+impl Source for StreamSource<'_> {
+    const KIND: SnapshotSource = SnapshotSource::Stream;
+
+    async fn take(
+        &self,
+        disk: &Disk,
+        path: &Path,
+        base: Option<Arc<Base>>,
+        space: &SpaceGuard,
+        monitor: &SharedMonitor,
+    ) -> Result<Taken, RunError> {
+        monitor.step("stream", self.expected_bytes);
+        let (sender, pieces) = mpsc::channel(BATCHES_WAITING);
+        let (path, space) = (path.to_path_buf(), space.clone());
+        let expected_bytes = self.expected_bytes;
+        // Before the request: once the stream has begun, it has to be read to its end.
+        let creating = move || SnapshotWriter::create(&path, expected_bytes, base, space);
+        let writer = disk.run(WRITING, creating).await??;
+        if monitor.advance(0).is_break() {
+            return Err(RunError::Stopped);
+        }
+        let writing = disk.start(WRITING, move || write(writer, pieces))?;
+        let received = tokio::select! {
+            received = receive(self.member, sender, self.expected_bytes, monitor) => received,
+            // The member would stall until the stream ends, which is worse than a failed request.
+            () = self.defragmentation.begins() => Err(RunError::Defragmentation),
+        };
+        if let Err(RunError::DiskHangs(_)) = received {
+            return Err(disk.hangs(&writing, HANGS_AFTER).into());
+        }
+        // Also after another failure: the directory must not be removed while the writer uses it.
+        let written = disk.end(writing).await?;
+        received?;
+        written
+    }
+}
+
+/// Requests the stream and passes it to the writer. If that fails on our side, discards the rest.
+async fn receive(
+    member: &MemberClient,
+    sender: Sender<Vec<Bytes>>,
+    expected_bytes: u64,
+    monitor: &SharedMonitor,
+) -> Result<(), RunError> {
+    let mut stream = member.snapshot().await?;
+    let mut timing = Timing {
+        start: Instant::now(),
+        allowed: allowed(expected_bytes),
+        waited_for_disk: Duration::ZERO,
+    };
+    let forwarded = forward(&mut stream, sender, &mut timing, monitor).await;
+    if !matches!(forwarded, Err(RunError::Member(_))) {
+        let _ = tokio::time::timeout(timing.left_for_member(), drain(&mut stream, monitor)).await;
+    }
+    forwarded
+}
+
+/// The time limit of a stream, and how it was spent.
+struct Timing {
+    start: Instant,
+    allowed: Duration,
+    waited_for_disk: Duration,
+}
+
+impl Timing {
+    /// What is left of the limit if the time spent waiting for our disk is not counted.
+    fn left_for_member(&self) -> Duration {
+        (self.allowed + self.waited_for_disk).saturating_sub(self.start.elapsed())
+    }
+}
+
+/// Reads and discards the rest of the stream, so that etcd counts the request as successful.
+async fn drain(stream: &mut SnapshotStream, monitor: &SharedMonitor) {
+    let mut rest = pin!(async { while let Ok(Some(_)) = stream.next().await {} });
+    let stopped = || monitor.advance(0).is_break();
+    if stopped() || until_stopped(&mut rest, stopped).await.is_err() {
+        let _ = tokio::time::timeout(DRAIN_AFTER_STOP, rest).await;
+    }
+}
+
+/// Sends the pieces of the stream to the writer, until the stream or the writer ends.
+async fn forward(
+    stream: &mut SnapshotStream,
+    sender: Sender<Vec<Bytes>>,
+    timing: &mut Timing,
+    monitor: &SharedMonitor,
+) -> Result<(), RunError> {
+    let mut received_bytes = 0u64;
+    let stopped = || monitor.advance(0).is_break();
+    let mut batch = Vec::new();
+    let mut batch_bytes = 0;
+    let mut is_over = false;
+    while !is_over {
+        match until_stopped(stream.next(), stopped).await?? {
+            Some(piece) => {
+                batch_bytes += piece.len();
+                batch.push(piece);
+            }
+            None => is_over = true,
+        }
+        let took = timing.start.elapsed();
+        if took > timing.allowed {
+            return Err(RunError::TooSlow {
+                received_bytes: received_bytes + batch_bytes as u64,
+                took,
+                waited_for_disk: timing.waited_for_disk,
+            });
+        }
+        if batch_bytes < BATCH_BYTES && !is_over {
+            continue;
+        }
+        received_bytes += batch_bytes as u64;
+        if monitor.advance(batch_bytes as u64).is_break() {
+            return Err(RunError::Stopped);
+        }
+        batch_bytes = 0;
+        let waiting_since = Instant::now();
+        let sending = tokio::time::timeout(HANGS_AFTER, sender.send(std::mem::take(&mut batch)));
+        let sent = until_stopped(sending, stopped).await;
+        timing.waited_for_disk += waiting_since.elapsed();
+        match sent? {
+            Ok(Ok(())) => {}
+            // The writer has ended. Its own result has the reason.
+            Ok(Err(_)) => return Ok(()),
+            Err(_) => {
+                return Err(RunError::DiskHangs(DiskHangs {
+                    what: WRITING,
+                    for_at_least: HANGS_AFTER,
+                }));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits for `work`, and checks regularly whether the run should stop.
+async fn until_stopped<T>(
+    work: impl Future<Output = T>,
+    stopped: impl Fn() -> bool,
+) -> Result<T, RunError> {
+    let mut work = pin!(work);
+    loop {
+        match tokio::time::timeout(LOOK_EVERY, &mut work).await {
+            Ok(value) => return Ok(value),
+            Err(_) if stopped() => return Err(RunError::Stopped),
+            Err(_) => {}
+        }
+    }
+}
+
+/// Receives pieces until the stream ends, and writes them.
+fn write(mut writer: SnapshotWriter, mut batches: Receiver<Vec<Bytes>>) -> Result<Taken, RunError> {
+    let mut digest = Context::new(&SHA256);
+    // The last 32 bytes so far: they may be the trailer.
+    let mut tail: Vec<u8> = Vec::new();
+    let mut received_bytes = 0u64;
+    while let Some(batch) = batches.blocking_recv() {
+        for piece in batch {
+            received_bytes += piece.len() as u64;
+            writer.write(&piece)?;
+            hold_back(&mut tail, &piece, &mut digest);
+        }
+    }
+    let Trailer::Present { data_bytes } = Trailer::of(received_bytes) else {
+        return Err(RunError::Cut {
+            received_bytes,
+            problem: "the snapshot is truncated or has no SHA-256 trailer".into(),
+        });
+    };
+    // The digest of the file also includes the trailer.
+    let mut whole = digest.clone();
+    whole.update(&tail);
+    let found = digest.finish();
+    if found.as_ref() != tail {
+        return Err(RunError::Trailer {
+            expected: hex(&tail),
+            found: hex(found.as_ref()),
+        });
+    }
+    let written = writer.finish()?;
+    Ok(Taken {
+        data_bytes,
+        file_sha256: hex(whole.finish().as_ref()),
+        written: Arc::new(written),
+        verified: vec![Level::Trailer],
+    })
+}
+
+/// Hashes everything except the last 32 bytes so far, which stay in `tail`.
+fn hold_back(tail: &mut Vec<u8>, piece: &[u8], digest: &mut Context) {
+    const HELD: usize = TRAILER_BYTES as usize;
+    match piece
+        .len()
+        .checked_sub(HELD)
+        .and_then(|cut| piece.split_at_checked(cut))
+    {
+        Some((now, held)) => {
+            digest.update(tail);
+            digest.update(now);
+            tail.clear();
+            tail.extend_from_slice(held);
+        }
+        None => {
+            tail.extend_from_slice(piece);
+            let over = tail.len().saturating_sub(HELD);
+            digest.update(tail.get(..over).unwrap_or_default());
+            tail.drain(..over);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ring::digest::digest;
+
+    #[test]
+    fn the_trailer_is_held_back_however_the_stream_is_cut() {
+        let data: Vec<u8> = (0..1000u32).map(|number| number as u8).collect();
+        let wanted = digest(&SHA256, &data[..968]);
+        for size in [1, 7, 31, 32, 33, 100, 999, 1000] {
+            let (mut tail, mut digest) = (Vec::new(), Context::new(&SHA256));
+            for piece in data.chunks(size) {
+                hold_back(&mut tail, piece, &mut digest);
+            }
+            assert_eq!(tail, &data[968..], "{size}");
+            assert_eq!(digest.finish().as_ref(), wanted.as_ref(), "{size}");
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Databases that change each minute, and how a change log takes them.
+// Each test file uses a part of it.
+#![allow(dead_code)]
+
+use change_log::State;
+use disk::progress::Silent;
+use jiff::Timestamp;
+use repository::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, Reading, Taken};
+use repository::directory::Repository;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use test_support::bolt_file::{Options, write};
+use test_support::etcd_content::Store;
+
+pub(crate) const CLUSTER: u64 = 7;
+pub(crate) const MINUTE_S: i64 = 60;
+pub(crate) const PER_MINUTE: i64 = 9;
+/// Readings of the test. They are in several hours, so some segments are merged.
+pub(crate) const READINGS: [i64; 9] = [5, 10, 15, 20, 58, 62, 67, 121, 125];
+
+pub(crate) fn log_in(dir: &Path) -> ChangeLog {
+    ChangeLog::of(&Repository::open(dir).unwrap())
+}
+
+/// The log, and all its events.
+pub(crate) fn observed_in(dir: &Path) -> (ChangeLog, Arc<Mutex<Vec<ChangeLogEvent>>>) {
+    let events = Arc::new(Mutex::new(Vec::new()));
+    let all = events.clone();
+    let log = log_in(dir).reporting_to(Arc::new(move |event| all.lock().unwrap().push(event)));
+    (log, events)
+}
+
+pub(crate) fn at(minute: i64) -> Timestamp {
+    Timestamp::from_second(1_800_000_000 + minute * MINUTE_S).unwrap()
+}
+
+/// Takes a database of a minute, while almost all space can be used.
+pub(crate) fn take(log: &ChangeLog, database: &[u8], minute: i64) -> Result<Taken, ChangeLogError> {
+    take_later(log, database, minute, minute, 1)
+}
+
+/// Takes a database of a minute at a later one, while so many bytes must stay free.
+pub(crate) fn take_later(
+    log: &ChangeLog,
+    database: &[u8],
+    minute: i64,
+    now: i64,
+    reserve_bytes: u64,
+) -> Result<Taken, ChangeLogError> {
+    let reading = Reading {
+        cluster_id: CLUSTER,
+        at: at(minute),
+    };
+    let writer = loop {
+        match log.writer(Some(reserve_bytes), at(now), Arc::new(Silent)) {
+            // A process that another test starts has the lock, too, until it runs its program.
+            Err(ChangeLogError::Locked) => std::thread::sleep(Duration::from_millis(10)),
+            writer => break writer?,
+        }
+    };
+    let staged = writer.stage(&database.to_vec(), &reading)?;
+    let taken = writer.publish(staged)?;
+    writer.tidy()?;
+    Ok(taken)
+}
+
+/// The database after so many minutes. In each, some keys change, and one is deleted. An hour of history is kept.
+pub(crate) fn store(minutes: i64) -> Store {
+    let mut store = Store::default();
+    for minute in 0..minutes {
+        for key in 0..8 {
+            store.put(
+                format!("/registry/pods/{key}").as_bytes(),
+                &[minute as u8; 200],
+            );
+        }
+        store.delete(format!("/registry/pods/{}", minute % 8).as_bytes());
+        if minute > 62 && minute % 10 == 9 {
+            store.compact(store.revision - 62 * PER_MINUTE);
+        }
+    }
+    store
+}
+
+pub(crate) fn database(minutes: i64) -> Vec<u8> {
+    write(&store(minutes).database(), &Options::default())
+}
+
+/// The log has every change up to a minute, as if nothing had happened.
+pub(crate) fn assert_whole(log: &ChangeLog, minute: i64) {
+    let (history, problems) = log.history(None).unwrap();
+    assert!(problems.is_empty(), "{problems:?}");
+    let reach = log.reach().unwrap().unwrap();
+    for of_minute in [1, minute / 2, minute - 1] {
+        let key = format!("/registry/pods/{}", of_minute % 8);
+        let deleted = 1 + (of_minute + 1) * PER_MINUTE;
+        if reach.gaps == 0 {
+            let state = history.state(key.as_bytes(), deleted).unwrap();
+            assert_eq!(state, State::Deleted { revision: deleted }, "{of_minute}");
+        }
+    }
+}
+
+/// A database after so many minutes, whose changes take 16 KiB a minute in the log and on the disk: they cannot be compressed.
+pub(crate) fn noisy_database(minutes: i64) -> Vec<u8> {
+    let mut store = Store::default();
+    let mut state = 0x9e37_79b9_7f4a_7c15u64;
+    for minute in 0..minutes {
+        let mut value = Vec::new();
+        while value.len() < 16 << 10 {
+            // Marsaglia's xorshift.
+            state ^= state << 13;
+            state ^= state >> 7;
+            state ^= state << 17;
+            value.extend_from_slice(&state.to_le_bytes());
+        }
+        store.put(
+            format!("/registry/pods/{}", minute % 1000).as_bytes(),
+            &value,
+        );
+    }
+    write(&store.database(), &Options::default())
+}

@@ -1,0 +1,457 @@
+//! The change log on a disk: what a crash, a full disk or damage leaves (`change_log_space`: one that is nearly full), and what a real etcd says about the same history.
+
+mod fixture;
+mod requests;
+mod space;
+mod watch;
+
+use change_log::State;
+use disk::progress::Silent;
+use fixture::{
+    MINUTE_S, PER_MINUTE, READINGS, assert_whole, at, database, log_in, noisy_database,
+    observed_in, take, take_later,
+};
+use repository::change_log::{ChangeLog, ChangeLogError, ChangeLogEvent, Taken};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use test_support::bolt_file::{Options, write};
+use test_support::etcd_binaries::{VERSIONS, require, require_usual};
+use test_support::etcd_client::Change;
+use test_support::etcd_content::Store;
+use test_support::etcd_server::Server;
+use test_support::faulty_disk::{FaultyDisk, Filesystem};
+
+/// Does all readings in a process that a fault ends or disturbs. Only the last lines of the test run in it.
+const CHILD: &str = "LIFEBOAT_TEST_CHANGE_LOG_IN";
+
+fn readings_in(dir: &Path, variable: &str, fault: &str) -> std::process::Output {
+    Command::new(std::env::current_exe().unwrap())
+        .args([
+            "--exact",
+            "change_log::the_readings_of_another_process",
+            "--ignored",
+            "--nocapture",
+        ])
+        .env(CHILD, dir)
+        .env(variable, fault)
+        .output()
+        .unwrap()
+}
+
+#[test]
+#[ignore = "other tests run it in a process of its own"]
+fn the_readings_of_another_process() {
+    let Some(dir) = std::env::var_os(CHILD) else {
+        return;
+    };
+    let log = log_in(Path::new(&dir));
+    for minute in READINGS {
+        // A full disk must not end anything.
+        if let Err(error) = take(&log, &database(minute), minute) {
+            println!("failed: {error}");
+        }
+    }
+}
+
+#[test]
+fn a_log_that_is_killed_before_any_step_continues_without_a_gap() {
+    for step in (1..).step_by(2) {
+        let dir = tempfile::tempdir().unwrap();
+        let output = readings_in(
+            dir.path(),
+            "LIFEBOAT_TEST_KILLED_AT_STEP",
+            &step.to_string(),
+        );
+        let (log, events) = observed_in(dir.path());
+        let last = log
+            .reach()
+            .unwrap()
+            .map_or(0, |reach| reach.until.as_second());
+        let continues = READINGS
+            .into_iter()
+            .filter(|minute| 1_800_000_000 + minute * MINUTE_S >= last);
+        for minute in continues {
+            let taken = take(&log, &database(minute), minute).unwrap();
+            assert_eq!(taken.gap, None, "{step}");
+        }
+        assert_eq!(log.reach().unwrap().unwrap().gaps, 0, "{step}");
+        assert_eq!(*events.lock().unwrap(), [], "{step}");
+        assert_whole(&log, 125);
+        let left = dir.path().join(".changes").read_dir().unwrap().flatten();
+        let left = left.filter(|entry| entry.file_name().to_string_lossy().starts_with(".new"));
+        assert_eq!(left.count(), 0, "{step}");
+        if output.status.success() {
+            assert!(step > 60, "{step}");
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_disk_that_is_full_at_any_step_fails_a_reading_and_not_the_next_one() {
+    let mut harmless = 0;
+    for step in (2..).step_by(5) {
+        let dir = tempfile::tempdir().unwrap();
+        let fault = format!("{step}:ENOSPC");
+        let output = readings_in(dir.path(), "LIFEBOAT_TEST_FAILS_AT_STEP", &fault);
+        assert!(output.status.success(), "{step}");
+        let log = log_in(dir.path());
+        assert_eq!(take(&log, &database(125), 125).unwrap().gap, None, "{step}");
+        assert_whole(&log, 125);
+        // A note that is not written fails nothing. It has six steps.
+        harmless = match String::from_utf8_lossy(&output.stdout).contains("failed: ") {
+            true => 0,
+            false => harmless + 1,
+        };
+        if harmless > 2 {
+            assert!(step > 60, "{step}");
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_damaged_segment_is_set_aside_and_taken_again_or_shown_as_a_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, events) = observed_in(dir.path());
+    let damaged = || std::mem::take(&mut *events.lock().unwrap()).len();
+    for minute in [5, 10] {
+        take(&log, &database(minute), minute).unwrap();
+    }
+    let path = |index: usize| {
+        let stored = log.stored().unwrap();
+        dir.path()
+            .join(".changes")
+            .join(stored[index].name.to_string())
+    };
+    let cut = |path: &Path| {
+        let bytes = std::fs::read(path).unwrap();
+        std::fs::write(path, &bytes[..bytes.len() / 2]).unwrap();
+    };
+    cut(&path(1));
+    let taken = take(&log, &database(15), 15).unwrap();
+    assert_eq!((damaged(), taken.gap), (1, None));
+    assert_whole(&log, 15);
+    // Its changes are compacted by now.
+    cut(&path(1));
+    let taken = take(&log, &database(200), 200).unwrap();
+    // The first one is removed now.
+    assert_eq!(damaged(), 2);
+    assert!(taken.gap.is_some());
+    assert_eq!(log.reach().unwrap().unwrap().gaps, 1);
+    // Damage to the places is no harm.
+    for name in ["places", "places.recent"] {
+        let _ = std::fs::write(dir.path().join(".changes").join(name), "damaged");
+    }
+    assert_eq!(take(&log, &database(203), 203).unwrap().gap, None);
+}
+
+#[test]
+fn kinds_that_nobody_wants_are_left_out_and_what_the_log_has_of_them_goes() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = log_in(dir.path());
+    let database = |minutes: i64| {
+        let mut store = Store::default();
+        for minute in 0..minutes {
+            for key in ["/registry/pods/a", "/registry/secrets/a"] {
+                store.put(key.as_bytes(), &minute.to_le_bytes());
+            }
+        }
+        write(&store.database(), &Options::default())
+    };
+    let knows = |kind: &str, minute: i64| {
+        let (history, _) = log.history(None).unwrap();
+        let key = format!("/registry/{kind}/a");
+        let state = history.state(key.as_bytes(), 1 + 2 * minute).unwrap();
+        !matches!(state, State::Unknown)
+    };
+    take(&log, &database(5), 5).unwrap();
+    assert!(knows("secrets", 4) && knows("pods", 4));
+    let secrets = vec!["/registry/secrets/".to_string()];
+    let without = log.clone().without(Some(secrets));
+    take(&without, &database(10), 10).unwrap();
+    assert!(!knows("secrets", 8) && knows("pods", 8));
+    // A server that cannot ask the cluster yet goes on as before.
+    take(&log, &database(15), 15).unwrap();
+    assert!(!knows("secrets", 13) && knows("pods", 13));
+    // After two days, the segments of a day are merged.
+    let later = 3 * 24 * 60;
+    take(&without, &database(later), later).unwrap();
+    assert!(!knows("secrets", 4) && knows("pods", 4));
+    let with_all = log.clone().without(Some(Vec::new()));
+    take(&with_all, &database(later + 5), later + 5).unwrap();
+    assert!(knows("secrets", later + 3) && knows("pods", later + 3));
+}
+
+/// Such as a snapshot that took so long that the member was read meanwhile, and the newest backup after a start.
+#[test]
+fn an_earlier_state_adds_nothing_and_another_life_begins_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = log_in(dir.path());
+    for minute in [5, 10, 15] {
+        take(&log, &database(minute), minute).unwrap();
+    }
+    let before = log.stored().unwrap();
+    // The clock of the node does not matter.
+    for (minute, at) in [(3, 3), (7, 20), (12, 1), (15, 15)] {
+        assert_eq!(take(&log, &database(minute), at).unwrap(), Taken::default());
+    }
+    assert_eq!(log.stored().unwrap(), before);
+    let mut emptied = Store::default();
+    for _ in 0..20 {
+        emptied.put(b"other", b"value");
+    }
+    let emptied = write(&emptied.database(), &Options::default());
+    assert!(take(&log, &emptied, 16).unwrap().is_new_life);
+    assert_eq!(log.stored().unwrap().len(), before.len() + 1);
+}
+
+#[test]
+fn one_process_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = log_in(dir.path());
+    let _writer = log.writer(None, at(0), Arc::new(Silent)).unwrap();
+    assert!(matches!(
+        log.writer(None, at(0), Arc::new(Silent)),
+        Err(ChangeLogError::Locked)
+    ));
+}
+
+/// Lets the disk, and not the memory, answer who reads a file next.
+fn forget_cached(file: &Path) {
+    let file = std::fs::File::open(file).unwrap();
+    file.sync_all().unwrap();
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+}
+
+/// Damages a segment on its disk, which then answers with an error: btrfs notices that the device has other data than was written.
+fn damage(disk: &FaultyDisk, segment: &Path, from_block: usize) {
+    disk.sync();
+    assert!(disk.corrupt(segment, from_block, 1) > 0);
+    forget_cached(segment);
+    assert!(std::fs::read(segment).is_err());
+}
+
+fn path_of(log: &ChangeLog, dir: &Path, index: usize) -> PathBuf {
+    let name = log.stored().unwrap()[index].name.to_string();
+    dir.join(".changes").join(name)
+}
+
+#[test]
+fn one_bad_sector_costs_one_part_of_the_log_and_the_log_goes_on() {
+    let Some(disk) = FaultyDisk::mount(Filesystem::Btrfs, 120) else {
+        return;
+    };
+    let (log, events) = observed_in(disk.path());
+    for minute in [5, 10, 15] {
+        take(&log, &noisy_database(minute), minute).unwrap();
+    }
+    // The index is at the end.
+    let newest = path_of(&log, disk.path(), 2);
+    let blocks = newest.metadata().unwrap().len() / 4096;
+    damage(&disk, &newest, blocks as usize);
+    for minute in [20, 25] {
+        take(&log, &noisy_database(minute), minute).unwrap();
+    }
+    assert_eq!(log.reach().unwrap().unwrap().gaps, 0);
+    // Another one, which is found when the segments of an hour are merged.
+    damage(&disk, &path_of(&log, disk.path(), 1), 3);
+    // An hour after it was found, the first one is removed.
+    for minute in [70, 75, 85] {
+        take(&log, &noisy_database(minute), minute).unwrap();
+    }
+    assert_eq!(log.reach().unwrap().unwrap().gaps, 1);
+    let (_, problems) = log.history(None).unwrap();
+    assert!(problems.is_empty(), "{problems:?}");
+    let events = events.lock().unwrap();
+    assert!(
+        matches!(
+            &events[..],
+            [
+                ChangeLogEvent::SetAside { segment: one, .. },
+                ChangeLogEvent::SetAside { segment: other, .. },
+                ChangeLogEvent::Lost { segment: lost, .. },
+            ] if one == lost && other != lost
+        ),
+        "{events:?}"
+    );
+}
+
+#[test]
+fn a_part_that_cannot_be_read_for_a_while_comes_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, events) = observed_in(dir.path());
+    for minute in [5, 10, 15] {
+        take(&log, &database(minute), minute).unwrap();
+    }
+    // The newest one of all, and the only one that has these changes when etcd has compacted them.
+    let newest = path_of(&log, dir.path(), 2);
+    let healthy = std::fs::read(&newest).unwrap();
+    std::fs::write(&newest, "other data").unwrap();
+    assert!(take(&log, &database(90), 90).unwrap().gap.is_some());
+    let aside = dir.path().join(".changes").read_dir().unwrap().flatten();
+    let mut aside = aside.filter(|one| one.file_name().to_str().unwrap().contains("unreadable"));
+    std::fs::write(aside.next().unwrap().path(), healthy).unwrap();
+    take(&log, &database(100), 100).unwrap();
+    assert!(!newest.exists());
+    take(&log, &database(150), 150).unwrap();
+    let (history, problems) = log.history(None).unwrap();
+    assert!(problems.is_empty(), "{problems:?}");
+    let deleted = 1 + 13 * PER_MINUTE;
+    let state = history.state(b"/registry/pods/4", deleted).unwrap();
+    assert_eq!(state, State::Deleted { revision: deleted });
+    let events = events.lock().unwrap();
+    assert!(
+        matches!(
+            &events[..],
+            [
+                ChangeLogEvent::SetAside { .. },
+                ChangeLogEvent::Readable { .. }
+            ]
+        ),
+        "{events:?}"
+    );
+}
+
+#[test]
+fn a_bad_sector_in_the_places_costs_nothing() {
+    let Some(disk) = FaultyDisk::mount(Filesystem::Btrfs, 250) else {
+        return;
+    };
+    let log = log_in(disk.path());
+    take(&log, &noisy_database(1000), 5).unwrap();
+    // Made again, the first file has all keys, with 20 bytes for each.
+    for name in ["places", "places.recent"] {
+        std::fs::remove_file(disk.path().join(".changes").join(name)).unwrap();
+    }
+    take(&log, &noisy_database(1001), 6).unwrap();
+    damage(&disk, &disk.path().join(".changes/places"), 2);
+    for minute in [10, 15] {
+        let taken = take(&log, &noisy_database(1000 + minute), minute).unwrap();
+        assert_eq!((taken.gap, taken.is_new_life), (None, false));
+    }
+}
+
+#[test]
+fn a_damaged_part_that_cannot_be_removed_does_not_end_the_log() {
+    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+        return;
+    };
+    let log = log_in(disk.path());
+    for minute in [5, 10] {
+        take(&log, &database(minute), minute).unwrap();
+    }
+    let newest = path_of(&log, disk.path(), 1);
+    std::fs::write(&newest, "damaged").unwrap();
+    // Not even root can remove it then.
+    let chattr = |how: &str| {
+        let changed = Command::new("chattr").arg(how).arg(&newest).status();
+        assert!(changed.unwrap().success());
+    };
+    chattr("+i");
+    for minute in [15, 20, 70, 75] {
+        // The changes are taken, and what cannot be removed is reported.
+        let problem = take(&log, &database(minute), minute).unwrap_err();
+        assert!(problem.to_string().contains("cannot remove"), "{problem}");
+    }
+    chattr("-i");
+    take(&log, &database(80), 80).unwrap();
+    assert_eq!(log.reach().unwrap().unwrap().gaps, 0);
+    assert_whole(&log, 80);
+}
+
+#[test]
+fn a_backup_whose_changes_are_lost_is_not_taken_for_another_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = log_in(dir.path());
+    for minute in [5, 10, 15, 20] {
+        take(&log, &database(minute), minute).unwrap();
+    }
+    std::fs::remove_file(path_of(&log, dir.path(), 2)).unwrap();
+    assert_eq!(take(&log, &database(12), 21).unwrap(), Taken::default());
+    let taken = take(&log, &database(25), 25).unwrap();
+    assert_eq!((taken.gap, taken.is_new_life), (None, false));
+}
+
+/// A run that needed space took it from the log and failed, and the server that starts again reads the newest backup again.
+#[test]
+fn a_backup_from_before_the_beginning_of_the_log_is_not_taken_for_another_cluster() {
+    for backup_at in [12, 15] {
+        let dir = tempfile::tempdir().unwrap();
+        let log = log_in(dir.path());
+        for minute in [5, 10, 15, 20] {
+            take(&log, &database(minute), minute).unwrap();
+        }
+        for _ in 0..3 {
+            std::fs::remove_file(path_of(&log, dir.path(), 0)).unwrap();
+        }
+        let again = take_later(&log, &database(backup_at), backup_at, 21, 1);
+        assert_eq!(again.unwrap(), Taken::default());
+        let taken = take(&log, &database(25), 25).unwrap();
+        assert_eq!((taken.gap, taken.is_new_life), (None, false));
+        // A member that was restored from that backup is newer than the log.
+        assert!(take(&log, &database(12), 30).unwrap().is_new_life);
+    }
+}
+
+/// What a real etcd does with transactions, range deletions, leases and compactions.
+#[test]
+fn the_log_has_what_a_real_etcd_had_at_each_revision() {
+    if require_usual().is_none() {
+        return;
+    }
+    for version in VERSIONS {
+        let Some(binaries) = require(version) else {
+            continue;
+        };
+        let server = Server::start(&binaries);
+        let client = server.client();
+        let dir = tempfile::tempdir().unwrap();
+        let log = log_in(dir.path());
+        let lease = 7;
+        client.grant_lease(lease, 3600);
+        let key = |number: i64| format!("/registry/pods/{}", number % 20);
+        let mut expected = Vec::new();
+        for round in 0..12 {
+            for number in 0..15 {
+                let value = format!("{round}-{number}").into_bytes();
+                let put = |key: String, lease| Change::Put(key.into(), value.clone(), lease);
+                let one = put(key(number * 7 + round), 0);
+                let other = put(key(number * 7 + round + 1), lease);
+                client.transact(vec![one, other]);
+            }
+            if round % 3 == 2 {
+                let (from, to) = ("/registry/pods/1", "/registry/pods/15");
+                client.transact(vec![Change::DeleteRange(from.into(), to.into())]);
+            }
+            let (_, revision) = client.member_id_and_revision();
+            let all = server.etcdctl_ok(&["get", "--prefix", "/registry/"]);
+            let lines: Vec<_> = all.lines().collect();
+            for number in 0..20 {
+                let pair = lines.chunks(2).find(|pair| pair[0] == key(number));
+                let value = pair.map_or(String::new(), |pair| pair[1].to_string());
+                expected.push((revision, key(number), value));
+            }
+            let snapshot = std::fs::read(server.snapshot(&format!("{round}.db"), &[])).unwrap();
+            let taken = take(&log, &snapshot[..snapshot.len() - 32], round * 5).unwrap();
+            assert_eq!((taken.gap, taken.is_new_life), (None, false));
+            // As the API server does it: up to where etcd was one reading before.
+            client.compact(revision - 10);
+        }
+        let (history, problems) = log.history(None).unwrap();
+        assert!(problems.is_empty(), "{problems:?}");
+        for (revision, key, value) in expected {
+            let found = match history.state(key.as_bytes(), revision).unwrap() {
+                State::Exists { stored, .. } => {
+                    let stored = stored.unwrap();
+                    let value = etcd_file::wire::first_field(&stored, 5).unwrap();
+                    String::from_utf8(value.to_vec()).unwrap()
+                }
+                State::Deleted { .. } | State::NotCreated | State::NotChanged => String::new(),
+                State::Unknown => panic!("{key} at {revision} is unknown"),
+            };
+            assert_eq!(found, value, "{key} at {revision}, etcd {version}");
+        }
+    }
+}

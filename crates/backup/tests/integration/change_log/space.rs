@@ -1,0 +1,117 @@
+//! The space of the change log: what a disk that is nearly full costs, and what it does not.
+
+use crate::change_log::fixture::{
+    READINGS, assert_whole, database, log_in, noisy_database, observed_in, take, take_later,
+};
+use repository::change_log::{ChangeLogError, ChangeLogEvent};
+use test_support::faulty_disk::{FaultyDisk, Filesystem};
+
+#[test]
+fn changes_that_would_fill_the_disk_are_refused() {
+    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+        return;
+    };
+    let log = log_in(disk.path());
+    take(&log, &noisy_database(5), 5).unwrap();
+    disk.leave_free(2);
+    // They have 3 MiB.
+    let refused = take(&log, &noisy_database(200), 10).unwrap_err();
+    assert!(
+        matches!(refused, ChangeLogError::NoRoom { .. }),
+        "{refused}"
+    );
+    assert_eq!(take(&log, &noisy_database(30), 15).unwrap().gap, None);
+}
+
+/// More than any disk has: nothing is free above it.
+const ALL: u64 = u64::MAX / 2;
+
+#[test]
+fn a_young_log_has_no_gap_when_the_disk_is_short_of_space_for_a_while() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, events) = observed_in(dir.path());
+    take(&log, &database(5), 5).unwrap();
+    for minute in [10, 15, 20] {
+        take_later(&log, &database(minute), minute, minute, ALL).unwrap();
+    }
+    assert_eq!(log.reach().unwrap().unwrap().gaps, 0);
+    assert_whole(&log, 20);
+    // One that begins in a shortage goes on, too.
+    let dir = tempfile::tempdir().unwrap();
+    let log = log_in(dir.path());
+    for minute in [5, 10, 15] {
+        let taken = take_later(&log, &database(minute), minute, minute, ALL).unwrap();
+        assert_eq!((taken.gap, taken.is_new_life), (None, false));
+    }
+    assert_eq!(*events.lock().unwrap(), []);
+}
+
+#[test]
+fn merges_wait_until_the_disk_has_space_and_never_fill_it() {
+    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 300) else {
+        return;
+    };
+    let log = log_in(disk.path());
+    // Not yet merged: the hour is not over.
+    for minute in [5, 20, 35, 50] {
+        take(&log, &noisy_database(minute * 4), minute).unwrap();
+    }
+    disk.leave_free(2);
+    let segments = || log.stored().unwrap().len();
+    let before = segments();
+    take_later(&log, &noisy_database(201), 70, 70, 90 << 20).unwrap();
+    assert_eq!(segments(), before + 1);
+    assert!(disk.free_bytes() > 1 << 20);
+    disk.free_all();
+    take_later(&log, &noisy_database(202), 71, 71, 90 << 20).unwrap();
+    assert_eq!(segments(), 3);
+}
+
+#[test]
+fn restarts_in_a_shortage_cost_no_history() {
+    let dir = tempfile::tempdir().unwrap();
+    let (log, events) = observed_in(dir.path());
+    for hour in 0..30 {
+        take(&log, &database(2 * hour + 1), hour * 60).unwrap();
+    }
+    let before = log.reach().unwrap().unwrap();
+    // A day later, there was no newer backup. Each start reads it again, and then the member.
+    let (backup_at, now) = (29 * 60, 54 * 60);
+    for restart in 0..4 {
+        take_later(&log, &database(59), backup_at, now + restart, ALL).unwrap();
+        let newest = database(60 + restart);
+        take_later(&log, &newest, now + restart, now + restart, ALL).unwrap();
+    }
+    assert_eq!(log.reach().unwrap().unwrap().since, before.since);
+    assert_eq!(*events.lock().unwrap(), []);
+}
+
+#[test]
+fn a_backup_that_is_being_made_takes_space_and_costs_no_history() {
+    let Some(disk) = FaultyDisk::mount(Filesystem::Ext4, 64) else {
+        return;
+    };
+    let (log, events) = observed_in(disk.path());
+    for minute in READINGS {
+        take(&log, &noisy_database(minute), minute).unwrap();
+    }
+    let before = log.reach().unwrap().unwrap();
+    disk.leave_free(2);
+    take(&log, &noisy_database(130), 130).unwrap();
+    let now = log.reach().unwrap().unwrap();
+    assert_eq!((now.since, now.gaps), (before.since, 0));
+    assert!(now.until > before.until);
+    assert_eq!(*events.lock().unwrap(), []);
+    // A shortage that lasts for days costs the oldest changes, and is reported.
+    for day in 1..5 {
+        take(&log, &noisy_database(130 + day), 130 + day * 24 * 60).unwrap();
+    }
+    let now = log.reach().unwrap().unwrap();
+    assert!(now.since > before.since && now.bytes < before.bytes / 2);
+    let events = events.lock().unwrap();
+    let since = now.since;
+    assert!(
+        matches!(events.last(), Some(ChangeLogEvent::Shortened { since: found, .. }) if *found == since),
+        "{events:?}"
+    );
+}

@@ -1,0 +1,156 @@
+//! Makes the table of places in one pass over a database, with bounded memory: sorted runs in a scratch file, merged.
+
+use crate::Position;
+use crate::database::{Database, EdgeError};
+use crate::key_index::PlacesError;
+use crate::key_index::table::{ENTRY_BYTES, Entry, Header, hash};
+use crate::segment_name::Life;
+use etcd_file::{Progress, Scratch, ScratchSource};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::io::{self, Write};
+
+/// Entries in memory: 8 MiB.
+const RUN: usize = 1 << 18;
+const CHUNK: usize = 400;
+
+/// Writes the places of all records of a database up to a position.
+///
+/// # Errors
+/// The database cannot be read, or the table cannot be written.
+pub fn build_places(
+    database: &Database<'_>,
+    life: Life,
+    up_to: Position,
+    secret: [u64; 2],
+    scratch: &dyn ScratchSource,
+    progress: Progress<'_>,
+    out: &mut dyn Write,
+) -> Result<(), EdgeError> {
+    let header = Header {
+        life,
+        up_to,
+        secret,
+    };
+    let mut runs = Runs::default();
+    let mut run = Vec::new();
+    database.each_key(None, up_to, progress, |key, place| {
+        run.push(Entry {
+            hash: hash(secret, key),
+            place,
+        });
+        if run.len() == RUN {
+            runs.add(&mut run, scratch)?;
+        }
+        Ok(())
+    })?;
+    out.write_all(&header.to_bytes())?;
+    let mut write = |entry: Entry| match entry.place.is_deletion {
+        true => Ok(()),
+        false => out.write_all(&entry.to_bytes()),
+    };
+    if runs.file.is_none() {
+        for entry in newest_of(&mut run) {
+            write(entry)?;
+        }
+        return Ok(());
+    }
+    runs.add(&mut run, scratch)?;
+    drop(run);
+    runs.merge(&mut write)?;
+    Ok(())
+}
+
+/// Sorts entries, and keeps the newest of each key. They come ordered by revision.
+fn newest_of(run: &mut Vec<Entry>) -> impl Iterator<Item = Entry> {
+    run.sort_by_key(|entry| entry.hash);
+    let mut entries = run.drain(..).peekable();
+    std::iter::from_fn(move || {
+        let mut newest = entries.next()?;
+        while let Some(newer) = entries.next_if(|next| next.hash == newest.hash) {
+            newest = newer;
+        }
+        Some(newest)
+    })
+}
+
+#[derive(Default)]
+struct Runs {
+    file: Option<Box<dyn Scratch>>,
+    bytes: u64,
+    /// Where each run is in the file.
+    places: Vec<std::ops::Range<u64>>,
+}
+
+impl Runs {
+    fn add(&mut self, run: &mut Vec<Entry>, scratch: &dyn ScratchSource) -> io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            None => self.file.insert(scratch.create()?),
+        };
+        let start = self.bytes;
+        let mut buf = Vec::with_capacity(CHUNK * ENTRY_BYTES);
+        let mut entries = newest_of(run).peekable();
+        while let Some(entry) = entries.next() {
+            buf.extend(entry.to_bytes());
+            if buf.len() == CHUNK * ENTRY_BYTES || entries.peek().is_none() {
+                file.append(&buf)?;
+                self.bytes += buf.len() as u64;
+                buf.clear();
+            }
+        }
+        self.places.push(start..self.bytes);
+        Ok(())
+    }
+
+    /// Passes the newest entry of each key, in the order of their hashes.
+    fn merge(self, write: &mut dyn FnMut(Entry) -> io::Result<()>) -> Result<(), PlacesError> {
+        let Some(file) = self.file else { return Ok(()) };
+        let mut readers: Vec<_> = self
+            .places
+            .into_iter()
+            .map(|rest| RunReader {
+                rest,
+                chunk: Vec::new(),
+            })
+            .collect();
+        // Of two entries of a key, the one of the later run is newer, and comes first.
+        let mut heads = BinaryHeap::new();
+        for (index, reader) in readers.iter_mut().enumerate() {
+            if let Some(entry) = reader.next(&*file)? {
+                heads.push((Reverse(entry.hash), index, entry.place));
+            }
+        }
+        let mut last = None;
+        while let Some((Reverse(hash), index, place)) = heads.pop() {
+            if last.replace(hash) != Some(hash) {
+                write(Entry { hash, place })?;
+            }
+            let next = readers.get_mut(index).map(|reader| reader.next(&*file));
+            if let Some(entry) = next.transpose()?.flatten() {
+                heads.push((Reverse(entry.hash), index, entry.place));
+            }
+        }
+        Ok(())
+    }
+}
+
+struct RunReader {
+    rest: std::ops::Range<u64>,
+    /// The next entries, the first one last.
+    chunk: Vec<Entry>,
+}
+
+impl RunReader {
+    fn next(&mut self, file: &dyn Scratch) -> io::Result<Option<Entry>> {
+        if self.chunk.is_empty() && !self.rest.is_empty() {
+            let bytes = (self.rest.end - self.rest.start).min((CHUNK * ENTRY_BYTES) as u64);
+            let mut buf = vec![0; bytes as usize];
+            file.read_exact_at(&mut buf, self.rest.start)?;
+            self.rest.start += bytes;
+            self.chunk
+                .extend(buf.as_chunks().0.iter().rev().map(Entry::from_bytes));
+        }
+        Ok(self.chunk.pop())
+    }
+}

@@ -1,0 +1,245 @@
+//! Where the newest record of each key is, so that the record from before a change is found without a pass over the database.
+//!
+//! Records are ordered by revision and not by key. So this is a table from the hash of a key to its newest revision: a long one, ordered by hash,
+//! and beside it the entries that have changed since it was written. The hash has a secret, so that names cannot be chosen to collide. Whoever
+//! uses an entry checks that the record has the right key. If the table is lost, one pass over a snapshot makes it again.
+
+pub(crate) mod table;
+
+pub use table::{NewestRecord, PlacesError, Table};
+
+use crate::Position;
+use crate::segment_name::Life;
+use etcd_file::{Scratch, ScratchSource};
+use std::collections::HashMap;
+use std::io::{self, BufWriter, Write};
+use table::{Entry, Header, hash};
+
+/// Changed entries are written each time, so they must not become too many.
+const MAX_RECENT: usize = 1 << 17;
+const MIN_RECENT: usize = 1 << 14;
+
+/// The newest records of all keys, up to some position.
+pub struct Places<'f> {
+    base: Table<'f>,
+    recent: HashMap<u64, NewestRecord>,
+    header: Header,
+    /// Whether `base` has been replaced by a temporary file.
+    is_spilled: bool,
+}
+
+impl<'f> Places<'f> {
+    /// Takes the table of all keys, and that of newer changes, if it belongs to it.
+    ///
+    /// # Errors
+    /// A table cannot be read.
+    pub fn open(base: Table<'f>, recent: Option<Table<'_>>) -> Result<Self, PlacesError> {
+        let mut places = Places {
+            header: base.header,
+            recent: HashMap::new(),
+            base,
+            is_spilled: false,
+        };
+        let is_newer = |recent: &Table<'_>| {
+            let (own, its) = (places.header, recent.header);
+            (own.life, own.secret) == (its.life, its.secret) && own.up_to <= its.up_to
+        };
+        if let Some(recent) = recent.filter(is_newer) {
+            places.header = recent.header;
+            recent.for_each(&mut |entry| {
+                places.recent.insert(entry.hash, entry.place);
+                Ok(())
+            })?;
+        }
+        Ok(places)
+    }
+
+    #[must_use]
+    pub fn life(&self) -> Life {
+        self.header.life
+    }
+
+    /// All records up to here are in it.
+    #[must_use]
+    pub fn up_to(&self) -> Position {
+        self.header.up_to
+    }
+
+    /// The newest record of a key. Another key can have the same hash, so whoever looks at the record compares its key.
+    ///
+    /// # Errors
+    /// The table cannot be read.
+    pub fn get(&self, key: &[u8]) -> Result<Option<NewestRecord>, PlacesError> {
+        let hash = hash(self.header.secret, key);
+        match self.recent.get(&hash) {
+            Some(place) => Ok(Some(*place)),
+            None => self.base.get(hash),
+        }
+    }
+
+    /// Takes a record that is newer than all before.
+    pub(crate) fn set(&mut self, key: &[u8], place: NewestRecord) {
+        self.recent.insert(hash(self.header.secret, key), place);
+        self.header.up_to = self.header.up_to.max(Position::at(place.revision));
+    }
+
+    pub(crate) fn set_up_to(&mut self, up_to: Position) {
+        self.header.up_to = self.header.up_to.max(up_to);
+    }
+
+    /// Merges the changed entries into a temporary table once there are too many to keep in memory.
+    pub(crate) fn limit_memory(&mut self, scratch: &dyn ScratchSource) -> Result<(), PlacesError> {
+        if self.recent.len() <= MAX_RECENT {
+            return Ok(());
+        }
+        let mut file = scratch.create().map_err(PlacesError::Write)?;
+        let mut out = BufWriter::with_capacity(1 << 16, Appender(&mut *file));
+        self.write_all(&mut out)?;
+        out.flush().map_err(PlacesError::Write)?;
+        drop(out);
+        self.base = Table::open(file)?;
+        self.recent.clear();
+        self.is_spilled = true;
+        Ok(())
+    }
+
+    /// Whether so much has changed that the table of all keys should be written again.
+    #[must_use]
+    pub fn is_long(&self) -> bool {
+        let part = (self.base.entries() / 8) as usize;
+        self.is_spilled || self.recent.len() > part.clamp(MIN_RECENT, MAX_RECENT)
+    }
+
+    fn recent_entries(&self) -> Vec<Entry> {
+        let entries = self.recent.iter();
+        let mut entries: Vec<_> = entries
+            .map(|(hash, place)| Entry {
+                hash: *hash,
+                place: *place,
+            })
+            .collect();
+        entries.sort_unstable_by_key(|entry| entry.hash);
+        entries
+    }
+
+    /// Writes the entries that have changed since the table of all keys was written.
+    ///
+    /// # Errors
+    /// They cannot be written.
+    pub fn write_recent(&self, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&self.header.to_bytes())?;
+        for entry in self.recent_entries() {
+            out.write_all(&entry.to_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Writes the table of all keys. Deleted ones are left out.
+    ///
+    /// # Errors
+    /// It cannot be read or written.
+    pub fn write_all(&self, out: &mut dyn Write) -> Result<(), PlacesError> {
+        let header = out.write_all(&self.header.to_bytes());
+        header.map_err(PlacesError::Write)?;
+        let mut write = |entry: Entry| match entry.place.is_deletion {
+            true => Ok(()),
+            false => out.write_all(&entry.to_bytes()).map_err(PlacesError::Write),
+        };
+        let mut recent = self.recent_entries().into_iter().peekable();
+        self.base.for_each(&mut |old| {
+            while let Some(new) = recent.next_if(|new| new.hash < old.hash) {
+                write(new)?;
+            }
+            let changed = recent.next_if(|new| new.hash == old.hash);
+            write(changed.unwrap_or(old))
+        })?;
+        for new in recent {
+            write(new)?;
+        }
+        Ok(())
+    }
+}
+
+struct Appender<'s>(&'s mut dyn Scratch);
+
+impl Write for Appender<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.append(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A disk that is full after some bytes.
+    struct Full(usize);
+
+    impl Write for Full {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 = self
+                .0
+                .checked_sub(bytes.len())
+                .ok_or(io::ErrorKind::StorageFull)?;
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn empty_places() -> Places<'static> {
+        let header = Header {
+            life: Life {
+                number: 1,
+                cluster_id: 7,
+            },
+            up_to: Position::end_of(1),
+            secret: [1, 2],
+        };
+        let base = Table::open(Box::new(header.to_bytes().to_vec())).unwrap();
+        Places::open(base, None).unwrap()
+    }
+
+    #[test]
+    fn memory_stays_bounded_however_many_keys_change() {
+        let mut places = empty_places();
+        let scratch = || Ok(Box::new(Vec::new()) as Box<dyn Scratch>);
+        let place = |main| NewestRecord {
+            revision: etcd_file::mvcc::Revision { main, sub: 0 },
+            is_deletion: false,
+        };
+        let keys = MAX_RECENT as i64 + 100;
+        for number in 2..keys {
+            places.set(&number.to_be_bytes(), place(number));
+            places.limit_memory(&scratch).unwrap();
+            assert!(places.recent.len() <= MAX_RECENT);
+        }
+        for number in [2, keys / 2, keys - 1] {
+            let found = places.get(&number.to_be_bytes()).unwrap();
+            assert_eq!(found, Some(place(number)));
+        }
+        // The few remaining entries are no longer relative to the table on disk.
+        assert!(places.is_long());
+    }
+
+    #[test]
+    fn a_full_disk_is_not_taken_for_damage_of_the_places_that_are_there() {
+        let mut places = empty_places();
+        let place = NewestRecord {
+            revision: etcd_file::mvcc::Revision { main: 2, sub: 0 },
+            is_deletion: false,
+        };
+        places.set(b"key", place);
+        for bytes in [0, 70] {
+            let error = places.write_all(&mut Full(bytes)).unwrap_err();
+            assert!(matches!(error, PlacesError::Write(_)), "{error}");
+        }
+        places.write_all(&mut Full(84)).unwrap();
+    }
+}

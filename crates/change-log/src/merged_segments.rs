@@ -1,0 +1,287 @@
+//! The records of several segments as if they were one.
+
+use crate::bounded_reader::{Shared, Window, window_bytes};
+use crate::error::SegmentError;
+use crate::record::Record;
+use crate::segment::Segment;
+use crate::segment_header::{Head, Mark};
+use crate::writer::SegmentWriter;
+use etcd_file::mvcc::Revision;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::io::{self, Write};
+
+/// Memory for the records of all segments that are read at once.
+const BUDGET_BYTES: usize = 16 << 20;
+
+/// One of several segments cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+pub struct InSegment {
+    /// Its index.
+    pub index: usize,
+    pub error: SegmentError,
+}
+
+fn in_segment(index: usize) -> impl Fn(SegmentError) -> InSegment {
+    move |error| InSegment { index, error }
+}
+
+/// Goes through the records of several segments of one life of a cluster, ordered by key and then by revision. Each record comes once.
+pub struct Merged<'s, 'f> {
+    /// In the order of the segments.
+    windows: Vec<Window<'s, 'f>>,
+    shared: Shared,
+    /// The next record of each segment that has one, except the segment of `current`.
+    waiting: BinaryHeap<Reverse<Next>>,
+    current: Option<Next>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Next {
+    key: Vec<u8>,
+    revision: Revision,
+    segment: usize,
+}
+
+impl<'s, 'f> Merged<'s, 'f> {
+    /// The records whose key begins with `prefix`. Needs 16 MiB of memory and one block at most,
+    /// for any number of segments.
+    ///
+    /// # Errors
+    /// A segment cannot be read, or is damaged.
+    pub fn of(
+        segments: impl Iterator<Item = &'s Segment<'f>>,
+        prefix: &[u8],
+    ) -> Result<Self, InSegment>
+    where
+        'f: 's,
+    {
+        Self::with_budget(segments.collect(), prefix, BUDGET_BYTES)
+    }
+
+    fn with_budget(
+        segments: Vec<&'s Segment<'f>>,
+        prefix: &[u8],
+        budget_bytes: usize,
+    ) -> Result<Self, InSegment> {
+        let shared = Shared::new(prefix, window_bytes(&segments, budget_bytes));
+        let windows = segments.into_iter().enumerate();
+        let windows = windows.map(|(index, segment)| Window::new(segment, index, &shared));
+        let mut merged = Merged {
+            windows: windows.collect(),
+            shared,
+            waiting: BinaryHeap::new(),
+            current: None,
+        };
+        for segment in 0..merged.windows.len() {
+            merged.advance(segment, Vec::new())?;
+        }
+        Ok(merged)
+    }
+
+    /// Queues the next record of a segment. `key` is a buffer to reuse.
+    fn advance(&mut self, segment: usize, mut key: Vec<u8>) -> Result<(), InSegment> {
+        let Some(window) = self.windows.get_mut(segment) else {
+            return Ok(());
+        };
+        let failed = in_segment(segment);
+        window.advance(&mut self.shared).map_err(&failed)?;
+        if let Some(record) = window.current(&mut self.shared).map_err(&failed)? {
+            let (next_key, revision) = record.order();
+            next_key.clone_into(&mut key);
+            self.waiting.push(Reverse(Next {
+                key,
+                revision,
+                segment,
+            }));
+        }
+        Ok(())
+    }
+
+    /// The next record, and the index of the newest segment that has it.
+    ///
+    /// # Errors
+    /// A segment cannot be read, or is damaged.
+    // Not an iterator: the record is in a block that the next call may replace.
+    #[allow(clippy::should_implement_trait)]
+    pub fn next(&mut self) -> Result<Option<(Record<'_>, usize)>, InSegment> {
+        loop {
+            if let Some(Next { segment, key, .. }) = self.current.take() {
+                self.advance(segment, key)?;
+            }
+            self.current = self.waiting.pop().map(|Reverse(next)| next);
+            let pair = self.current.as_ref().zip(self.waiting.peek());
+            let is_in_newer = pair.is_some_and(|(current, Reverse(next))| {
+                current.revision == next.revision && current.key == next.key
+            });
+            if !is_in_newer {
+                break;
+            }
+        }
+        let Some(segment) = self.current.as_ref().map(|current| current.segment) else {
+            return Ok(None);
+        };
+        let Some(window) = self.windows.get(segment) else {
+            return Ok(None);
+        };
+        let record = window.current(&mut self.shared);
+        Ok(record
+            .map_err(in_segment(segment))?
+            .map(|record| (record, segment)))
+    }
+}
+
+/// Why segments cannot be merged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MergeError {
+    #[error(transparent)]
+    Segment(#[from] InSegment),
+    #[error(transparent)]
+    Write(#[from] io::Error),
+    /// Something is missing between them, or there is none.
+    #[error("the segments are not contiguous")]
+    Apart,
+}
+
+/// Writes segments that follow one another as one. Keys that begin with one of `left_out` are left out.
+///
+/// # Errors
+/// See [`MergeError`].
+pub fn merge(
+    segments: &[Segment<'_>],
+    left_out: &[&str],
+    level: i32,
+    out: &mut dyn Write,
+) -> Result<Head, MergeError> {
+    let mut head = joined(segments).ok_or(MergeError::Apart)?;
+    for prefix in left_out {
+        if !head.left_out.iter().any(|known| known == prefix) {
+            head.left_out.push((*prefix).to_string());
+        }
+    }
+    let is_left_out = |key: &[u8]| {
+        left_out
+            .iter()
+            .any(|prefix| key.starts_with(prefix.as_bytes()))
+    };
+    let mut writer = SegmentWriter::new(out, level)?;
+    let mut merged = Merged::of(segments.iter(), b"")?;
+    while let Some((record, _)) = merged.next()? {
+        if !is_left_out(record.key) {
+            writer.push(&record)?;
+        }
+    }
+    let used = writer.leases();
+    head.leases.retain(|lease, _| used.contains(lease));
+    writer.finish(&mut head)?;
+    Ok(head)
+}
+
+/// The head of all segments together.
+fn joined(segments: &[Segment<'_>]) -> Option<Head> {
+    let heads = || segments.iter().map(Segment::head);
+    let follow = heads().zip(heads().skip(1)).all(|(one, next)| {
+        let names = one.name().zip(next.name());
+        names.is_some_and(|(one, next)| one.is_followed_by(&next))
+    });
+    let (first, last) = (heads().next()?, heads().next_back().filter(|_| follow)?);
+    let mut marks: Vec<Mark> = heads()
+        .flat_map(|head| head.marks.iter().copied())
+        .collect();
+    marks.sort_by_key(|mark| mark.revision);
+    marks.dedup();
+    let mut left_out: Vec<_> = heads().flat_map(|head| head.left_out.clone()).collect();
+    left_out.sort();
+    left_out.dedup();
+    let mut leases = BTreeMap::new();
+    for head in heads() {
+        leases.extend(&head.leases);
+    }
+    Some(Head {
+        after: first.after.clone(),
+        marks,
+        without_base: heads().map(|head| head.without_base).sum(),
+        left_out,
+        leases,
+        ..last.clone()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::segment_header::{LastRecord, Progress, VERSION};
+    use proptest::prelude::*;
+    use test_support::etcd_content::key_value;
+
+    type Records = BTreeMap<(String, i64), usize>;
+
+    /// A segment with values of the given lengths.
+    fn segment(records: &Records) -> Segment<'static> {
+        let mut file = Vec::new();
+        let mut writer = SegmentWriter::new(&mut file, 1).unwrap();
+        for ((key, main), bytes) in records {
+            let stored = key_value(key.as_bytes(), 1, *main, 1, &vec![7; *bytes], 0);
+            let revision = Revision {
+                main: *main,
+                sub: 0,
+            };
+            writer
+                .push(&Record::of(revision, false, &stored).unwrap())
+                .unwrap();
+        }
+        let mut head = Head {
+            version: VERSION,
+            life: 1,
+            cluster_id: "7".into(),
+            after: "0".into(),
+            to: "9".into(),
+            marks: vec![Mark::new(9, jiff::Timestamp::UNIX_EPOCH)],
+            last: LastRecord {
+                revision: 9,
+                sub: 0,
+                crc32c: 0,
+            },
+            progress: Progress::default(),
+            records: 0,
+            without_base: 0,
+            left_out: Vec::new(),
+            leases: BTreeMap::new(),
+        };
+        writer.finish(&mut head).unwrap();
+        Segment::open(&head.name().unwrap(), Box::new(file)).unwrap()
+    }
+
+    fn records() -> impl Strategy<Value = Records> {
+        let bytes = prop_oneof![8 => 0..50usize, 1 => Just(300_000)];
+        prop::collection::btree_map(("[abc]{1,3}", 1..4i64), bytes, 0..40)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn each_record_comes_once_in_order_with_any_budget(
+            all in prop::collection::vec(records(), 0..5),
+            prefix in "[abc]{0,2}",
+            budget_bytes in prop_oneof![0..2000usize, Just(1 << 20), Just(BUDGET_BYTES)],
+        ) {
+            let mut wanted = BTreeMap::new();
+            for (index, records) in all.iter().enumerate() {
+                let selected = records.iter().filter(|((key, _), _)| key.starts_with(&prefix));
+                wanted.extend(selected.map(|(order, bytes)| (order.clone(), (*bytes, index))));
+            }
+            let segments: Vec<_> = all.iter().map(segment).collect();
+            let segments = segments.iter().collect();
+            let mut merged = Merged::with_budget(segments, prefix.as_bytes(), budget_bytes).unwrap();
+            let mut found = Vec::new();
+            while let Some((record, index)) = merged.next().unwrap() {
+                let key = String::from_utf8(record.key.to_vec()).unwrap();
+                found.push(((key, record.revision.main), (record.value().unwrap().len(), index)));
+            }
+            prop_assert_eq!(found, Vec::from_iter(wanted));
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! What leads from a database to a later revision: the changes of the log between them, in the order in which etcd made them.
+//!
+//! Mostly, only the newest change of each key has its value. The others are there because etcd counts the changes of a key when it starts.
+
+use crate::coverage::known_to;
+use crate::database::{Database, EdgeError};
+use crate::merged_segments::{InSegment, Merged};
+use crate::record::{Kind, Record, without_value};
+use crate::{History, Position, SegmentError};
+use etcd_file::finding::printable;
+use etcd_file::mvcc::{RecordKey, Revision};
+use etcd_file::sorter::{Sorted, Sorter};
+use etcd_file::{Progress, ScratchSource};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+/// So many records that are the same in the database show that the log is of its life of the cluster.
+const COMPARED: usize = 1000;
+/// Segments that are read at once. Each needs a block in memory. A change that is replaced in a later group keeps its value.
+const MAX_MERGED: usize = 24;
+/// That of an etcd without any change (etcd: `server/storage/mvcc/kvstore.go`, `NewStore`).
+const FIRST_REVISION: i64 = 1;
+/// More leases than a database can have that is changed here.
+const MAX_LEASES: usize = 1 << 19;
+
+/// Why the log does not lead to a later revision.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChangesError {
+    #[error("cannot use the change log: {0}")]
+    Segment(#[from] InSegment),
+    #[error(transparent)]
+    Database(#[from] EdgeError),
+    #[error("cannot read or write a temporary file: {0}")]
+    Scratch(#[from] io::Error),
+    #[error("changes after revision {after} are missing from the change log")]
+    Missing { after: i64 },
+    #[error(
+        "the change log does not match this backup. Either they come from different clusters, or \
+         etcd was reset or restored between them"
+    )]
+    OtherLife,
+    #[error(
+        "the value of key {key} at revision {revision} is larger than 8 MiB and was not \
+         recorded in the change log; choose an earlier recovery point"
+    )]
+    NoValue { key: String, revision: i64 },
+    #[error(
+        "too many leases (more than {MAX_LEASES}) have been granted since the backup; choose \
+         an earlier recovery point"
+    )]
+    TooManyLeases,
+    #[error("stopped")]
+    Stopped,
+}
+
+/// Changes, ordered by revision.
+pub struct Changes {
+    sorted: Sorted,
+    after: Revision,
+    to: i64,
+    leases: BTreeSet<i64>,
+    left_out: Vec<String>,
+}
+
+/// A record that waits until it is known whether another one replaces it.
+struct Waiting {
+    key: RecordKey,
+    kind: Kind,
+    of: Vec<u8>,
+    stored: Vec<u8>,
+}
+
+impl Waiting {
+    fn of(record: &Record<'_>) -> Self {
+        Waiting {
+            key: RecordKey {
+                revision: record.revision,
+                tombstone: record.kind == Kind::Deletion,
+            },
+            kind: record.kind,
+            of: record.key.to_vec(),
+            stored: record.stored.to_vec(),
+        }
+    }
+
+    fn record(&self) -> Record<'_> {
+        Record {
+            revision: self.key.revision,
+            kind: self.kind,
+            key: &self.of,
+            stored: &self.stored,
+        }
+    }
+}
+
+fn in_segment(error: SegmentError) -> ChangesError {
+    ChangesError::Segment(InSegment { index: 0, error })
+}
+
+/// Whether a database has a record. Unknown if a compaction can have removed it.
+fn has(database: &Database<'_>, record: &Record<'_>) -> Result<Option<bool>, EdgeError> {
+    let Some(mut records) = database.records()? else {
+        return Ok(Some(false));
+    };
+    Ok(match database.record(&mut records, record.revision)? {
+        Some((_, stored)) => Some(stored == record.stored),
+        None if record.kind == Kind::Deletion => None,
+        None => Some(false),
+    })
+}
+
+impl History<'_> {
+    /// Whether a database is an earlier state of the life of the cluster that this log has. What the log has from before the end of the database must
+    /// be in it.
+    ///
+    /// # Errors
+    /// The database or the log cannot be read.
+    pub fn continues(&self, database: &Database<'_>) -> Result<bool, ChangesError> {
+        let revision = database.revision()?;
+        let end = Position::end_of(revision);
+        let mut compared = 0;
+        // The segment in which the database ends, and the one after it.
+        let mut near = self
+            .opened()
+            .filter(|(name, _)| name.to >= end && name.after <= end);
+        // Every cluster began with nothing, so there is nothing to compare.
+        if revision == FIRST_REVISION {
+            return Ok(near.next().is_some());
+        }
+        for (name, segment) in near {
+            if name.to == end {
+                if !database.continues(segment.head())? {
+                    return Ok(false);
+                }
+                compared += 1;
+            }
+            let mut records = segment.records(b"").map_err(in_segment)?;
+            let mut newest: Option<Waiting> = None;
+            while compared < COMPARED {
+                let next = records.current();
+                let next = next.map(|record| (record, record.revision.main <= revision));
+                let is_replaced = |one: &Waiting| {
+                    next.is_some_and(|(next, is_before)| is_before && next.key == one.of)
+                };
+                if let Some(one) = newest.take_if(|one| !is_replaced(one)) {
+                    match has(database, &one.record())? {
+                        Some(true) => compared += 1,
+                        Some(false) => return Ok(false),
+                        None => {}
+                    }
+                }
+                let Some((record, is_before)) = next else {
+                    break;
+                };
+                newest = is_before.then(|| Waiting::of(&record));
+                records.advance().map_err(in_segment)?;
+            }
+        }
+        Ok(compared > 0)
+    }
+
+    /// The revision of a logged change that a database should have, but lacks or has with other
+    /// content.
+    ///
+    /// # Errors
+    /// The database or the log cannot be read.
+    pub fn contradiction(&self, database: &Database<'_>) -> Result<Option<i64>, ChangesError> {
+        let (compacted, revision) = (database.compacted(), database.revision()?);
+        let Some(mut stored) = database.records()? else {
+            return Ok(None);
+        };
+        for (_, segment) in self.opened() {
+            let mut records = segment.records(b"").map_err(in_segment)?;
+            while let Some(record) = records.current() {
+                let is_consistent = match database.record(&mut stored, record.revision)? {
+                    Some((_, own)) => own == record.stored,
+                    None => compacted.includes(record.revision) || record.revision.main > revision,
+                };
+                if !is_consistent {
+                    return Ok(Some(record.revision.main));
+                }
+                records.advance().map_err(in_segment)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// The changes after the end of a database, up to and with revision `to`.
+    ///
+    /// # Errors
+    /// See [`ChangesError`].
+    pub fn changes(
+        &self,
+        database: &Database<'_>,
+        to: i64,
+        scratch: &dyn ScratchSource,
+        progress: Progress<'_>,
+    ) -> Result<Changes, ChangesError> {
+        let after = database.revision()?;
+        let known = known_to(self.segments(), after);
+        if known < to {
+            return Err(ChangesError::Missing { after: known });
+        }
+        if !self.continues(database)? {
+            return Err(ChangesError::OtherLife);
+        }
+        let (start, end) = (Position::end_of(after), Position::end_of(to));
+        let between = self
+            .opened()
+            .filter(|(name, _)| name.to > start && name.after < end);
+        let between: Vec<_> = between.collect();
+        // What one segment leaves out cannot be continued from the others.
+        let left_out = between.iter().flat_map(|(_, one)| &one.head().left_out);
+        let left_out: BTreeSet<_> = left_out.cloned().collect();
+        let is_left_out = |key: &[u8]| {
+            let mut prefixes = left_out.iter();
+            prefixes.any(|prefix| key.starts_with(prefix.as_bytes()))
+        };
+        let mut sorting = Sorting {
+            sorter: Sorter::of_all(scratch),
+            leases: BTreeSet::new(),
+        };
+        for group in between.chunks(MAX_MERGED) {
+            let (Some((first, _)), Some((last, _))) = (group.first(), group.last()) else {
+                continue;
+            };
+            let (start, end) = (start.max(first.after), end.min(last.to));
+            let mut merged = Merged::of(group.iter().map(|(_, segment)| *segment), b"")?;
+            let mut waiting: Option<Waiting> = None;
+            while let Some((record, _)) = merged.next()? {
+                if progress(record.stored.len() as u64).is_break() {
+                    return Err(ChangesError::Stopped);
+                }
+                // Segments also have records from before their changes.
+                let is_change = !start.includes(record.revision) && end.includes(record.revision);
+                if !is_change || is_left_out(record.key) {
+                    continue;
+                }
+                if let Some(before) = waiting.replace(Waiting::of(&record)) {
+                    sorting.add(&before, before.of == record.key)?;
+                }
+            }
+            if let Some(last) = waiting {
+                sorting.add(&last, false)?;
+            }
+        }
+        Ok(Changes {
+            sorted: sorting.sorter.finish()?,
+            after: Revision {
+                main: after,
+                sub: i64::MAX,
+            },
+            to,
+            leases: sorting.leases,
+            left_out: left_out.into_iter().collect(),
+        })
+    }
+
+    /// The TTLs of leases in seconds, by ID. Those that had ended when the log was read are
+    /// missing.
+    ///
+    /// # Errors
+    /// A segment cannot be read.
+    pub fn ttls_s(&self, leases: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, InSegment> {
+        let mut found = BTreeMap::new();
+        for (index, (_, segment)) in self.opened().enumerate() {
+            if found.len() == leases.len() {
+                break;
+            }
+            let known = segment.read_leases();
+            for (lease, ttl_s) in known.map_err(|error| InSegment { index, error })? {
+                if leases.contains(&lease) {
+                    found.entry(lease).or_insert(ttl_s);
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+struct Sorting<'s> {
+    sorter: Sorter<'s>,
+    /// Those of keys that exist at the end.
+    leases: BTreeSet<i64>,
+}
+
+impl Sorting<'_> {
+    fn add(&mut self, waiting: &Waiting, is_replaced: bool) -> Result<(), ChangesError> {
+        let content = waiting.record().content();
+        match waiting.kind {
+            Kind::Deletion => {}
+            _ if is_replaced => {
+                let stored = without_value(&waiting.of, &content);
+                return Ok(self.sorter.push(&waiting.key.to_bytes(), &stored)?);
+            }
+            Kind::PutWithoutValue => {
+                return Err(ChangesError::NoValue {
+                    key: printable(&waiting.of),
+                    revision: waiting.key.revision.main,
+                });
+            }
+            Kind::Put if content.lease != 0 => {
+                self.leases.insert(content.lease);
+                if self.leases.len() > MAX_LEASES {
+                    return Err(ChangesError::TooManyLeases);
+                }
+            }
+            Kind::Put => {}
+        }
+        Ok(self.sorter.push(&waiting.key.to_bytes(), &waiting.stored)?)
+    }
+}
+
+impl Changes {
+    /// The next change, as etcd stored it.
+    ///
+    /// # Errors
+    /// The temporary file cannot be read, or a change is missing.
+    // Not an iterator: the record is in a buffer that the next call replaces.
+    #[allow(clippy::should_implement_trait)]
+    pub fn next(&mut self) -> Result<Option<(RecordKey, &[u8])>, ChangesError> {
+        let missing = ChangesError::Missing {
+            after: self.after.main,
+        };
+        let is_complete = self.left_out.is_empty();
+        let Some((key, stored)) = self.sorted.next()? else {
+            return match is_complete && self.after.main < self.to {
+                true => Err(missing),
+                false => Ok(None),
+            };
+        };
+        let key = RecordKey::parse(key).map_err(io::Error::other)?;
+        // A transaction takes a revision only if it changes something, and its changes count from 0.
+        let follows = Position::at(self.after).next() == key.revision
+            || key.revision.sub == 0 && self.after.main.checked_add(1) == Some(key.revision.main);
+        if is_complete && !follows {
+            return Err(missing);
+        }
+        self.after = key.revision;
+        Ok(Some((key, stored)))
+    }
+
+    /// The leases of the keys that exist at the end and were changed.
+    #[must_use]
+    pub fn leases(&self) -> &BTreeSet<i64> {
+        &self.leases
+    }
+
+    /// Keys that begin with one of these are not in the log any more, so they stay as they are in the database.
+    #[must_use]
+    pub fn left_out(&self) -> &[String] {
+        &self.left_out
+    }
+}

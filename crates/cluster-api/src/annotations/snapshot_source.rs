@@ -1,0 +1,40 @@
+//! The source of the servers' snapshots, set by an annotation of `Backup/default`.
+
+use policy::metadata::SnapshotSource;
+use std::collections::BTreeMap;
+
+/// Annotation: `stream`, `file` or `auto`, as for the `--source` flag.
+pub const SOURCE: &str = "lifeboat.etcd.io/source";
+
+/// The requested source, or `None` if there is no annotation.
+///
+/// # Errors
+/// The annotation has an unknown value. The message lists the valid ones.
+pub fn source(annotations: &BTreeMap<String, String>) -> Result<Option<SnapshotSource>, String> {
+    match annotations.get(SOURCE).map(String::as_str) {
+        None => Ok(None),
+        Some("auto" | "stream") => Ok(Some(SnapshotSource::Stream)),
+        Some("file") => Ok(Some(SnapshotSource::File)),
+        Some(other) => {
+            let value: String = other.chars().take(64).collect();
+            Err(format!(
+                "invalid value {value:?} for annotation {SOURCE}: use stream, file or auto"
+            ))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_annotation_takes_the_values_of_the_flag() {
+        let of = |value: &str| source(&[(SOURCE.into(), value.into())].into());
+        assert_eq!(source(&BTreeMap::new()), Ok(None));
+        assert_eq!(of("auto"), Ok(Some(SnapshotSource::Stream)));
+        assert_eq!(of("stream"), Ok(Some(SnapshotSource::Stream)));
+        assert_eq!(of("file"), Ok(Some(SnapshotSource::File)));
+        assert!(of("disk").unwrap_err().contains("use stream, file or auto"));
+    }
+}

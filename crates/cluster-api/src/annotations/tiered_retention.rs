@@ -1,0 +1,94 @@
+//! How much history `Backup/default` keeps: annotations, because the CRD has the fields of `OpenShift`'s.
+
+use policy::retention::tiers::{History, MAX_PERIODS};
+use std::collections::BTreeMap;
+
+/// Annotation: of how many hours the first backup is kept.
+pub const KEEP_HOURLY: &str = "lifeboat.etcd.io/keep-hourly";
+/// Annotation: of how many days the first backup is kept.
+pub const KEEP_DAILY: &str = "lifeboat.etcd.io/keep-daily";
+
+/// Reads the annotations.
+///
+/// # Errors
+/// Which annotation has a value that cannot be used, and what to write instead.
+pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, String> {
+    let of = |key: &str| {
+        let Some(text) = annotations.get(key) else {
+            return Ok(None);
+        };
+        let number = text.parse().ok().filter(|number| *number <= MAX_PERIODS);
+        number.map(Some).ok_or_else(|| {
+            let text: String = text.chars().take(64).collect();
+            format!(
+                "invalid value {text:?} for annotation {key}: expected an integer from 0 to \
+                 {MAX_PERIODS}"
+            )
+        })
+    };
+    Ok(History::Kept {
+        hourly: of(KEEP_HOURLY)?,
+        daily: of(KEEP_DAILY)?,
+    })
+}
+
+/// The flags of a backup server for it.
+#[must_use]
+pub fn history_flags(history: History) -> Vec<String> {
+    let History::Kept { hourly, daily } = history else {
+        return Vec::new();
+    };
+    let flags = [("hourly", hourly), ("daily", daily)];
+    let set = flags
+        .into_iter()
+        .filter_map(|(name, number)| Some(format!("--keep-{name}={}", number?)));
+    set.collect()
+}
+
+/// What such flags say.
+#[must_use]
+pub fn history_of_flags(flags: &[String]) -> History {
+    let of = |name: &str| {
+        let start = format!("--keep-{name}=");
+        let mut values = flags.iter().filter_map(|flag| flag.strip_prefix(&start));
+        values.next()?.parse().ok()
+    };
+    History::Kept {
+        hourly: of("hourly"),
+        daily: of("daily"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn annotations_say_how_much_history_is_kept() {
+        let read = |pairs: &[(&str, &str)]| {
+            let pairs = pairs
+                .iter()
+                .map(|(key, value)| (key.to_string(), value.to_string()));
+            history(&pairs.collect())
+        };
+        assert_eq!(read(&[]), Ok(History::DEFAULT));
+        let flags = |pairs: &[(&str, &str)]| history_flags(read(pairs).unwrap());
+        assert_eq!(flags(&[]), [""; 0]);
+        assert_eq!(flags(&[(KEEP_HOURLY, "48")]), ["--keep-hourly=48"]);
+        assert_eq!(
+            flags(&[(KEEP_HOURLY, "0"), (KEEP_DAILY, "0")]),
+            ["--keep-hourly=0", "--keep-daily=0"]
+        );
+        for pairs in [
+            &[][..],
+            &[(KEEP_DAILY, "3")],
+            &[(KEEP_HOURLY, "0"), (KEEP_DAILY, "0")],
+        ] {
+            assert_eq!(history_of_flags(&flags(pairs)), read(pairs).unwrap());
+        }
+        for wrong in ["", "-1", "101", "a day", "1.5"] {
+            let problem = read(&[(KEEP_DAILY, wrong)]).unwrap_err();
+            assert!(problem.contains("from 0 to 100"), "{problem}");
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The client for the API server, in which no request waits for ever.
+//!
+//! The library's own limits are for connecting, and for silence on a watch. Any other request waits as long as its connection exists, and a
+//! connection can die without a word, for example when the network of a pod is set up again (kube-client: `Config::read_timeout`).
+
+use crate::env_settings::{WrongSetting, checked};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::{Method, Request, Response, StatusCode};
+use kube::client::Body;
+use kube::{Client, Config, Error};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tower_service::Service;
+
+/// How long the API server may take for an answer.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    read: Duration,
+    write: Duration,
+}
+
+const LIMITS: Limits = Limits {
+    read: Duration::from_secs(30),
+    // The API server itself ends a request after 60 s. So long it may wait for webhooks.
+    write: Duration::from_secs(65),
+};
+
+/// Why there is no client.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    #[error(transparent)]
+    Setting(#[from] WrongSetting),
+    #[error(transparent)]
+    Client(#[from] Error),
+}
+
+/// Connects to an API server.
+///
+/// # Errors
+/// The settings cannot be used.
+pub fn connect(config: Config) -> Result<Client, ConnectError> {
+    Ok(connect_within(LIMITS, checked(config)?)?)
+}
+
+fn connect_within(limits: Limits, mut config: Config) -> Result<Client, Error> {
+    // The limits of requests include connecting, and their errors say more. This is for a connection for which no request waits any more.
+    config.connect_timeout = Some(limits.write * 2);
+    Ok(limited(Client::try_from(config)?, limits))
+}
+
+/// Gives each request of a client a time limit: `timeout`, or else the defaults.
+#[must_use]
+pub fn with_time_limits(client: Client, timeout: Option<Duration>) -> Client {
+    let limits = timeout.map_or(LIMITS, |limit| Limits {
+        read: limit,
+        write: limit,
+    });
+    limited(client, limits)
+}
+
+fn limited(client: Client, limits: Limits) -> Client {
+    let namespace = client.default_namespace().to_string();
+    Client::new(Limited { client, limits }, namespace)
+}
+
+struct Limited {
+    client: Client,
+    limits: Limits,
+}
+
+impl Service<Request<Body>> for Limited {
+    type Response = Response<Body>;
+    type Error = Error;
+    type Future = BoxFuture<'static, Result<Response<Body>, Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let limit = match *request.method() {
+            Method::GET => self.limits.read,
+            _ => self.limits.write,
+        };
+        let query = request.uri().query().unwrap_or_default();
+        let is_watch = query.split('&').any(|part| part == "watch=true");
+        let late = format!(
+            "the API server is not responding: {} {} timed out after {}s",
+            request.method(),
+            request.uri().path(),
+            limit.as_secs_f32()
+        );
+        let client = self.client.clone();
+        let answer = async move {
+            let answer = client.send(request).await?;
+            // A watch goes on, and so does a connection to a process in a pod.
+            if is_watch || answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+                return Ok(answer);
+            }
+            let (head, body) = answer.into_parts();
+            let whole = Body::from(body.collect_bytes().await?);
+            Ok(Response::from_parts(head, whole))
+        };
+        async move {
+            let answer = tokio::time::timeout(limit, answer).await;
+            answer.unwrap_or_else(|_| Err(Error::Service(late.into())))
+        }
+        .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::api_error_message;
+    use futures::{StreamExt, TryStreamExt};
+    use k8s_openapi::api::core::v1::Node;
+    use kube::api::{Api, PostParams, WatchParams};
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    /// A client of an API server that sends this for each request, and then nothing more.
+    fn client_of(answer: &'static str) -> Client {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for connection in listener.incoming() {
+                let mut connection = connection.unwrap();
+                std::thread::spawn(move || {
+                    while connection.read(&mut [0; 4096]).is_ok_and(|bytes| bytes > 0) {
+                        let _ = connection.write_all(answer.as_bytes());
+                    }
+                });
+            }
+        });
+        let limits = Limits {
+            read: Duration::from_millis(200),
+            write: Duration::from_millis(300),
+        };
+        connect_within(limits, Config::new(url.parse().unwrap())).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_request_whose_connection_dies_in_silence_is_given_up_and_named() {
+        const HALF: &str =
+            "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 100\r\n\r\n{";
+        for answer in ["", HALF] {
+            let nodes: Api<Node> = Api::all(client_of(answer));
+            let requests = async {
+                let got = nodes.get("a").await.map(drop);
+                let made = nodes.create(&PostParams::default(), &Node::default()).await;
+                (got, made.map(drop))
+            };
+            let given_up = tokio::time::timeout(Duration::from_secs(60), requests).await;
+            let (got, made) = given_up.expect("no request waits for ever");
+            for (result, name) in [(got, "GET /api/v1/nodes/a"), (made, "POST /api/v1/nodes")] {
+                let message = api_error_message(&result.unwrap_err());
+                let expected = format!("the API server is not responding: {name} timed out");
+                assert!(message.starts_with(&expected), "{message}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_watch_may_be_silent_once_it_has_begun_and_not_before() {
+        const BEGUN: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
+        let watch = async |answer| {
+            let nodes: Api<Node> = Api::all(client_of(answer));
+            let params = WatchParams::default();
+            let begun = tokio::time::timeout(Duration::from_secs(60), nodes.watch(&params, "0"));
+            let events = begun.await.expect("no watch waits for ever")?;
+            let mut events = events.boxed();
+            let silent = tokio::time::timeout(Duration::from_secs(1), events.try_next());
+            Ok::<_, Error>(silent.await.is_err())
+        };
+        assert!(watch(BEGUN).await.unwrap());
+        assert!(watch("").await.is_err());
+    }
+}

@@ -1,0 +1,195 @@
+//! Whether the CRDs in the cluster have the fields that this operator writes. `OpenShift` works on another shape of `EtcdBackup` in the
+//! same group and version, and the API server silently drops fields that a CRD does not have.
+//!
+//! A change of a CRD ends the operator, and the next start decides everything again.
+
+use crate::legacy_crds::Ownership;
+use cluster_api::api_group::Group;
+use cluster_api::resources::{Backup, EtcdBackup, crds};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
+    CustomResourceDefinition, JSONSchemaProps,
+};
+use kube::api::Api;
+use kube::{Client, ResourceExt};
+
+/// The fields that are written, by CRD. Only the CRDs in OpenShift's groups can be of another owner.
+fn written_fields() -> [(String, &'static [&'static str]); 2] {
+    [
+        (
+            Group::OpenShift.crd_name::<Backup>(),
+            &[
+                "spec.etcd.schedule",
+                "spec.etcd.timeZone",
+                "spec.etcd.retentionPolicy.retentionType",
+                "spec.etcd.retentionPolicy.retentionNumber.maxNumberOfBackups",
+            ],
+        ),
+        (
+            Group::OpenShift.crd_name::<EtcdBackup>(),
+            &["spec.pvcName", "status.conditions", "status.backupJob.name"],
+        ),
+    ]
+}
+
+/// Whether the API server has a resource. Every user can ask that.
+pub(crate) async fn is_served(
+    client: &Client,
+    version: &str,
+    resource: &str,
+) -> Result<bool, kube::Error> {
+    match client.list_api_group_resources(version).await {
+        Ok(served) => Ok(served
+            .resources
+            .iter()
+            .any(|served| served.name == resource)),
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// What is wrong with the CRDs of another owner. If `Backup` itself is affected, the operator uses
+/// our own group instead.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ApiProblems {
+    /// Why no `EtcdBackup` can be written.
+    pub etcd_backup: Option<String>,
+}
+
+impl ApiProblems {
+    /// All of them, for people.
+    pub fn iter(&self) -> impl Iterator<Item = &String> {
+        self.etcd_backup.iter()
+    }
+}
+
+/// The state of a legacy CRD.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LegacyCrd {
+    /// Also if the user is not allowed to read it.
+    Usable,
+    /// It does not exist, or is being deleted.
+    Missing,
+    /// It lacks something that we write.
+    Incompatible(String),
+}
+
+/// Reads the legacy CRDs of `Backup` and `EtcdBackup`.
+pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrd; 2], kube::Error> {
+    let all: Api<CustomResourceDefinition> = Api::all(client.clone());
+    let mut states = [LegacyCrd::Usable, LegacyCrd::Usable];
+    for ((name, fields), state) in written_fields().into_iter().zip(&mut states) {
+        let found = match all.get_opt(&name).await {
+            Err(kube::Error::Api(status)) if status.code == 403 => continue,
+            found => found?,
+        };
+        *state = match found.filter(|crd| crd.metadata.deletion_timestamp.is_none()) {
+            None => LegacyCrd::Missing,
+            // Every version of ours has the fields.
+            Some(crd) if Ownership::of(&crd.metadata) == Ownership::Ours => LegacyCrd::Usable,
+            Some(crd) => {
+                problem_of(&crd, fields).map_or(LegacyCrd::Usable, LegacyCrd::Incompatible)
+            }
+        };
+    }
+    Ok(states)
+}
+
+/// Whether a CRD of `Backup`, in either group, has the fields that we read.
+pub fn has_backup_fields(crd: &CustomResourceDefinition) -> bool {
+    let [(_, fields), _] = written_fields();
+    problem_of(crd, fields).is_none()
+}
+
+/// Why these fields cannot be written with a CRD.
+fn problem_of(found: &CustomResourceDefinition, fields: &[&str]) -> Option<String> {
+    let name = found.name_any();
+    let own = crds(Group::OpenShift)
+        .into_iter()
+        .find(|own| own.name_any() == name)?;
+    let version = own.spec.versions.first()?.name.clone();
+    let Some(schema) = schema(found, &version) else {
+        return Some(format!("the CRD {name} does not serve version {version}"));
+    };
+    let own = schema_of_own(&own)?;
+    let lacks = fields.iter().find(|field| {
+        let wanted = at(own, field).map(|schema| &schema.type_);
+        let there = at(schema, field);
+        there.is_none_or(|there| !keeps_all(there) && Some(&there.type_) != wanted)
+    });
+    lacks.map(|field| {
+        format!(
+            "the CRD {name} is managed by another component, and its {field} field is \
+             missing or incompatible"
+        )
+    })
+}
+
+fn schema<'d>(found: &'d CustomResourceDefinition, version: &str) -> Option<&'d JSONSchemaProps> {
+    let mut versions = found.spec.versions.iter();
+    let version = versions.find(|candidate| candidate.name == version && candidate.served)?;
+    version.schema.as_ref()?.open_api_v3_schema.as_ref()
+}
+
+fn schema_of_own(own: &CustomResourceDefinition) -> Option<&JSONSchemaProps> {
+    schema(own, &own.spec.versions.first()?.name)
+}
+
+/// The schema of a field, by its path.
+fn at<'s>(schema: &'s JSONSchemaProps, path: &str) -> Option<&'s JSONSchemaProps> {
+    path.split('.').try_fold(schema, |schema, name| {
+        if keeps_all(schema) {
+            return Some(schema);
+        }
+        schema.properties.as_ref()?.get(name)
+    })
+}
+
+fn keeps_all(schema: &JSONSchemaProps) -> bool {
+    schema.x_kubernetes_preserve_unknown_fields == Some(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn our_own_crds_have_all_fields_and_a_changed_one_is_named_with_the_field() {
+        for own in crds(Group::OpenShift) {
+            for (name, fields) in written_fields() {
+                if own.name_any() != name {
+                    continue;
+                }
+                assert_eq!(problem_of(&own, fields), None);
+                for field in fields {
+                    let mut changed = own.clone();
+                    let (parent, last) = field.rsplit_once('.').unwrap();
+                    let version = &mut changed.spec.versions[0];
+                    let mut schema = version
+                        .schema
+                        .as_mut()
+                        .and_then(|schema| schema.open_api_v3_schema.as_mut())
+                        .unwrap();
+                    for name in parent.split('.') {
+                        schema = schema.properties.as_mut().unwrap().get_mut(name).unwrap();
+                    }
+                    schema.properties.as_mut().unwrap().remove(last);
+                    let problem = problem_of(&changed, fields).unwrap();
+                    assert!(problem.contains(field), "{problem}");
+                    // A schema that keeps every field has it.
+                    let mut open = changed;
+                    let schema = open.spec.versions[0].schema.as_mut().unwrap();
+                    let schema = schema.open_api_v3_schema.as_mut().unwrap();
+                    schema.x_kubernetes_preserve_unknown_fields = Some(true);
+                    assert_eq!(problem_of(&open, fields), None);
+                }
+                let mut renamed = own.clone();
+                renamed.spec.versions[0].name = "v2".into();
+                let problem = problem_of(&renamed, fields).unwrap();
+                assert!(
+                    problem.contains("does not serve version v1alpha1"),
+                    "{problem}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! The Lease that selects the active operator. A replica that cannot renew it stops before another replica can take it.
+
+use crate::error::{answer_within, api_error_message};
+use cluster_api::api_group::Group;
+use cluster_api::resources::Backup;
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease as LeaseObject;
+use kube::api::{Api, PostParams};
+use kube::{Client, Resource};
+use serde_json::json;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+const NAME: &str = "etcd-lifeboat-operator";
+/// Another replica can take the lease if it was not renewed for this time.
+const LEASE_DURATION: Duration = Duration::from_secs(15);
+/// The holder stops writing if it could not renew the lease for this time.
+const HOLDER_STOPS_AFTER: Duration = Duration::from_secs(10);
+/// After this time, no request of a replica that released the lease is on its way.
+const LAST_REQUEST_ARRIVES_WITHIN: Duration = Duration::from_secs(1);
+/// What stands in a lease that was released.
+const NO_HOLDER: &str = "";
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+/// Annotation with the API group of the `Backup`s that the holder works with. Earlier versions, which know only one, write none.
+const GROUP: &str = "lifeboat.etcd.io/backup-api-group";
+
+/// The lease that allows this replica to write.
+pub struct Lease {
+    leases: Api<LeaseObject>,
+    identity: String,
+    group: Group,
+    /// When the last successful renewal began. `None` after the release.
+    renewed: Mutex<Option<Instant>>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum LeaseAction {
+    Take,
+    Wait,
+}
+
+/// Decides whether this replica can take the lease: it has no holder, is ours, or was not renewed for too long.
+fn lease_action(holder: Option<&str>, identity: &str, unchanged_for: Duration) -> LeaseAction {
+    match holder {
+        None | Some("") => LeaseAction::Take,
+        Some(holder) if holder == identity => LeaseAction::Take,
+        Some(_) if unchanged_for > LEASE_DURATION => LeaseAction::Take,
+        Some(_) => LeaseAction::Wait,
+    }
+}
+
+impl Lease {
+    /// Waits for the lease.
+    pub async fn acquire(client: &Client, namespace: &str, identity: &str, group: Group) -> Lease {
+        let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
+        // The clocks of two machines differ. So this replica measures how long the lease has not changed.
+        let mut last_seen: Option<(String, Instant)> = None;
+        loop {
+            let before = Instant::now();
+            let taking = try_take(&leases, identity, group, &mut last_seen);
+            match answer_within(RENEW_INTERVAL, taking).await {
+                Ok(Some(_)) => {
+                    return Lease {
+                        leases,
+                        identity: identity.into(),
+                        group,
+                        renewed: Mutex::new(Some(before)),
+                    };
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::warn!("cannot acquire the lease: {}", api_error_message(&error))
+                }
+            }
+            tokio::time::sleep(RENEW_INTERVAL).await;
+        }
+    }
+
+    /// Whether this replica can write now.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        let renewed = self.renewed.lock().ok().and_then(|at| *at);
+        renewed.is_some_and(|at| at.elapsed() < HOLDER_STOPS_AFTER)
+    }
+
+    /// Renews the lease until that fails for too long. Returns the reason.
+    pub async fn renew_until_lost(&self) -> String {
+        let mut last_seen = None;
+        // The lease as this replica last wrote it. If no other replica has written since, one request renews it.
+        let mut last_written: Option<LeaseObject> = None;
+        loop {
+            tokio::time::sleep(RENEW_INTERVAL).await;
+            let before = Instant::now();
+            let renewal = async {
+                if let Some(last) = last_written.take()
+                    && let Some(written) =
+                        write(&self.leases, &self.identity, self.group, Some(last)).await?
+                {
+                    last_written = Some(written);
+                    return Ok(true);
+                }
+                last_written =
+                    try_take(&self.leases, &self.identity, self.group, &mut last_seen).await?;
+                Ok::<_, kube::Error>(last_written.is_some())
+            };
+            let problem = match tokio::time::timeout(RENEW_INTERVAL, renewal).await {
+                Ok(Ok(true)) => {
+                    if let Ok(mut renewed) = self.renewed.lock() {
+                        *renewed = Some(before);
+                    }
+                    continue;
+                }
+                Ok(Ok(false)) => return "it was acquired by another replica".into(),
+                Ok(Err(error)) => api_error_message(&error),
+                Err(_) => "the API server is not responding".into(),
+            };
+            if !self.is_held() {
+                return format!(
+                    "renewal failed for {}s: {problem}",
+                    HOLDER_STOPS_AFTER.as_secs()
+                );
+            }
+            tracing::warn!("cannot renew the lease: {problem}");
+        }
+    }
+}
+
+impl Lease {
+    /// Gives the lease up, so that another replica can take it at once. This replica writes nothing afterwards.
+    pub async fn release(&self) {
+        if let Ok(mut renewed) = self.renewed.lock() {
+            *renewed = None;
+        }
+        // A request that is on its way arrives before another replica begins.
+        tokio::time::sleep(LAST_REQUEST_ARRIVES_WITHIN).await;
+        let release = async {
+            let found = self.leases.get_opt(NAME).await?;
+            let is_own = |lease: &LeaseObject| {
+                let holder = lease
+                    .spec
+                    .as_ref()
+                    .and_then(|spec| spec.holder_identity.as_deref());
+                holder == Some(&self.identity)
+            };
+            match found.filter(is_own) {
+                Some(lease) => write(&self.leases, NO_HOLDER, self.group, Some(lease))
+                    .await
+                    .map(drop),
+                None => Ok(()),
+            }
+        };
+        let problem = match tokio::time::timeout(RENEW_INTERVAL, release).await {
+            Ok(Ok(())) => {
+                tracing::info!("received a shutdown signal; released the lease");
+                return;
+            }
+            Ok(Err(error)) => api_error_message(&error),
+            Err(_) => "the API server is not responding".into(),
+        };
+        tracing::warn!(
+            "cannot release the lease on shutdown: {problem}; another replica can take over in {}s",
+            LEASE_DURATION.as_secs()
+        );
+    }
+}
+
+/// When the active operator last renewed the lease, by its own clock.
+pub(crate) async fn renewed_at(
+    client: &Client,
+    namespace: &str,
+) -> Result<Option<Timestamp>, kube::Error> {
+    let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
+    let lease = leases.get_opt(NAME).await?;
+    Ok(lease.and_then(|lease| Some(lease.spec?.renew_time?.0)))
+}
+
+/// Like [`renewed_at`], but returns `None` if the lease was released.
+pub(crate) async fn renewed_by_holder_at(
+    client: &Client,
+    namespace: &str,
+) -> Result<Option<Timestamp>, kube::Error> {
+    let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
+    let spec = leases.get_opt(NAME).await?.and_then(|lease| lease.spec);
+    let held = spec.filter(|spec| spec.holder_identity.as_deref().unwrap_or_default() != NO_HOLDER);
+    Ok(held.and_then(|spec| Some(spec.renew_time?.0)))
+}
+
+/// The API group of the `Backup`s that the active operator works with.
+pub async fn group(client: &Client, namespace: &str) -> Result<Option<String>, kube::Error> {
+    let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
+    let lease = leases.get_opt(NAME).await?;
+    Ok(lease.and_then(|lease| lease.metadata.annotations?.remove(GROUP)))
+}
+
+/// Takes or renews the lease if possible, and returns it.
+async fn try_take(
+    leases: &Api<LeaseObject>,
+    identity: &str,
+    group: Group,
+    last_seen: &mut Option<(String, Instant)>,
+) -> Result<Option<LeaseObject>, kube::Error> {
+    let Some(found) = leases.get_opt(NAME).await? else {
+        return write(leases, identity, group, None).await;
+    };
+    let version = found.metadata.resource_version.clone().unwrap_or_default();
+    let since = match last_seen {
+        Some((known, since)) if *known == version => *since,
+        _ => {
+            let now = Instant::now();
+            *last_seen = Some((version, now));
+            now
+        }
+    };
+    let holder = found
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.holder_identity.as_deref());
+    if lease_action(holder, identity, since.elapsed()) == LeaseAction::Wait {
+        return Ok(None);
+    }
+    write(leases, identity, group, Some(found)).await
+}
+
+/// Writes the lease with this holder. With `before`, replaces only that version, so that only one of two replicas
+/// succeeds. Without it, creates the lease. Returns `None` if another replica was faster.
+async fn write(
+    leases: &Api<LeaseObject>,
+    holder: &str,
+    group: Group,
+    before: Option<LeaseObject>,
+) -> Result<Option<LeaseObject>, kube::Error> {
+    let now = Timestamp::now()
+        .strftime("%Y-%m-%dT%H:%M:%S.%6fZ")
+        .to_string();
+    let (version, spec) = before
+        .map(|before| (before.metadata.resource_version, before.spec))
+        .unwrap_or_default();
+    let spec = spec.unwrap_or_default();
+    let is_renewal = spec.holder_identity.as_deref() == Some(holder);
+    let acquired = spec.acquire_time.filter(|_| is_renewal);
+    let transitions = spec.lease_transitions.unwrap_or_default();
+    let lease = json!({
+        "metadata": {
+            "name": NAME,
+            "resourceVersion": version,
+            "annotations": {GROUP: Backup::group(&group)},
+        },
+        "spec": {
+            "holderIdentity": holder,
+            "leaseDurationSeconds": LEASE_DURATION.as_secs(),
+            "renewTime": now,
+            "acquireTime": acquired.map_or(json!(now), |at| json!(at)),
+            "leaseTransitions": if is_renewal || version.is_none() || holder == NO_HOLDER { transitions } else { transitions.saturating_add(1) },
+        },
+    });
+    let lease = serde_json::from_value(lease).map_err(kube::Error::SerdeError)?;
+    let params = PostParams::default();
+    let written = match version {
+        Some(_) => leases.replace(NAME, &params, &lease).await,
+        None => leases.create(&params, &lease).await,
+    };
+    match written {
+        Ok(written) => Ok(Some(written)),
+        Err(kube::Error::Api(status)) if status.code == 409 => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_is_taken_when_it_is_free_and_not_before() {
+        let short = Duration::from_secs(1);
+        let long = Duration::from_secs(16);
+        for (holder, unchanged_for, expected) in [
+            (None, short, LeaseAction::Take),
+            (Some(""), short, LeaseAction::Take),
+            (Some("me"), short, LeaseAction::Take),
+            (Some("other"), short, LeaseAction::Wait),
+            (Some("other"), long, LeaseAction::Take),
+        ] {
+            assert_eq!(
+                lease_action(holder, "me", unchanged_for),
+                expected,
+                "{holder:?}"
+            );
+        }
+        // The holder stops before another replica can take the lease.
+        assert!(HOLDER_STOPS_AFTER + RENEW_INTERVAL < LEASE_DURATION);
+    }
+}

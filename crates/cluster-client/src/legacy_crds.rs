@@ -1,0 +1,123 @@
+//! Who owns the CRDs of `Backup` and `EtcdBackup` in OpenShift's API groups.
+//!
+//! OpenShift's updater replaces the whole spec of a CRD that it ships, and keeps existing labels
+//! (openshift/cluster-version-operator: `lib/resourcemerge/apiext.go`, `meta.go`). So our label
+//! alone does not prove that a CRD is still ours. And because the API server refuses a spec that
+//! lacks a stored version, a CRD that we created can stop the update.
+
+use crate::names::{FIELD_MANAGER, MANAGED_BY, MOVE_MANAGER, US};
+use cluster_api::api_group::Group;
+use cluster_api::resources::{Backup, EtcdBackup};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::api::{Api, ObjectMeta};
+use kube::{Client, ResourceExt};
+
+/// The field manager of OpenShift's updater.
+const OPENSHIFT_UPDATER: &str = "cluster-version-operator";
+/// `move-resources` of earlier versions sent no name, which the API server records as `unknown`.
+const OUR_MANAGERS: [&str; 3] = [FIELD_MANAGER, MOVE_MANAGER, "unknown"];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ownership {
+    /// It has our label, and only we have written its spec.
+    Ours,
+    /// It has our label, but this field manager owns a part of its spec.
+    Shared(String),
+    /// It does not have our label.
+    Foreign,
+}
+
+impl Ownership {
+    pub fn of(crd: &ObjectMeta) -> Self {
+        let label = crd.labels.as_ref().and_then(|all| all.get(MANAGED_BY));
+        if !matches!(label.map(String::as_str), Some(US | MOVE_MANAGER)) {
+            return Ownership::Foreign;
+        }
+        let entries = crd.managed_fields.iter().flatten();
+        let others = entries
+            .filter(|entry| {
+                let fields = entry.fields_v1.as_ref();
+                fields.is_some_and(|fields| fields.0.get("f:spec").is_some())
+            })
+            .map(|entry| entry.manager.as_deref().unwrap_or_default())
+            .filter(|manager| !OUR_MANAGERS.contains(manager));
+        // OpenShift's updater matters most, if there are several.
+        others
+            .max_by_key(|manager| *manager == OPENSHIFT_UPDATER)
+            .map_or(Ownership::Ours, |manager| Ownership::Shared(manager.into()))
+    }
+
+    /// Whether we created the CRD, and OpenShift has not adopted it since.
+    pub fn is_leftover(&self) -> bool {
+        match self {
+            Ownership::Ours => true,
+            Ownership::Shared(manager) => manager != OPENSHIFT_UPDATER,
+            Ownership::Foreign => false,
+        }
+    }
+}
+
+/// The names of the CRDs of `Backup` and `EtcdBackup` in a group.
+pub fn crd_names(group: Group) -> [String; 2] {
+    [group.crd_name::<Backup>(), group.crd_name::<EtcdBackup>()]
+}
+
+/// The names of the CRDs that we have left in OpenShift's groups. Empty if the user is not allowed
+/// to read CRDs.
+pub(crate) async fn leftovers(client: &Client) -> Result<Vec<String>, kube::Error> {
+    let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
+    let mut names = Vec::new();
+    for name in crd_names(Group::OpenShift) {
+        let found = match crds.get_metadata_opt(&name).await {
+            Err(kube::Error::Api(status)) if status.code == 403 => None,
+            found => found?,
+        };
+        let found = found.filter(|crd| Ownership::of(&crd.metadata).is_leftover());
+        names.extend(found.map(|crd| crd.name_any()));
+    }
+    Ok(names)
+}
+
+/// The warning of `status` on OpenShift, if a CRD of ours can block an upgrade.
+pub(crate) async fn upgrade_warning(client: &Client) -> Result<Option<String>, kube::Error> {
+    let names = leftovers(client).await?;
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "the following leftover CRDs can block an OpenShift upgrade: {}. Run `kubectl \
+             lifeboat move-resources` before upgrading",
+            names.join(", ")
+        )
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_crd_is_ours_only_with_our_label_and_without_another_manager_of_its_spec() {
+        let shared = |manager: &str| Ownership::Shared(manager.into());
+        for (label, manager, field, expected, is_leftover) in [
+            (US, "kube-apiserver", "f:status", Ownership::Ours, true),
+            (US, "kubectl-label", "f:metadata", Ownership::Ours, true),
+            (MOVE_MANAGER, "unknown", "f:spec", Ownership::Ours, true),
+            (US, "kubectl-edit", "f:spec", shared("kubectl-edit"), true),
+            (
+                US,
+                OPENSHIFT_UPDATER,
+                "f:spec",
+                shared(OPENSHIFT_UPDATER),
+                false,
+            ),
+            ("Helm", FIELD_MANAGER, "f:spec", Ownership::Foreign, false),
+        ] {
+            let metadata = json!({"labels": {MANAGED_BY: label}, "managedFields": [
+                {"manager": FIELD_MANAGER, "fieldsV1": {"f:spec": {}}},
+                {"manager": manager, "fieldsV1": {field: {}}},
+            ]});
+            let found = Ownership::of(&serde_json::from_value(metadata).unwrap());
+            assert_eq!((found.is_leftover(), found), (is_leftover, expected));
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! Reading and watching an installation through the Kubernetes API server.
+
+pub mod api_group;
+pub mod cluster_info;
+pub mod connect;
+pub mod crd_schema;
+mod env_settings;
+pub mod error;
+pub mod lease;
+pub mod legacy_crds;
+pub mod lenient;
+pub mod metrics_access;
+pub mod names;
+pub mod node_backups;
+pub mod node_layout;
+pub mod operator_namespace;
+pub mod pods;
+pub mod pvc;
+pub mod request_result;
+pub mod status;
+pub mod watch;
+
+pub use connect::{ConnectError, connect, with_time_limits};
+pub use env_settings::WrongSetting;
+pub use error::api_error_message;

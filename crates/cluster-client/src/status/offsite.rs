@@ -1,0 +1,127 @@
+//! What `status` says of copies off the cluster.
+
+use cluster_api::resources::OffsiteStatus;
+use jiff::{SignedDuration, Timestamp};
+use text::shell::ShellCommand;
+
+/// A private key that nobody has used for so long may be lost.
+const PROVE_KEY_EACH: SignedDuration = SignedDuration::from_hours(180 * 24);
+
+/// Why the copies of a node are stale, if they are.
+pub(crate) fn stale(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Option<String> {
+    let stale_at: Timestamp = copies.stale_at.as_ref()?.parse().ok()?;
+    if stale_at > now {
+        return None;
+    }
+    let newest = match &copies.last_copied {
+        Some(last) => format!("last upload: {}", last.copied_at),
+        None => "nothing uploaded yet".into(),
+    };
+    let why = copies.problem.as_ref();
+    let why = why.map_or(String::new(), |why| format!(": {why}"));
+    Some(format!(
+        "{node}: off-site backups in {} are stale ({newest}){why}",
+        copies.url
+    ))
+}
+
+/// Which copies of a node cannot come back. Later ones do, so this does not make the state of the cluster a bad one.
+pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
+    let lost = copies.lost.as_ref()?;
+    Some(format!(
+        "{node}: {}: {lost}; run `{}` to see which backups are restorable",
+        copies.url,
+        ShellCommand::new("etcd-lifeboat offsite list").arg(&copies.url)
+    ))
+}
+
+/// Whether another server copies under the names of this node. After a disaster, nobody could tell their copies apart.
+pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String> {
+    let newest = copies.other_server.as_ref()?;
+    Some(format!(
+        "{node}: another backup server is uploading to {} as this node (most recent upload: \
+         {newest}). You could restore the wrong server's backup by mistake. Give each cluster its \
+         own bucket or prefix",
+        copies.url
+    ))
+}
+
+/// A reminder to try the private key, before it is needed.
+pub(crate) fn untried_key<'c>(
+    copies: impl IntoIterator<Item = &'c OffsiteStatus>,
+    now: Timestamp,
+) -> Option<String> {
+    let mut url = None;
+    let mut newest: Option<Timestamp> = None;
+    for copies in copies {
+        url = url.or(copies.last_copied.as_ref().map(|_| &copies.url));
+        let proven = copies.decrypted_at.as_ref();
+        newest = newest.max(proven.and_then(|time| time.parse().ok()));
+    }
+    let url = url?;
+    if newest.is_some_and(|newest| now.duration_since(newest) < PROVE_KEY_EACH) {
+        return None;
+    }
+    let since = match newest {
+        Some(newest) => format!("since {newest}"),
+        None => "yet".into(),
+    };
+    Some(format!(
+        "decryption of the off-site backups in {url} has not been tested {since}. To test your \
+         private key, run `{}` on the machine that has the key",
+        ShellCommand::new("etcd-lifeboat offsite verify")
+            .arg(url)
+            .flag("--offsite-key FILE")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster_api::resources::OffsiteCopy;
+
+    fn copies(stale_at: &str, decrypted_at: Option<&str>) -> OffsiteStatus {
+        OffsiteStatus {
+            url: "s3://backups".into(),
+            last_copied: Some(OffsiteCopy::default()),
+            stale_at: Some(stale_at.into()),
+            decrypted_at: decrypted_at.map(String::from),
+            ..OffsiteStatus::default()
+        }
+    }
+
+    #[test]
+    fn copies_are_stale_by_the_time_that_the_node_has_named() {
+        let copies = copies("2026-11-22T05:00:00Z", None);
+        let at = |now: &str| stale("node-1", &copies, now.parse().unwrap());
+        assert_eq!(at("2026-11-22T04:59:59Z"), None);
+        assert!(at("2026-11-22T05:00:00Z").unwrap().starts_with("node-1: "));
+    }
+
+    #[test]
+    fn copies_that_cannot_come_back_are_named_with_the_command_that_shows_the_others() {
+        let mut copies = copies("", None);
+        assert_eq!(lost("node-1", &copies), None);
+        copies.lost = Some("2 backups are not restorable".into());
+        let said = lost("node-1", &copies).unwrap();
+        assert!(said.starts_with("node-1: ") && said.contains("offsite list s3://backups"));
+    }
+
+    #[test]
+    fn a_key_that_nobody_has_tried_for_half_a_year_is_named() {
+        let now = "2026-11-22T05:00:00Z".parse().unwrap();
+        let tried = |times: &[Option<&str>]| {
+            let all: Vec<_> = times.iter().map(|at| copies("", *at)).collect();
+            untried_key(&all, now)
+        };
+        assert!(tried(&[None]).unwrap().contains("not been tested yet"));
+        let old = Some("2026-05-01T00:00:00Z");
+        assert!(
+            tried(&[None, old])
+                .unwrap()
+                .contains("not been tested since 2026-05-01")
+        );
+        assert_eq!(tried(&[old, Some("2026-11-01T00:00:00Z")]), None);
+        assert_eq!(tried(&[]), None);
+    }
+}

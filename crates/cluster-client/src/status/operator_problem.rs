@@ -1,0 +1,153 @@
+//! Why the operator does not work. It cannot say this itself, so its Lease, its Deployment and its pods show it.
+
+use crate::names::OPERATOR_APP;
+use crate::pods::problems::{pod_problem, with_remedy};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use std::sync::Arc;
+use text::shell::ShellCommand;
+
+/// Time for another replica to take over, and for differences between clocks.
+pub(super) const OPERATOR_RENEWS_WITHIN: SignedDuration = SignedDuration::from_secs(60);
+
+/// What the cluster shows of the operator.
+pub(super) struct Operator {
+    /// When it last renewed its Lease, if it ever did.
+    pub(super) renewed_at: Option<Timestamp>,
+    /// Its Deployment. `None` if the user is not allowed to read it.
+    pub(super) deployment: Option<Option<Deployment>>,
+    pub(super) namespace: String,
+}
+
+impl Operator {
+    /// Whether it was never at work in this cluster. Then what it creates cannot exist.
+    pub(super) fn is_new(&self) -> bool {
+        self.renewed_at.is_none()
+    }
+
+    /// The problem of the operator, if its Lease was not renewed.
+    pub(super) fn problem(&self, pods: &[Arc<Pod>], now: Timestamp) -> Option<String> {
+        let is_recent = |at: Timestamp| now.duration_since(at) < OPERATOR_RENEWS_WITHIN;
+        if self.renewed_at.is_some_and(is_recent) {
+            return None;
+        }
+        if self.is_new() && matches!(self.deployment, Some(None)) {
+            return Some(format!(
+                "the operator is not installed: Deployment {OPERATOR_APP} not found in \
+                 namespace {}. To install it, apply the output of `etcd-lifeboat manifests`",
+                self.namespace
+            ));
+        }
+        let why = self.reason(pods);
+        let effect = if self.is_new() {
+            "Scheduled backups will not start until the operator is running"
+        } else {
+            "Backup servers that are already running will continue to take backups, but changes \
+             to Backup resources will not be applied until the operator recovers"
+        };
+        Some(format!("the operator is unavailable: {why}. {effect}"))
+    }
+
+    /// What its Deployment and its pods say, and what to do.
+    fn reason(&self, pods: &[Arc<Pod>]) -> String {
+        let deployment = self.deployment.as_ref().and_then(Option::as_ref);
+        let wanted = deployment.and_then(|one| one.spec.as_ref()?.replicas);
+        if wanted == Some(0) {
+            let scale = ShellCommand::new("kubectl")
+                .option("-n", &self.namespace)
+                .literal("scale deployment")
+                .arg(OPERATOR_APP)
+                .flag("--replicas=2");
+            return format!("its Deployment is scaled to 0; run `{scale}`");
+        }
+        // Quotas, Pod Security and SecurityContextConstraints refuse a pod before there is one.
+        let status = deployment.and_then(|one| one.status.as_ref());
+        let conditions = status.and_then(|status| status.conditions.as_ref());
+        let mut conditions = conditions.into_iter().flatten();
+        let refused = conditions
+            .find(|condition| condition.type_ == "ReplicaFailure" && condition.status == "True")
+            .and_then(|condition| condition.message.clone());
+        let is_own = |pod: &&Arc<Pod>| {
+            let app = pod.labels().get("app");
+            app.is_some_and(|app| app == OPERATOR_APP)
+        };
+        let of_pod = || pods.iter().filter(is_own).find_map(|pod| pod_problem(pod));
+        let why = refused
+            .or_else(of_pod)
+            .unwrap_or_else(|| match self.renewed_at {
+                Some(at) => format!("its leader lease was last renewed at {at:.0}"),
+                None => "no replica has acquired the leader lease yet".into(),
+            });
+        with_remedy(&why).unwrap_or_else(|| format!("{why}; check the {OPERATOR_APP} Deployment"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn operator(renewed_at: Option<Timestamp>, deployment: Option<Value>) -> Operator {
+        Operator {
+            renewed_at,
+            deployment: Some(deployment.map(|one| serde_json::from_value(one).unwrap())),
+            namespace: "etcd-lifeboat".into(),
+        }
+    }
+
+    fn pod(app: &str) -> Arc<Pod> {
+        let waits = json!([{"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0,
+            "state": {"waiting": {"reason": "ErrImagePull"}}}]);
+        let pod = json!({
+            "metadata": {"name": "p", "labels": {"app": app}},
+            "status": {"containerStatuses": waits},
+        });
+        Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
+    }
+
+    #[test]
+    fn an_operator_that_does_not_work_is_reported_with_the_reason() {
+        let now: Timestamp = "2026-11-22T03:00:00Z".parse().unwrap();
+        let ago = |seconds: i64| Some(now - SignedDuration::from_secs(seconds));
+        let installed = || Some(json!({"spec": {"replicas": 2, "selector": {}, "template": {}}}));
+        let own = || vec![pod(OPERATOR_APP)];
+        // One replica that works is enough, even if the other one waits for something.
+        assert_eq!(operator(ago(20), installed()).problem(&own(), now), None);
+        // The clock of the machine that runs the command may be behind.
+        assert_eq!(operator(ago(-300), installed()).problem(&[], now), None);
+        let refused = json!({
+            "spec": {"replicas": 2, "selector": {}, "template": {}},
+            "status": {"conditions": [{"type": "ReplicaFailure", "status": "True", "message": "exceeded quota: q"}]},
+        });
+        for (renewed_at, deployment, pods, expected) in [
+            (ago(70), installed(), own(), "pod p: ErrImagePull"),
+            (
+                ago(70),
+                installed(),
+                vec![pod("etcd-auto-backup")],
+                "renewed at 2026-11-22T02:58:50Z",
+            ),
+            (
+                None,
+                installed(),
+                vec![],
+                "no replica has acquired the leader lease yet",
+            ),
+            (None, None, vec![], "the operator is not installed"),
+            (ago(70), Some(refused), own(), "exceeded quota: q; increase"),
+            (
+                None,
+                Some(json!({"spec": {"replicas": 0, "selector": {}, "template": {}}})),
+                vec![],
+                "scaled to 0",
+            ),
+        ] {
+            let problem = operator(renewed_at, deployment)
+                .problem(&pods, now)
+                .unwrap();
+            assert!(problem.contains(expected), "{problem}");
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! The overview of a cluster's backups per node, from the status of `NodeBackup`s and `Backup`s.
+
+use crate::api_group::{ignored, read_group};
+use crate::cluster_info;
+use crate::cluster_info::ClusterInfo;
+use crate::crd_schema::ApiProblems;
+use crate::lease;
+use crate::legacy_crds;
+use crate::lenient;
+use crate::lenient::Lenient;
+use crate::names::ROLES;
+use crate::names::{OPERATOR_APP, SERVER_APP};
+use crate::node_backups::{creation_time, estimate_newest_seen_at};
+use crate::operator_namespace;
+use crate::pods::events::explain;
+use crate::pods::problems::{server_problem, with_remedy};
+use crate::status::operator_problem::Operator;
+use crate::status::upgrade;
+use crate::status::write_check::EtcdWrites;
+use cluster_api::annotations::placement::has_server_pods;
+use cluster_api::conditions::StatusReason;
+use cluster_api::freshness::{NodeView, Verdict, judge};
+use cluster_api::resources::{
+    Backup, DEFAULT_BACKUP, FormerClusterStatus, HistoryStatus, NodeBackup, NodeBackupEntry,
+    NodeMember, OffsiteStatus, OtherEtcdStatus, UpgradeStatus, VolumeStatus,
+};
+use cluster_api::validation::{ValidBackup, validate};
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Event, Node, Pod};
+use kube::api::{Api, ListParams};
+use kube::core::PartialObjectMeta;
+use kube::{Client, ResourceExt};
+use platform::Platform;
+use policy::schedule::cron::Schedule;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Without such a node, the operator cannot run either, so nobody else says this.
+const NO_CONTROL_PLANE_NODE: &str = "cannot schedule backup servers: no node has a control-plane, master or etcd role label. If \
+ your control-plane hosts are not registered as Kubernetes nodes (the default in k0s), run \
+ `etcd-lifeboat backup-server` as a service on each host. See docs/how-to/systemd.md";
+
+/// The backups of a cluster. Scripts depend on its JSON.
+#[derive(Debug, Clone, Serialize)]
+pub struct Overview {
+    /// Whether no node is stale and there is no problem.
+    pub ok: bool,
+    /// Problems of the whole cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
+    /// What a person should do soon.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// Whether etcd accepts writes, if that was checked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd_writes: Option<EtcdWrites>,
+    /// The backups per node.
+    pub nodes: Vec<NodeOverview>,
+}
+
+impl Overview {
+    /// Adds whether etcd accepts writes. Refused writes are listed first, because they cause other
+    /// problems.
+    #[must_use]
+    pub fn with_writes(mut self, writes: EtcdWrites) -> Self {
+        self.etcd_writes = Some(writes);
+        self.ok &= writes != EtcdWrites::Refused;
+        self.problems.splice(0..0, writes.problem());
+        self.warnings.extend(writes.warning());
+        self
+    }
+}
+
+/// The backups of a node.
+#[derive(Debug, Clone, Serialize)]
+pub struct NodeOverview {
+    /// Name of the node.
+    pub node: String,
+    /// `fresh`, `pending`, `stale`, or `not-applicable`.
+    pub state: &'static str,
+    /// The newest proven backup.
+    pub last_verified: Option<NodeBackupEntry>,
+    /// Number of proven backups.
+    pub kept: i64,
+    /// When the next run is due.
+    pub next_due: Option<String>,
+    /// The problem of the node, or why it has nothing to back up.
+    pub problem: Option<String>,
+    /// The backups that are kept longer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<HistoryStatus>,
+    /// The newest proven backups.
+    pub backups: Vec<NodeBackupEntry>,
+    /// The copies on the volume of the node, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<VolumeStatus>,
+    /// The copies off the cluster, if the node makes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offsite: Option<OffsiteStatus>,
+    /// What is known of the next upgrade of the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_upgrade: Option<UpgradeStatus>,
+    /// Former clusters of which the node keeps backups.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_clusters: Vec<FormerClusterStatus>,
+    /// Other etcds of the node, each with a part of the objects of Kubernetes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_etcds: Vec<OtherEtcdStatus>,
+}
+
+/// Reads the overview of a cluster.
+pub async fn read_overview(client: &Client, now: Timestamp) -> Result<Overview, kube::Error> {
+    let info = none_if_forbidden(cluster_info::read_cluster_info(client).await)?;
+    if info.as_ref().is_some_and(|info| info.external) {
+        return Ok(Overview {
+            ok: false,
+            problems: vec![cluster_info::EXTERNAL_CONTROL_PLANE.into()],
+            warnings: Vec::new(),
+            etcd_writes: None,
+            nodes: Vec::new(),
+        });
+    }
+    let is_openshift = |info: &ClusterInfo| info.platform == Platform::OpenShift;
+    let is_openshift = info.as_ref().is_some_and(is_openshift);
+    let home = operator_namespace::read(client, is_openshift).await?;
+    let second = home
+        .waiting
+        .map(|waiting| operator_namespace::second_operator(home.namespace, waiting));
+    let mut overview = read_objects(client, info).await?.overview(now);
+    overview.ok &= second.is_none();
+    overview.problems.extend(second);
+    if is_openshift {
+        overview
+            .warnings
+            .extend(legacy_crds::upgrade_warning(client).await?);
+    }
+    Ok(overview)
+}
+
+/// What the cluster says about its backups.
+struct Objects {
+    nodes: Vec<PartialObjectMeta<Node>>,
+    reports: BTreeMap<String, NodeBackup>,
+    backups: Vec<Backup>,
+    /// Pods of the operator and of the backup servers. `None` if the user is not allowed to read them.
+    pods: Option<Vec<Arc<Pod>>>,
+    /// `None` if the user is not allowed to read its Lease.
+    operator: Option<Operator>,
+    /// Why the last pod of a backup server was refused, if one was.
+    refused: Option<String>,
+    /// What is wrong with objects that could not be read.
+    unreadable: Vec<String>,
+    api_problems: ApiProblems,
+}
+
+async fn read_objects(client: &Client, info: Option<ClusterInfo>) -> Result<Objects, kube::Error> {
+    let api_problems = info.as_ref().map(|info| info.api_problems.clone());
+    let (operator, refused) = match &info {
+        Some(info) => (
+            read_operator(client, &info.namespace).await?,
+            refused_server(client, &info.namespace).await?,
+        ),
+        None => (None, None),
+    };
+    let all = ListParams::default();
+    let nodes: Api<Lenient<PartialObjectMeta<Node>>> = Api::all(client.clone());
+    let (nodes, mut unreadable) = lenient::list(&nodes, &all).await?;
+    let reports: Api<Lenient<NodeBackup>> = Api::all(client.clone());
+    let reports = empty_if_not_found(lenient::list(&reports, &all).await, &mut unreadable)?;
+    let group = match &info {
+        Some(info) => info.group,
+        None => read_group(client).await?,
+    };
+    let ignored = ignored(client, group).await.into_iter();
+    unreadable.extend(ignored.map(|ignored| ignored.problem));
+    let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
+    let backups = empty_if_not_found(lenient::list(&backups, &all).await, &mut unreadable)?;
+    let ours = all.labels(&format!("app in ({SERVER_APP},{OPERATOR_APP})"));
+    let (pods, events): (Api<Lenient<Pod>>, Api<Lenient<Event>>) = match &info {
+        Some(info) => (
+            Api::namespaced(client.clone(), &info.namespace),
+            Api::namespaced(client.clone(), &info.namespace),
+        ),
+        None => (Api::all(client.clone()), Api::all(client.clone())),
+    };
+    let mut pods = none_if_forbidden(lenient::list(&pods, &ours).await)?;
+    let warnings = ListParams::default().fields("involvedObject.kind=Pod,type=Warning");
+    if let Some((pods, _)) = &mut pods
+        && let Some((events, _)) = none_if_forbidden(lenient::list(&events, &warnings).await)?
+    {
+        explain(pods, events);
+    }
+    Ok(Objects {
+        nodes,
+        reports: reports
+            .into_iter()
+            .map(|report| (report.name_any(), report))
+            .collect(),
+        backups,
+        pods: pods.map(|(pods, _)| pods.into_iter().map(Arc::new).collect()),
+        operator,
+        refused,
+        unreadable,
+        api_problems: api_problems.unwrap_or_default(),
+    })
+}
+
+async fn read_operator(client: &Client, namespace: &str) -> Result<Option<Operator>, kube::Error> {
+    let Some(renewed_at) = none_if_forbidden(lease::renewed_at(client, namespace).await)? else {
+        return Ok(None);
+    };
+    let deployments: Api<Deployment> = Api::namespaced(client.clone(), namespace);
+    Ok(Some(Operator {
+        renewed_at,
+        deployment: none_if_forbidden(deployments.get_opt(OPERATOR_APP).await)?,
+        namespace: namespace.into(),
+    }))
+}
+
+/// A DaemonSet shows only in its events that its pods are refused.
+async fn refused_server(client: &Client, namespace: &str) -> Result<Option<String>, kube::Error> {
+    let events: Api<Lenient<Event>> = Api::namespaced(client.clone(), namespace);
+    let refusals = "involvedObject.kind=DaemonSet,reason=FailedCreate";
+    let listed = lenient::list(&events, &ListParams::default().fields(refusals)).await;
+    let events = none_if_forbidden(listed)?.map(|(events, _)| events);
+    let newest = events.into_iter().flatten().max_by_key(|event| {
+        let counted = event.last_timestamp.as_ref().map(|time| time.0);
+        counted.or_else(|| event.event_time.as_ref().map(|time| time.0))
+    });
+    Ok(newest.and_then(|event| event.message.clone()))
+}
+
+impl Objects {
+    fn default_backup(&self) -> Option<&Backup> {
+        self.backups
+            .iter()
+            .find(|backup| backup.name_any() == DEFAULT_BACKUP)
+    }
+
+    fn overview(&self, now: Timestamp) -> Overview {
+        let mut problems = self.problems(now);
+        let nodes = self.rows(now);
+        if nodes.iter().all(|row| row.state == "not-applicable") {
+            problems.push("no control-plane node has an etcd member to back up".into());
+            if nodes.is_empty() {
+                problems.push(NO_CONTROL_PLANE_NODE.into());
+            }
+        } else if nodes.iter().all(|row| row.last_verified.is_none())
+            && nodes.iter().any(|row| row.state == "pending")
+        {
+            problems.push(
+                "no node has a verified backup yet; the first backups are taken within a \
+                 few minutes of installation"
+                    .into(),
+            );
+        }
+        let copies = || nodes.iter().filter_map(|row| row.offsite.as_ref());
+        let stale = nodes.iter().filter_map(|row| {
+            let offsite = row.offsite.as_ref()?;
+            crate::status::offsite::stale(&row.node, offsite, now)
+        });
+        problems.extend(stale);
+        let lost = nodes.iter().filter_map(|row| {
+            let offsite = row.offsite.as_ref()?;
+            Some([
+                crate::status::offsite::lost(&row.node, offsite),
+                crate::status::offsite::other_server(&row.node, offsite),
+            ])
+        });
+        let upgrades = nodes.iter().filter_map(|row| row.next_upgrade.as_ref());
+        let warnings = lost
+            .flatten()
+            .flatten()
+            .chain(crate::status::offsite::untried_key(copies(), now))
+            .chain(upgrade::blocked(upgrades, now))
+            .collect();
+        Overview {
+            ok: problems.is_empty() && nodes.iter().all(|row| row.state != "stale"),
+            problems,
+            warnings,
+            etcd_writes: None,
+            nodes,
+        }
+    }
+
+    fn problems(&self, now: Timestamp) -> Vec<String> {
+        let mut problems = condition_problems(&self.backups);
+        problems.extend(self.unreadable.iter().cloned());
+        problems.extend(self.api_problems.iter().cloned());
+        match self.default_backup() {
+            Some(backup) => problems.extend(outdated_evaluation(backup, now)),
+            // The operator creates it.
+            None if self.operator.as_ref().is_some_and(Operator::is_new) => {}
+            None => problems.push(
+                "Backup/default does not exist, so scheduled backups to the nodes' local \
+                 disks are disabled; create a Backup named default to enable them"
+                    .to_string(),
+            ),
+        }
+        let pods = self.pods.as_deref().unwrap_or_default();
+        let operator = self.operator.as_ref();
+        problems.extend(operator.and_then(|operator| operator.problem(pods, now)));
+        problems
+    }
+
+    /// The nodes in the order of their names: all control-plane nodes, and others that have a report.
+    fn rows(&self, now: Timestamp) -> Vec<NodeOverview> {
+        let default = self.default_backup();
+        let servers_run = default.is_some_and(|backup| has_server_pods(backup.annotations()));
+        let valid = default
+            .and_then(|backup| validate(DEFAULT_BACKUP, &backup.spec).ok())
+            .unwrap_or_else(ValidBackup::of_servers);
+        let zone = TimeZone::get(&valid.time_zone).unwrap_or(TimeZone::UTC);
+        let schedule = Schedule::parse(&valid.schedule).ok();
+        let since = default.map_or(Timestamp::UNIX_EPOCH, |backup| {
+            creation_time(&backup.metadata)
+        });
+        let mut rows = Vec::new();
+        for node in &self.nodes {
+            let name = node.name_any();
+            let has_role = ROLES.iter().any(|role| node.labels().contains_key(*role));
+            let report = self.reports.get(&name);
+            // A node that has lost its role still has its backups.
+            if !has_role && report.is_none() {
+                continue;
+            }
+            let view = NodeView {
+                name: &name,
+                covered_since: creation_time(&node.metadata).max(since),
+                reported: report.and_then(|report| report.status.as_ref()),
+                advanced_at: report.and_then(|report| estimate_newest_seen_at(report, now)),
+                pod_problem: self
+                    .pods
+                    .as_ref()
+                    .filter(|_| servers_run)
+                    .and_then(|pods| server_problem(&name, pods, self.refused.as_deref()))
+                    .map(|problem| with_remedy(&problem).unwrap_or(problem)),
+            };
+            let verdict = match &schedule {
+                Some(schedule) if has_role => judge(schedule, &zone, &view, now),
+                _ => Verdict::NotApplicable("not a control-plane node".into()),
+            };
+            rows.push(row(&view, verdict));
+        }
+        rows.sort_by(|one, other| one.node.cmp(&other.node));
+        rows
+    }
+}
+
+/// Returns an empty list if the CRD does not exist.
+fn empty_if_not_found<K>(
+    listed: Result<(Vec<K>, Vec<String>), kube::Error>,
+    unreadable: &mut Vec<String>,
+) -> Result<Vec<K>, kube::Error> {
+    match listed {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
+        listed => listed.map(|(objects, problems)| {
+            unreadable.extend(problems);
+            objects
+        }),
+    }
+}
+
+/// Returns `None` if the user is not allowed to read this, so that the rest is still shown.
+fn none_if_forbidden<T>(answer: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
+    match answer {
+        Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+/// The problems of each `Backup`. Stale nodes of `Backup/default` are in the rows of the nodes.
+fn condition_problems(backups: &[Backup]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for backup in backups {
+        let name = backup.name_any();
+        let conditions = backup.status.iter().flat_map(|status| &status.conditions);
+        problems.extend(
+            conditions
+                .filter(|condition| condition.status == "True")
+                .filter(|condition| {
+                    condition.reason != StatusReason::BackupsStale.name() || name != DEFAULT_BACKUP
+                })
+                .map(|condition| {
+                    format!("Backup {name}: {}: {}", condition.reason, condition.message)
+                }),
+        );
+    }
+    // Two conditions can have the same reason.
+    let mut seen = BTreeSet::new();
+    problems.retain(|problem| seen.insert(problem.clone()));
+    problems
+}
+
+/// Reports if the conditions of a `Backup` were not evaluated for too long.
+fn outdated_evaluation(backup: &Backup, now: Timestamp) -> Option<String> {
+    const RENEWED_WITHIN: SignedDuration = SignedDuration::from_mins(15);
+    let evaluated_at = backup.status.as_ref()?.last_evaluated.as_ref()?;
+    let age = now.duration_since(evaluated_at.parse::<Timestamp>().ok()?);
+    (age > RENEWED_WITHIN).then(|| {
+        format!(
+            "the status of Backup/{DEFAULT_BACKUP} may be out of date (last evaluated at \
+             {evaluated_at}); check the {OPERATOR_APP} Deployment"
+        )
+    })
+}
+
+fn row(view: &NodeView<'_>, verdict: Verdict) -> NodeOverview {
+    let status = view.reported.cloned().unwrap_or_default();
+    let own = status.problem.clone();
+    let (state, problem) = match verdict {
+        Verdict::Fresh { .. } => ("fresh", view.pod_problem.clone().or(own)),
+        Verdict::Pending { .. } => ("pending", view.pod_problem.clone().or(own)),
+        Verdict::Stale(why) => ("stale", Some(why)),
+        Verdict::NotApplicable(why) => ("not-applicable", Some(why)),
+    };
+    NodeOverview {
+        node: view.name.into(),
+        state,
+        kept: status.kept,
+        next_due: status
+            .next_due
+            .filter(|_| status.member != NodeMember::None),
+        last_verified: status.last_verified,
+        problem,
+        history: status.history,
+        backups: status.backups,
+        volume: status.volume,
+        offsite: status.offsite,
+        next_upgrade: status.next_upgrade,
+        former_clusters: status.former_clusters,
+        other_etcds: status.other_etcds,
+    }
+}

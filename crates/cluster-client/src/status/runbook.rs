@@ -1,0 +1,244 @@
+//! What the runbook of a cluster says about it, and when one was last written. The cluster remembers that in a `ConfigMap`, which the person
+//! who writes the runbook also writes: the operator needs no right for it.
+
+use crate::cluster_info::{read_cluster_info, read_namespace};
+use crate::error::api_error_message;
+use crate::lenient;
+use crate::lenient::Lenient;
+use crate::names::ROLES;
+use crate::names::SERVER_APP;
+use cluster_api::offsite_target::OffsiteTarget;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume};
+use kube::api::{Api, ListParams, ObjectMeta, Patch, PatchParams};
+use kube::{Client, ResourceExt};
+use platform::Platform;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The `ConfigMap`, and who writes it.
+const NAME: &str = "etcd-lifeboat-runbook";
+const WRITER: &str = "kubectl-lifeboat";
+const WRITTEN_AT: &str = "writtenAt";
+const NODES: &str = "nodes";
+/// More are not named one by one.
+const MAX_CHANGES: usize = 10;
+
+/// A control-plane node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunbookNode {
+    pub name: String,
+    /// Its internal address, as it reports it.
+    pub address: String,
+    /// The version of its kubelet.
+    pub version: String,
+    /// Its container runtime, with the version.
+    #[serde(skip)]
+    pub runtime: String,
+    /// Its operating system.
+    #[serde(skip)]
+    pub system: String,
+}
+
+/// A volume with copies of backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunbookVolume {
+    /// Its PVC.
+    pub claim: String,
+    /// Where its data is at the storage provider, if it says so.
+    pub place: String,
+}
+
+/// What a runbook needs to know.
+#[derive(Debug, Clone)]
+pub struct RunbookFacts {
+    /// What runs etcd on the nodes.
+    pub platform: Platform,
+    /// The namespace of the operator.
+    pub namespace: String,
+    /// All control-plane nodes, by name.
+    pub nodes: Vec<RunbookNode>,
+    /// Volumes with copies, as far as the user is allowed to see them.
+    pub volumes: Vec<RunbookVolume>,
+    /// The URLs of copies outside of the cluster, as far as the user is allowed to see them.
+    pub copies: Vec<String>,
+    /// The image of the backup servers, if the user is allowed to see it.
+    pub image: Option<String>,
+}
+
+/// When the runbook was last written, and what is different since.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RunbookStatus {
+    /// When it was written, by the clock of the machine on which that was.
+    pub written_at: String,
+    /// What changed at the control-plane nodes.
+    pub changes: Vec<String>,
+}
+
+pub async fn read_facts(client: &Client) -> Result<RunbookFacts, kube::Error> {
+    let info = read_cluster_info(client).await?;
+    let namespace = info.namespace;
+    let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
+    let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), &namespace);
+    // A user with fewer rights gets a shorter document.
+    let sets = lenient::list(&sets, &servers).await.unwrap_or_default().0;
+    let image = sets.into_iter().find_map(|set| {
+        let pod = set.spec?.template.spec?;
+        pod.containers.into_iter().next()?.image
+    });
+    let volumes: Api<Lenient<PersistentVolume>> = Api::all(client.clone());
+    let all = ListParams::default();
+    let volumes = lenient::list(&volumes, &all).await.unwrap_or_default().0;
+    let targets = Api::<OffsiteTarget>::all(client.clone()).list(&all).await;
+    let targets = targets.map(|found| found.items).unwrap_or_default();
+    Ok(RunbookFacts {
+        platform: info.platform,
+        copies: targets.into_iter().map(|target| target.spec.url).collect(),
+        nodes: read_nodes(client).await?,
+        volumes: volumes
+            .iter()
+            .filter_map(|volume| volume_of(volume, &namespace))
+            .collect(),
+        image,
+        namespace,
+    })
+}
+
+async fn read_nodes(client: &Client) -> Result<Vec<RunbookNode>, kube::Error> {
+    let nodes: Api<Lenient<Node>> = Api::all(client.clone());
+    let (nodes, _) = lenient::list(&nodes, &ListParams::default()).await?;
+    let is_control_plane =
+        |node: &&Node| ROLES.iter().any(|role| node.labels().contains_key(*role));
+    let mut nodes: Vec<_> = nodes.iter().filter(is_control_plane).map(node_of).collect();
+    nodes.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(nodes)
+}
+
+fn node_of(node: &Node) -> RunbookNode {
+    let status = node.status.clone().unwrap_or_default();
+    let mut addresses = status.addresses.into_iter().flatten();
+    let address = addresses.find(|address| address.type_ == "InternalIP");
+    let info = status.node_info.unwrap_or_default();
+    RunbookNode {
+        name: node.name_any(),
+        address: address.map(|address| address.address).unwrap_or_default(),
+        version: info.kubelet_version,
+        runtime: info.container_runtime_version,
+        system: info.os_image,
+    }
+}
+
+/// A volume whose PVC is in the namespace of the operator.
+fn volume_of(volume: &PersistentVolume, namespace: &str) -> Option<RunbookVolume> {
+    let spec = volume.spec.as_ref()?;
+    let claim = spec.claim_ref.as_ref()?;
+    if claim.namespace.as_deref() != Some(namespace) {
+        return None;
+    }
+    let csi = spec.csi.as_ref();
+    let csi = csi.map(|csi| format!("{} {}", csi.driver, csi.volume_handle));
+    let nfs = spec.nfs.as_ref();
+    let nfs = nfs.map(|nfs| format!("{}:{}", nfs.server, nfs.path));
+    let local = spec.local.as_ref().map(|local| local.path.clone());
+    let place = csi.or(nfs).or(local);
+    Some(RunbookVolume {
+        claim: claim.name.clone().unwrap_or_default(),
+        place: place.unwrap_or_else(|| volume.name_any()),
+    })
+}
+
+/// Remembers that a runbook was written for these nodes.
+pub async fn remember(client: &Client, facts: &RunbookFacts, now: Timestamp) -> Result<(), String> {
+    let nodes = serde_json::to_string(&facts.nodes).map_err(|error| error.to_string())?;
+    let map = ConfigMap {
+        metadata: ObjectMeta {
+            name: Some(NAME.into()),
+            namespace: Some(facts.namespace.clone()),
+            ..ObjectMeta::default()
+        },
+        data: Some(BTreeMap::from([
+            (WRITTEN_AT.to_string(), format!("{now:.0}")),
+            (NODES.to_string(), nodes),
+        ])),
+        ..ConfigMap::default()
+    };
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), &facts.namespace);
+    let params = PatchParams::apply(WRITER).force();
+    let written = maps.patch(NAME, &params, &Patch::Apply(&map)).await;
+    written
+        .map(|_| ())
+        .map_err(|error| api_error_message(&error))
+}
+
+/// When the last runbook was written. `None` if there is none, or if the user is not allowed to see it.
+pub async fn read_status(client: &Client) -> Option<RunbookStatus> {
+    let namespace = read_namespace(client).await.ok()?;
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
+    let mut data = maps.get_opt(NAME).await.ok()??.data?;
+    let before: Vec<RunbookNode> = serde_json::from_str(data.get(NODES)?).ok()?;
+    let now = read_nodes(client).await.ok()?;
+    Some(RunbookStatus {
+        written_at: data.remove(WRITTEN_AT)?,
+        changes: changes(&before, &now),
+    })
+}
+
+fn changes(before: &[RunbookNode], now: &[RunbookNode]) -> Vec<String> {
+    let named =
+        |all: &[RunbookNode], name: &str| all.iter().find(|node| node.name == name).cloned();
+    let mut changes = Vec::new();
+    for node in now {
+        let name = &node.name;
+        match named(before, name) {
+            None => changes.push(format!("{name} was added")),
+            Some(old) if old.address != node.address => {
+                changes.push(format!("{name} has a new address"));
+            }
+            Some(old) if old.version != node.version => {
+                changes.push(format!("{name} is running a different Kubernetes version"));
+            }
+            Some(_) => {}
+        }
+    }
+    for node in before {
+        if named(now, &node.name).is_none() {
+            changes.push(format!("{} was removed", node.name));
+        }
+    }
+    let more = changes.len().saturating_sub(MAX_CHANGES);
+    if more > 0 {
+        changes.truncate(MAX_CHANGES);
+        changes.push(format!("and {more} more"));
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_runbook_is_out_of_date_when_a_node_came_went_or_changed() {
+        let node = |name: &str, address: &str, version: &str| RunbookNode {
+            name: name.into(),
+            address: address.into(),
+            version: version.into(),
+            ..RunbookNode::default()
+        };
+        let before = ["a", "b", "c", "d"].map(|name| node(name, "10.0.0.1", "v1"));
+        let mut now = before.to_vec();
+        assert!(changes(&before, &now).is_empty());
+        now[0] = node("e", "10.0.0.1", "v1");
+        now[1].address = "10.0.0.2".into();
+        now[2].version = "v2".into();
+        let expected = [
+            "e was added",
+            "b has a new address",
+            "c is running a different Kubernetes version",
+            "a was removed",
+        ];
+        assert_eq!(changes(&before, &now), expected);
+    }
+}

@@ -1,0 +1,69 @@
+//! Watches one object by its name.
+
+use crate::lenient::Lenient;
+use crate::watch::backoff::watch_error_message;
+use crate::watch::stream::watch_objects;
+use futures::{Stream, StreamExt};
+use kube::Resource;
+use kube::api::Api;
+use kube::runtime::watcher;
+use serde::de::DeserializeOwned;
+use std::fmt::Debug;
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Change<K> {
+    /// It is like this.
+    Is(K),
+    /// It does not exist.
+    Gone,
+    /// It cannot be read now, and why. The watch goes on.
+    Failed(String),
+}
+
+/// What an event of a watch means.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Seen<K> {
+    pub(crate) change: Option<Change<K>>,
+    /// Whether the watch has failed, with a change or without.
+    pub(crate) failed: bool,
+}
+
+/// Watches the object with this name. The first change is its current state.
+pub(crate) fn watch_one<K>(
+    all: Api<Lenient<K>>,
+    name: &str,
+) -> impl Stream<Item = Seen<K>> + Send + use<K>
+where
+    K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
+    K::DynamicType: Send + Sync,
+    Lenient<K>: Resource + DeserializeOwned,
+{
+    let named = watcher::Config::default().fields(&format!("metadata.name={name}"));
+    let mut listed = false;
+    watch_objects(all, named).map(move |event| {
+        let failed = event.is_err();
+        let change = match event {
+            Ok(watcher::Event::Init) => {
+                listed = false;
+                None
+            }
+            Ok(watcher::Event::InitApply(found)) => {
+                listed = true;
+                Some(change_to(found))
+            }
+            Ok(watcher::Event::InitDone) => (!listed).then_some(Change::Gone),
+            Ok(watcher::Event::Apply(found)) => Some(change_to(found)),
+            Ok(watcher::Event::Delete(_)) => Some(Change::Gone),
+            Err(error) => watch_error_message(&error).map(Change::Failed),
+        };
+        Seen { change, failed }
+    })
+}
+
+fn change_to<K>(found: Lenient<K>) -> Change<K> {
+    match found.object {
+        // One that is being deleted still counts: it may wait for its finalizers.
+        Ok(object) => Change::Is(object),
+        Err(problem) => Change::Failed(problem),
+    }
+}

@@ -1,0 +1,135 @@
+//! A hidden directory for data that is on its way. Its owner removes it. If that was killed, the next one that makes such a directory does: it can have a whole
+//! database, which is not encrypted.
+
+use crate::durable_file;
+use rustix::fs::{FlockOperation, OFlags, flock};
+use std::fs::{File, Metadata, OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+const RANDOM_LETTERS: usize = 6;
+
+/// A directory that nobody else removes as long as this exists.
+pub struct HiddenDir {
+    /// Its path.
+    pub path: PathBuf,
+    _lock: Option<File>,
+}
+
+impl HiddenDir {
+    /// Creates a directory whose name is a dot, `name`, `purpose` and random letters. Those of killed processes with the same purpose are removed before, if
+    /// `is_name` accepts their names: others can have similar ones.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn create(
+        parent: &Path,
+        name: &str,
+        purpose: &str,
+        is_name: fn(&str) -> bool,
+    ) -> io::Result<Self> {
+        remove_left(parent, purpose, is_name);
+        loop {
+            let path = tempfile::Builder::new()
+                .prefix(&format!(".{name}{purpose}"))
+                .rand_bytes(RANDOM_LETTERS)
+                .permissions(Permissions::from_mode(durable_file::DIR_MODE))
+                .tempdir_in(parent)?
+                .keep();
+            match lock(&path) {
+                // Somebody was faster, and removes it as one that was left.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                _ if !path.exists() => {}
+                // Where a filesystem has no locks, nobody removes anything.
+                locked => {
+                    return Ok(HiddenDir {
+                        path,
+                        _lock: locked.ok(),
+                    });
+                }
+            }
+        }
+    }
+}
+
+fn remove_left(parent: &Path, purpose: &str, is_name: fn(&str) -> bool) {
+    let is_such = |name: &str| {
+        let rest = name.strip_prefix('.')?;
+        let (name, random) = rest.rsplit_once(purpose)?;
+        let is_random = random.len() == RANDOM_LETTERS
+            && random.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        Some(is_random && is_name(name))
+    };
+    let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
+    for entry in entries {
+        let name = entry.file_name();
+        if name.to_str().and_then(is_such) == Some(true)
+            && let Ok(dir) = lock(&entry.path())
+            && is_own(&dir)
+        {
+            // The next one tries again.
+            let _ = durable_file::remove_dir(&entry.path());
+        }
+    }
+}
+
+/// In a directory that all users share, somebody else can have chosen such a name.
+fn is_own(dir: &File) -> bool {
+    let is_private = |found: Metadata| {
+        let own = rustix::process::geteuid().as_raw();
+        found.uid() == own && found.mode() & 0o777 == durable_file::DIR_MODE
+    };
+    dir.metadata().is_ok_and(is_private)
+}
+
+/// Locks a directory, unless another process has done so.
+fn lock(dir: &Path) -> io::Result<File> {
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;
+    let dir = OpenOptions::new()
+        .read(true)
+        .custom_flags(flags.bits().cast_signed())
+        .open(dir)?;
+    flock(&dir, FlockOperation::NonBlockingLockExclusive)?;
+    Ok(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_killed_command_has_left_is_removed_and_what_is_at_work_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let create = |name, purpose| {
+            HiddenDir::create(dir.path(), name, purpose, |name| name.len() == 1).unwrap()
+        };
+        // A backup server makes a backup there, and locks its repository instead.
+        let others = [
+            ".partial-2026-12-23_004943",
+            ".partial-abcdef",
+            ".a.partial-abcdefg",
+            ".ab.partial-abcdef",
+            "a.partial-abcdef",
+        ];
+        for other in others {
+            durable_file::create_dir(&dir.path().join(other)).unwrap();
+        }
+        let shared = dir.path().join(".a.partial-abcdef");
+        std::fs::create_dir(&shared).unwrap();
+        std::fs::set_permissions(&shared, Permissions::from_mode(0o755)).unwrap();
+        let at_work = create("a", ".partial-");
+        let killed = create("b", ".partial-");
+        let left = killed.path.clone();
+        drop(killed);
+        std::fs::write(left.join("secret"), "data").unwrap();
+        let new = create("c", ".partial-");
+        assert!(at_work.path.exists() && new.path.exists() && !left.exists());
+        assert!(shared.exists());
+        for other in others {
+            assert!(dir.path().join(other).exists(), "{other}");
+        }
+        drop(create("d", ".other-"));
+        assert!(new.path.exists());
+    }
+}

@@ -1,0 +1,145 @@
+//! Progress of long work.
+
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Receives the progress of long work, for example a progress bar.
+pub trait Monitor {
+    /// A step of `total_bytes` starts.
+    fn step(&self, name: &'static str, total_bytes: u64);
+
+    /// `bytes` more of the step are done. Returns whether to continue.
+    fn advance(&self, bytes: u64) -> ControlFlow<()>;
+
+    /// The work is done, and its result is printed next: a progress bar disappears.
+    fn finish(&self) {}
+}
+
+/// A monitor that can be used from any thread.
+pub type SharedMonitor = Arc<dyn Monitor + Send + Sync>;
+
+/// A monitor that ignores all progress.
+pub struct Silent;
+
+impl Monitor for Silent {
+    fn step(&self, _: &'static str, _: u64) {}
+
+    fn advance(&self, _: u64) -> ControlFlow<()> {
+        ControlFlow::Continue(())
+    }
+}
+
+/// Limits the speed of work by delaying its progress reports. Work that was slower for a while does not get faster afterwards.
+pub struct Limited {
+    monitor: SharedMonitor,
+    max_bytes_per_s: Option<u64>,
+    /// When the work that was reported may be done.
+    due: Mutex<Instant>,
+}
+
+impl Limited {
+    /// Reports to `monitor`, and limits the work to `max_bytes_per_s`, if given.
+    #[must_use]
+    pub fn new(monitor: SharedMonitor, max_bytes_per_s: Option<u64>) -> Self {
+        Limited {
+            monitor,
+            max_bytes_per_s,
+            due: Mutex::new(Instant::now()),
+        }
+    }
+}
+
+impl Monitor for Limited {
+    fn step(&self, name: &'static str, total_bytes: u64) {
+        self.monitor.step(name, total_bytes);
+    }
+
+    fn advance(&self, bytes: u64) -> ControlFlow<()> {
+        if let Some(limit) = self.max_bytes_per_s {
+            let takes = Duration::from_secs_f64(bytes as f64 / limit.max(1) as f64);
+            let due = {
+                let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+                *due = (*due).max(Instant::now()) + takes;
+                *due
+            };
+            // Sleeps only briefly each time, so that a request to stop is noticed.
+            while let Some(rest) = due.checked_duration_since(Instant::now())
+                && self.monitor.advance(0).is_continue()
+                && !rest.is_zero()
+            {
+                std::thread::sleep(rest.min(Duration::from_millis(100)));
+            }
+        }
+        self.monitor.advance(bytes)
+    }
+}
+
+/// Does `other` on a thread of its own beside `work`, which alone reports its progress. A request to stop ends both.
+pub fn side_by_side<O: Send, W>(
+    monitor: &dyn Monitor,
+    other: impl FnOnce(&mut dyn FnMut(u64) -> ControlFlow<()>) -> O + Send,
+    work: impl FnOnce(&dyn Monitor) -> W,
+) -> (O, W) {
+    const LOOK_EVERY: Duration = Duration::from_millis(10);
+    let is_stopped = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let beside = scope.spawn(|| {
+            other(&mut |_| {
+                if is_stopped.load(Ordering::Relaxed) {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            })
+        });
+        let done = work(&Stopping(monitor, &is_stopped));
+        while !beside.is_finished() {
+            if monitor.advance(0).is_break() {
+                is_stopped.store(true, Ordering::Relaxed);
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+        match beside.join() {
+            Ok(other) => (other, done),
+            Err(panic) => std::panic::resume_unwind(panic),
+        }
+    })
+}
+
+/// A monitor that also stops another thread.
+struct Stopping<'m>(&'m dyn Monitor, &'m AtomicBool);
+
+impl Monitor for Stopping<'_> {
+    fn step(&self, name: &'static str, total_bytes: u64) {
+        self.0.step(name, total_bytes);
+    }
+
+    fn advance(&self, bytes: u64) -> ControlFlow<()> {
+        let next = self.0.advance(bytes);
+        if next.is_break() {
+            self.1.store(true, Ordering::Relaxed);
+        }
+        next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_never_goes_faster_than_its_limit_also_after_a_pause() {
+        const MIB: u64 = 1 << 20;
+        let limited = Limited::new(Arc::new(Silent), Some(100 * MIB));
+        for _ in 0..2 {
+            let start = Instant::now();
+            for _ in 0..10 {
+                assert!(limited.advance(MIB).is_continue());
+            }
+            assert!(start.elapsed() >= Duration::from_millis(99));
+            std::thread::sleep(Duration::from_millis(150));
+        }
+    }
+}

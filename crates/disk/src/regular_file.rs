@@ -1,0 +1,202 @@
+//! Opens a file for reading, and refuses everything that is not a regular file.
+
+use etcd_file::ReadAt;
+use rustix::fs::OFlags;
+use std::fs::{File, Metadata, OpenOptions};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// Why a file can't be opened.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    #[error("cannot open {path}: {source}")]
+    Open { path: PathBuf, source: io::Error },
+    #[error("{path} is {found}, not a regular file")]
+    NotAFile {
+        path: PathBuf,
+        /// The type of file that was found.
+        found: &'static str,
+    },
+    #[error("{path} {problem}")]
+    Unusable { path: PathBuf, problem: String },
+}
+
+/// A regular file, open for reading.
+pub struct LocalFile {
+    file: File,
+    before: Stamp,
+}
+
+/// Reads a complete small file.
+pub fn read_small(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    let file = LocalFile::open(path).map_err(|error| match error {
+        OpenError::Open { source, .. } => source,
+        error => io::Error::other(error),
+    })?;
+    let size_bytes = file.size_bytes();
+    if size_bytes > max_bytes {
+        return Err(io::Error::other(format!(
+            "the file is too large: {size_bytes} bytes (limit {max_bytes})"
+        )));
+    }
+    let mut bytes = vec![0; size_bytes as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    Ok(bytes)
+}
+
+/// The text of a file, as editors save it: UTF-8, UTF-16 with a byte order mark, or else Latin-1, in which every byte is a character. A byte order mark
+/// stays in the text, because not every program skips it.
+#[must_use]
+pub fn text_of(bytes: Vec<u8>) -> String {
+    let read_as: fn([u8; 2]) -> u16 = match bytes.get(..2) {
+        Some([0xff, 0xfe]) => u16::from_le_bytes,
+        Some([0xfe, 0xff]) => u16::from_be_bytes,
+        _ => {
+            return String::from_utf8(bytes).unwrap_or_else(|error| {
+                error
+                    .as_bytes()
+                    .iter()
+                    .map(|byte| char::from(*byte))
+                    .collect()
+            });
+        }
+    };
+    let (units, _) = bytes.as_chunks::<2>();
+    let units = units.iter().map(|unit| read_as(*unit));
+    let chars = char::decode_utf16(units);
+    chars
+        .map(|char| char.unwrap_or(char::REPLACEMENT_CHARACTER))
+        .collect()
+}
+
+/// The size and the time of the last change. A write to the file changes them.
+#[derive(PartialEq, Eq)]
+struct Stamp {
+    size_bytes: u64,
+    modified_s: i64,
+    modified_ns: i64,
+}
+
+impl Stamp {
+    fn of(metadata: &Metadata) -> Self {
+        Stamp {
+            size_bytes: metadata.size(),
+            modified_s: metadata.mtime(),
+            modified_ns: metadata.mtime_nsec(),
+        }
+    }
+}
+
+impl AsFd for LocalFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
+}
+
+impl io::Read for LocalFile {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.file.read(buf)
+    }
+}
+
+impl LocalFile {
+    /// Opens a regular file.
+    ///
+    /// # Errors
+    /// The file cannot be opened, or is a directory, a pipe or a device. Never waits for
+    /// a process that writes into a pipe.
+    pub fn open(path: &Path) -> Result<Self, OpenError> {
+        let open_error = |source| OpenError::Open {
+            path: path.into(),
+            source,
+        };
+        let file = OpenOptions::new()
+            .read(true)
+            .custom_flags(OFlags::NONBLOCK.bits().cast_signed())
+            .open(path)
+            .map_err(open_error)?;
+        let metadata = file.metadata().map_err(open_error)?;
+        let kind = metadata.file_type();
+        if !kind.is_file() {
+            let found = if kind.is_dir() {
+                "a directory"
+            } else if kind.is_fifo() {
+                "a named pipe"
+            } else if kind.is_char_device() || kind.is_block_device() {
+                "a device"
+            } else {
+                "a special file"
+            };
+            return Err(OpenError::NotAFile {
+                path: path.into(),
+                found,
+            });
+        }
+        Ok(LocalFile {
+            before: Stamp::of(&metadata),
+            file,
+        })
+    }
+
+    /// Takes a regular file that is open already.
+    pub fn of(file: File) -> io::Result<Self> {
+        Ok(LocalFile {
+            before: Stamp::of(&file.metadata()?),
+            file,
+        })
+    }
+
+    pub fn into_file(self) -> File {
+        self.file
+    }
+
+    /// The size of the file when it was opened, in bytes.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        self.before.size_bytes
+    }
+
+    /// Whether the file was changed since it was opened.
+    #[must_use]
+    pub fn changed(&self) -> bool {
+        self.file
+            .metadata()
+            .map_or(true, |now| Stamp::of(&now) != self.before)
+    }
+}
+
+impl ReadAt for LocalFile {
+    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buf, offset)
+    }
+
+    fn size_bytes(&self) -> io::Result<u64> {
+        Ok(self.before.size_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_read_as_editors_save_it() {
+        let utf16 =
+            |bytes: fn(u16) -> [u8; 2]| "\u{feff}ü=1".encode_utf16().flat_map(bytes).collect();
+        for (bytes, text) in [
+            ("ü=1".into(), "ü=1"),
+            ("\u{feff}ü=1".into(), "\u{feff}ü=1"),
+            (vec![0xfc, b'=', b'1'], "ü=1"),
+            (utf16(u16::to_le_bytes), "\u{feff}ü=1"),
+            (utf16(u16::to_be_bytes), "\u{feff}ü=1"),
+            (vec![], ""),
+        ] {
+            assert_eq!(text_of(bytes), text);
+        }
+        // Half a character at the end.
+        assert_eq!(text_of(vec![0xff, 0xfe, b'a', 0, b'b']), "\u{feff}a");
+    }
+}

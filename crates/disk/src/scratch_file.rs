@@ -1,0 +1,72 @@
+//! Temporary files without a name. They are removed when they are closed, also after a crash.
+
+use etcd_file::{ReadAt, Scratch, ScratchSource};
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+/// The default directory of temporary files. `/tmp` is in memory on many systems, and these files are for data that
+/// does not fit in memory.
+const DEFAULT_DIR: &str = "/var/tmp";
+
+struct ScratchFile(File);
+
+/// Creates temporary files in `$TMPDIR`, or else in a directory.
+#[derive(Debug, Clone)]
+pub struct ScratchDir(PathBuf);
+
+impl ScratchDir {
+    #[must_use]
+    pub fn new(dir: &Path) -> Self {
+        ScratchDir(dir.into())
+    }
+}
+
+impl ScratchSource for ScratchDir {
+    fn create(&self) -> io::Result<Box<dyn Scratch>> {
+        create_beside(&self.0)
+    }
+}
+
+/// Creates a temporary file in `$TMPDIR`, or else in `/var/tmp`.
+pub fn create() -> io::Result<Box<dyn Scratch>> {
+    create_beside(Path::new(DEFAULT_DIR))
+}
+
+/// Creates a temporary file in `$TMPDIR`, or else in `dir`.
+pub fn create_beside(dir: &Path) -> io::Result<Box<dyn Scratch>> {
+    let dir = std::env::var_os("TMPDIR").unwrap_or_else(|| dir.into());
+    Ok(Box::new(ScratchFile(create_file(Path::new(&dir))?)))
+}
+
+/// `$TMPDIR`, or else `/var/tmp`.
+pub fn dir() -> PathBuf {
+    std::env::var_os("TMPDIR").map_or_else(|| DEFAULT_DIR.into(), PathBuf::from)
+}
+
+/// Creates a temporary file in a directory.
+pub fn create_file(dir: &Path) -> io::Result<File> {
+    tempfile::tempfile_in(dir).map_err(|error| {
+        let dir = dir.display();
+        io::Error::new(
+            error.kind(),
+            format!("{dir}: {error}; set TMPDIR to another directory"),
+        )
+    })
+}
+
+impl ReadAt for ScratchFile {
+    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.0.read_exact_at(buf, offset)
+    }
+
+    fn size_bytes(&self) -> io::Result<u64> {
+        self.0.size_bytes()
+    }
+}
+
+impl Scratch for ScratchFile {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes)
+    }
+}

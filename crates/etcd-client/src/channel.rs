@@ -1,0 +1,266 @@
+//! A connection: the address, TLS, and the time that it may take.
+
+use crate::error::MemberError;
+use crate::socket::BufferedConnector;
+use crate::tls::pem_file::{read_certificates, read_client_certificate, read_client_key};
+use crate::tls::verifier::Trust;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
+
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much of a snapshot a member may send ahead. With HTTP/2's default of 64 KiB it waits after every
+/// second piece.
+pub const WINDOW_BYTES: u32 = 1 << 20;
+/// The largest HTTP/2 frame that a member may send. With TLS, etcd serves gRPC through Go's `net/http`,
+/// which hands each frame to another goroutine. This size lets a piece of a snapshot fit into one frame.
+const FRAME_BYTES: u32 = 128 << 10;
+
+/// How often a silent member is asked whether it is still there. etcd closes the connection if it is asked more often than each 5 s
+/// (`DefaultGRPCKeepAliveMinTime` in `server/embed/config.go`).
+const ALIVE_EVERY: Duration = Duration::from_secs(10);
+/// Longer than the limit of a stream without data, which has a better message.
+const ALIVE_WITHIN: Duration = Duration::from_secs(30);
+
+/// How to connect to a member.
+#[derive(Debug, Clone, Default)]
+pub struct Connection {
+    /// `https://host:port`, `http://host:port`, or `host:port`.
+    pub endpoint: String,
+    /// The certificate authority of the member's certificate, as PEM.
+    pub ca_file: Option<PathBuf>,
+    /// The client's certificate, as PEM.
+    pub cert_file: Option<PathBuf>,
+    /// The key of the client's certificate, as PEM.
+    pub key_file: Option<PathBuf>,
+    /// A user and its password, where authentication is enabled.
+    pub user: Option<User>,
+}
+
+/// A user of etcd.
+#[derive(Clone)]
+pub struct User {
+    /// Its name in etcd's authentication.
+    pub name: String,
+    /// Its password, in plain text. `Debug` output does not contain it.
+    pub password: String,
+}
+
+impl std::fmt::Debug for User {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("User")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Opens a connection, and gives the URL with it.
+///
+/// # Errors
+/// The address or the certificates cannot be used, or nothing answers.
+pub async fn open(connection: &Connection) -> Result<(String, Channel), MemberError> {
+    let url = url_of(connection)?;
+    let endpoint_error = |problem: String| MemberError::Endpoint {
+        endpoint: connection.endpoint.clone(),
+        problem,
+    };
+    let mut endpoint = Endpoint::from_shared(url.clone())
+        .map_err(|error| endpoint_error(error.to_string()))?
+        // Some requests take minutes. Without this, a machine that has lost its power is noticed only at their end.
+        .http2_keep_alive_interval(ALIVE_EVERY)
+        .keep_alive_timeout(ALIVE_WITHIN)
+        .max_frame_size(FRAME_BYTES)
+        .initial_stream_window_size(WINDOW_BYTES)
+        // A stream can wait while other requests are answered.
+        .initial_connection_window_size(2 * WINDOW_BYTES);
+    if url.starts_with("https://") {
+        let (config, trust) = tls(connection).await?;
+        endpoint = endpoint
+            .tls_config_with_verifier(config, Arc::new(trust))
+            .map_err(|error| endpoint_error(causes(&error)))?;
+    }
+    // The limit includes the TLS handshake: a frozen member still accepts connections.
+    let connecting = endpoint.connect_with_connector(BufferedConnector::new(DIAL_TIMEOUT));
+    let channel = tokio::time::timeout(DIAL_TIMEOUT, connecting)
+        .await
+        .map_err(|_| MemberError::NoAnswer {
+            endpoint: url.clone(),
+            what: "the connection attempt",
+            within: DIAL_TIMEOUT,
+        })?
+        .map_err(|error| MemberError::Dial {
+            endpoint: url.clone(),
+            problem: format!("{}{}", causes(&error), hint(&url, &error)),
+            refused: is_refused(&error),
+        })?;
+    Ok((url, channel))
+}
+
+fn is_refused(error: &(dyn std::error::Error + 'static)) -> bool {
+    is_io(error, &[io::ErrorKind::ConnectionRefused])
+}
+
+/// What may be the cause of an error in a TLS handshake.
+fn hint(url: &str, error: &(dyn std::error::Error + 'static)) -> &'static str {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    let text = causes(error);
+    let is_other = text.contains("InvalidContentType");
+    if text.contains("UnknownIssuer") {
+        "; the server certificate is not signed by any CA in the --cacert file"
+    } else if url.starts_with("https://")
+        && (is_other || is_io(error, &[UnexpectedEof, ConnectionReset, BrokenPipe]))
+    {
+        "; if the member does not use TLS, specify an http:// endpoint"
+    } else {
+        ""
+    }
+}
+
+fn is_io(error: &(dyn std::error::Error + 'static), kinds: &[io::ErrorKind]) -> bool {
+    std::iter::successors(Some(error), |error| error.source()).any(|error| {
+        let error = error.downcast_ref::<io::Error>();
+        error.is_some_and(|error| kinds.contains(&error.kind()))
+    })
+}
+
+/// The URL of the endpoint. An address without a scheme uses TLS if a certificate is given.
+fn url_of(connection: &Connection) -> Result<String, MemberError> {
+    let wrong = |problem: &str| MemberError::Endpoint {
+        endpoint: connection.endpoint.clone(),
+        problem: problem.into(),
+    };
+    let given = connection.endpoint.trim();
+    if given.is_empty() {
+        return Err(wrong(
+            "the endpoint is empty; specify a URL such as https://127.0.0.1:2379",
+        ));
+    }
+    if given.contains(',') {
+        return Err(wrong(
+            "only one endpoint is allowed, because all requests must go to the same member",
+        ));
+    }
+    match given.split_once("://") {
+        Some(("http" | "https", _)) => Ok(given.into()),
+        Some(_) => Err(wrong("the scheme must be http or https")),
+        None if connection.ca_file.is_some() || connection.cert_file.is_some() => {
+            Ok(format!("https://{given}"))
+        }
+        None => Ok(format!("http://{given}")),
+    }
+}
+
+/// The client's certificate, and whose certificates are accepted.
+async fn tls(connection: &Connection) -> Result<(ClientTlsConfig, Trust), MemberError> {
+    let wrong = |problem: &str| MemberError::Endpoint {
+        endpoint: connection.endpoint.clone(),
+        problem: problem.into(),
+    };
+    let ca = connection.ca_file.as_ref().ok_or_else(|| {
+        wrong(
+            "https requires a CA certificate; specify one with --cacert. If this machine \
+             already trusts the member's CA, use the system bundle, such as \
+             /etc/ssl/certs/ca-certificates.crt",
+        )
+    })?;
+    let unusable = |problem| MemberError::File {
+        path: ca.clone(),
+        source: io::Error::new(io::ErrorKind::InvalidData, problem),
+    };
+    let trust = Trust::new(read(ca, read_certificates).await?).map_err(unusable)?;
+    let config = ClientTlsConfig::new();
+    let config = match (&connection.cert_file, &connection.key_file) {
+        (Some(cert), Some(key)) => {
+            let cert = read(cert, read_client_certificate).await?;
+            let own = cert.clone();
+            let key = read(key, move |path| read_client_key(path, &own)).await?;
+            config.identity(Identity::from_pem(cert, key))
+        }
+        (None, None) => config,
+        _ => return Err(wrong("--cert and --key must be used together")),
+    };
+    Ok((config, trust))
+}
+
+/// Reads a certificate or a key on its own thread, because the file may be a pipe or on a disk that hangs.
+async fn read<T: Send + 'static>(
+    path: &Path,
+    how: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, MemberError> {
+    let own = path.to_path_buf();
+    let reading = tokio::task::spawn_blocking(move || how(&own));
+    let read = match tokio::time::timeout(DIAL_TIMEOUT, reading).await {
+        Ok(Ok(read)) => read,
+        Ok(Err(error)) => Err(io::Error::other(error)),
+        Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut)),
+    };
+    read.map_err(|source| MemberError::File {
+        path: path.into(),
+        source,
+    })
+}
+
+/// An error with all its causes. The outermost error alone is only "transport error".
+pub fn causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        let more = error.to_string();
+        if !text.contains(&more) {
+            text = format!("{text}: {more}");
+        }
+        cause = error.source();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn url(endpoint: &str, ca: bool) -> Result<String, String> {
+        url_of(&Connection {
+            endpoint: endpoint.into(),
+            ca_file: ca.then(|| "ca.crt".into()),
+            ..Connection::default()
+        })
+        .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_bare_address_is_https_when_there_are_certificates() {
+        assert_eq!(url("10.0.0.1:2379", false).unwrap(), "http://10.0.0.1:2379");
+        assert_eq!(url("10.0.0.1:2379", true).unwrap(), "https://10.0.0.1:2379");
+        assert_eq!(url("http://a:1", true).unwrap(), "http://a:1");
+    }
+
+    #[test]
+    fn a_wrong_endpoint_is_told_with_what_is_expected() {
+        assert!(
+            url("", false)
+                .unwrap_err()
+                .contains("https://127.0.0.1:2379")
+        );
+        assert!(
+            url("a:1,b:1", false)
+                .unwrap_err()
+                .contains("only one endpoint is allowed")
+        );
+        assert!(
+            url("unix://x", false)
+                .unwrap_err()
+                .contains("http or https")
+        );
+    }
+
+    #[test]
+    fn a_password_does_not_show_in_debug_output() {
+        let user = User {
+            name: "root".into(),
+            password: "secret".into(),
+        };
+        assert!(!format!("{user:?}").contains("secret"));
+    }
+}

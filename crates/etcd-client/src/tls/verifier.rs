@@ -1,0 +1,188 @@
+//! Whether the certificate of a server is accepted: as `etcdctl` does it, which is as Go does it (golang/go: `Certificate.Verify` in
+//! `src/crypto/x509/verify.go`).
+//!
+//! The TLS library alone is stricter in two cases. It refuses a certificate that is itself among the given authorities and may sign others, as
+//! `openssl req -x509` and `etcd --auto-tls` make them. And it does not know the curve P-521, which the latter has (etcd-io/etcd: `SelfCert` in
+//! `client/pkg/transport/listener.go`).
+
+use crate::tls::p521::{P521_SHA256, P521_SHA384, P521_SHA512};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring};
+use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use std::sync::{Arc, LazyLock};
+
+type Algorithm = &'static dyn SignatureVerificationAlgorithm;
+
+static ALGORITHMS: LazyLock<Vec<Algorithm>> = LazyLock::new(|| {
+    let known = ring::default_provider()
+        .signature_verification_algorithms
+        .all;
+    [known, &[P521_SHA512, P521_SHA384, P521_SHA256]].concat()
+});
+
+static SCHEMES: LazyLock<Vec<(SignatureScheme, &'static [Algorithm])>> = LazyLock::new(|| {
+    let known = ring::default_provider()
+        .signature_verification_algorithms
+        .mapping;
+    let p521: (_, &'static [Algorithm]) = (SignatureScheme::ECDSA_NISTP521_SHA512, &[P521_SHA512]);
+    [known, &[p521]].concat()
+});
+
+/// Accepts certificates that a given authority signed, and those that are given themselves.
+#[derive(Debug)]
+pub struct Trust {
+    given: Vec<CertificateDer<'static>>,
+    signed: Arc<WebPkiServerVerifier>,
+}
+
+impl Trust {
+    /// Trusts these certificates.
+    ///
+    /// # Errors
+    /// None of them can be used.
+    pub fn new(given: Vec<CertificateDer<'static>>) -> Result<Self, String> {
+        Self::beside(RootCertStore::empty(), given)
+    }
+
+    /// Trusts these certificates, and some authorities.
+    ///
+    /// # Errors
+    /// None of them can be used.
+    pub fn beside(
+        mut roots: RootCertStore,
+        given: Vec<CertificateDer<'static>>,
+    ) -> Result<Self, String> {
+        let provider = CryptoProvider {
+            signature_verification_algorithms: WebPkiSupportedAlgorithms {
+                all: &ALGORITHMS,
+                mapping: &SCHEMES,
+            },
+            ..ring::default_provider()
+        };
+        roots.add_parsable_certificates(given.iter().cloned());
+        let signed =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider));
+        let signed = signed.build().map_err(|error| error.to_string())?;
+        Ok(Trust { given, signed })
+    }
+}
+
+impl ServerCertVerifier for Trust {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verified = self
+            .signed
+            .verify_server_cert(own, others, name, ocsp_response, now);
+        match verified {
+            Err(error) if is_about_the_signer(&error) => {
+                if !self.given.contains(own) {
+                    return Err(CertificateError::UnknownIssuer.into());
+                }
+                verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
+                if is_for_servers(own) {
+                    Ok(ServerCertVerified::assertion())
+                } else {
+                    Err(CertificateError::InvalidPurpose.into())
+                }
+            }
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signed.verify_tls12_signature(message, own, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signed.verify_tls13_signature(message, own, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.signed.supported_verify_schemes()
+    }
+}
+
+/// Whether a certificate was refused only because of who signed it. By then the library has checked its period, but not always its purpose.
+fn is_about_the_signer(error: &Error) -> bool {
+    match error {
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
+        Error::InvalidCertificate(CertificateError::Other(other)) => matches!(
+            other.0.downcast_ref(),
+            Some(webpki::Error::CaUsedAsEndEntity)
+        ),
+        _ => false,
+    }
+}
+
+/// Whether a certificate may be that of a server: it has no list of purposes, or one with servers or with every purpose. The bytes cannot be those of an
+/// attacker, because the certificate is one that was given.
+fn is_for_servers(certificate: &CertificateDer<'_>) -> bool {
+    const PURPOSES: &[u8] = &[6, 3, 0x55, 0x1d, 0x25];
+    const SERVERS: &[u8] = &[6, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
+    const EVERY: &[u8] = &[6, 4, 0x55, 0x1d, 0x25, 0];
+    let has = |id: &[u8]| certificate.windows(id.len()).any(|bytes| bytes == id);
+    !has(PURPOSES) || has(SERVERS) || has(EVERY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::pki_types::pem::PemObject;
+    use std::time::Duration;
+    use test_support::pki::{ExtendedKeyUsagePurpose, self_signed};
+
+    const NOW: u64 = 1_800_000_000;
+
+    fn der(pem: &str) -> CertificateDer<'static> {
+        CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()
+    }
+
+    fn verify(given: &str, own: &str, host: &str) -> Result<(), Error> {
+        let trust = Trust::new(vec![der(given)]).unwrap();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
+        let host = ServerName::try_from(host).unwrap();
+        trust
+            .verify_server_cert(&der(own), &[], &host, &[], now)
+            .map(|_| ())
+    }
+
+    #[test]
+    fn a_certificate_that_signed_itself_is_accepted_only_if_it_is_given() {
+        let certificate = |until, usage| self_signed(until, usage).0;
+        let servers = || ExtendedKeyUsagePurpose::ServerAuth;
+        let good = certificate(2100, servers());
+        assert_eq!(verify(&good, &good, "127.0.0.1"), Ok(()));
+        let refused = |given: &str, own: &str, host: &str| {
+            assert!(matches!(
+                verify(given, own, host),
+                Err(Error::InvalidCertificate(_))
+            ));
+        };
+        // With the same name and another key.
+        refused(&good, &certificate(2100, servers()), "127.0.0.1");
+        refused(&good, &good, "10.0.0.1");
+        let expired = certificate(2001, servers());
+        refused(&expired, &expired, "127.0.0.1");
+        let of_client = certificate(2100, ExtendedKeyUsagePurpose::ClientAuth);
+        refused(&of_client, &of_client, "127.0.0.1");
+    }
+}

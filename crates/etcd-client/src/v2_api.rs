@@ -1,0 +1,45 @@
+//! The API v2 of etcd, which up to 3.5 is served with `--enable-v2` (etcd-io/etcd: `server/etcdserver/api/v2http/client.go`).
+
+use super::channel::Connection;
+use super::http_get::get;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+#[derive(Deserialize)]
+struct Answer {
+    node: Root,
+}
+
+#[derive(Deserialize)]
+struct Root {
+    #[serde(default)]
+    nodes: Vec<IgnoredAny>,
+}
+
+/// Whether a member has keys there now. `false` if it does not serve this API, or does not allow to list them.
+pub async fn has_v2_keys(connection: &Connection) -> bool {
+    let answer = get(connection, "/v2/keys/").await;
+    answer.is_ok_and(|text| has_keys(&text))
+}
+
+fn has_keys(text: &[u8]) -> bool {
+    serde_json::from_slice::<Answer>(text).is_ok_and(|answer| !answer.node.nodes.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_store_has_no_nodes() {
+        let one = r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/a","value":"1","modifiedIndex":4}]}}"#;
+        assert!(has_keys(one.as_bytes()));
+        for none in [
+            r#"{"action":"get","node":{"dir":true}}"#,
+            "404 page not found",
+            "",
+        ] {
+            assert!(!has_keys(none.as_bytes()), "{none}");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+use change_log::InSegment;
+use change_log::key_index::PlacesError;
+use etcd_file::keyspace::KeyspaceError;
+use jiff::Timestamp;
+use repository::change_log::ChangeLogError;
+use repository::directory::RepositoryError;
+use repository::timeline::TimelineError;
+use restore::RestoreError;
+use std::path::PathBuf;
+
+/// Why the state of a moment is unknown.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PastError {
+    #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    #[error(transparent)]
+    ChangeLog(#[from] ChangeLogError),
+    #[error("cannot use the change log: {0}")]
+    Damaged(#[from] InSegment),
+    #[error("cannot use the change log: {0}")]
+    Places(#[from] PlacesError),
+    #[error(transparent)]
+    Backup(#[from] RestoreError),
+    #[error("cannot read {path}: {source}")]
+    Snapshot {
+        path: PathBuf,
+        source: KeyspaceError,
+    },
+    #[error("cannot read or write a temporary file: {0}")]
+    Scratch(#[from] std::io::Error),
+    #[error(transparent)]
+    Timeline(#[from] TimelineError),
+    #[error(
+        "no history is available for {at}: this disk no longer has a backup that covers that \
+         time. Since then, etcd has been reset or restored. Try another node, or use --from to \
+         read an off-site backup"
+    )]
+    NoBackup { at: Timestamp },
+    #[error("no history is available: {} has no verified backup; run `etcd-lifeboat list` for \
+         details", .0.display())]
+    Nothing(PathBuf),
+    #[error(
+        "no history is available for {wanted}: the oldest backup on this disk was taken at \
+         {first}. Another node or an off-site destination may have an older backup"
+    )]
+    TooEarly { wanted: String, first: Timestamp },
+    #[error("revision {wanted} not found: the most recent revision on this disk is {newest}")]
+    TooNew { wanted: i64, newest: i64 },
+}

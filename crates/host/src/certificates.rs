@@ -1,0 +1,154 @@
+//! Whether clients will accept the certificate of a server on this node.
+
+use etcd_client::Trust;
+use etcd_client::tls::pem_file::read_certificates;
+use platform::control_plane::OwnCertificate;
+use rustls::CertificateError;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use std::path::Path;
+use std::time::Duration;
+
+/// What is wrong with a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CertificateProblem {
+    /// No client accepts it.
+    Refused(String),
+    /// It cannot be checked, or clients with other authorities may accept it.
+    Unknown(String),
+}
+
+/// Checks the certificate of a server that clients reach at `host`, at a time in seconds since 1970. `None` if it is good.
+#[must_use]
+pub fn problem_of(
+    certificate: &OwnCertificate,
+    host: &str,
+    now_seconds: u64,
+) -> Option<CertificateProblem> {
+    let OwnCertificate { file, ca_file } = certificate;
+    let unknown = |problem: String| Some(CertificateProblem::Unknown(problem));
+    let refused = |problem: String| Some(CertificateProblem::Refused(problem));
+    let (chain, authorities) = match (read(file), read(ca_file)) {
+        (Ok(chain), Ok(authorities)) => (chain, authorities),
+        (Err(problem), _) | (_, Err(problem)) => return refused(problem),
+    };
+    let verifier = match Trust::new(authorities) {
+        Ok(verifier) => verifier,
+        Err(error) => return unknown(format!("{ca_file}: {error}")),
+    };
+    let Some((own, others)) = chain.split_first() else {
+        return refused(format!("{file} does not contain a certificate"));
+    };
+    let Ok(name) = ServerName::try_from(host) else {
+        return unknown(format!("{host} is not a valid host name for a certificate"));
+    };
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(now_seconds));
+    match verifier.verify_server_cert(own, others, &name, &[], now) {
+        Ok(_) => None,
+        Err(rustls::Error::InvalidCertificate(problem)) => match problem {
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => refused(
+                format!("certificate {file} or its CA {ca_file} has expired"),
+            ),
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                refused(format!(
+                    "certificate {file} or its CA {ca_file} is not yet valid; check this \
+                     node's clock"
+                ))
+            }
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                refused(format!("certificate {file} is not valid for {host}"))
+            }
+            other => unknown(format!(
+                "cannot determine whether clients will accept certificate {file}: {other:?}"
+            )),
+        },
+        Err(error) => unknown(format!(
+            "cannot determine whether clients will accept certificate {file}: {error}"
+        )),
+    }
+}
+
+/// Whether the first certificate in a file has expired. `false` if that cannot be determined.
+#[must_use]
+pub fn has_expired(file: &str, now_seconds: u64) -> bool {
+    let expired = || {
+        let chain = read(file).ok()?;
+        let own = chain.first()?;
+        // The validity period is checked before the issuer, the usage and the name.
+        let verifier = Trust::new(vec![own.clone()]).ok()?;
+        let name = ServerName::try_from("localhost").ok()?;
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now_seconds));
+        verifier.verify_server_cert(own, &[], &name, &[], now).err()
+    };
+    matches!(
+        expired(),
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::Expired | CertificateError::ExpiredContext { .. }
+        ))
+    )
+}
+
+fn read(file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    read_certificates(Path::new(file))
+        .map_err(|error| format!("cannot read certificate {file}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use test_support::pki::{CertificateAuthority, Subject};
+
+    #[test]
+    fn a_certificate_that_clients_refuse_is_found_before_a_restore() {
+        const NOW: u64 = 1_800_000_000;
+        let dir = tempfile::TempDir::new().unwrap();
+        let write = |name: &str, text: &str| {
+            let path = dir.path().join(name);
+            std::fs::write(&path, text).unwrap();
+            path.to_str().unwrap().to_string()
+        };
+        let authority = CertificateAuthority::new();
+        let (cert, key) = authority.issue(Subject {
+            name: "etcd",
+            organization: None,
+            hosts: &["127.0.0.1", "node1"],
+        });
+        let good = OwnCertificate {
+            file: write("server.crt", &cert),
+            ca_file: write("ca.crt", &authority.pem()),
+        };
+        assert_eq!(problem_of(&good, "127.0.0.1", NOW), None);
+        assert_eq!(problem_of(&good, "node1", NOW), None);
+        let refused = |certificate: &OwnCertificate, host, now, text: &str| {
+            let found = problem_of(certificate, host, now);
+            assert!(
+                matches!(&found, Some(CertificateProblem::Refused(found)) if found.contains(text)),
+                "{text}: {found:?}"
+            );
+        };
+        refused(&good, "10.0.0.1", NOW, "not valid for 10.0.0.1");
+        // In the year 4100, and in 1970.
+        refused(&good, "127.0.0.1", 67_200_000_000, "has expired");
+        refused(&good, "127.0.0.1", 0, "not yet valid");
+        assert!(has_expired(&good.file, 67_200_000_000) && !has_expired(&good.file, NOW));
+        let missing = OwnCertificate {
+            file: "/no/such/file".into(),
+            ..good.clone()
+        };
+        refused(&missing, "127.0.0.1", NOW, "/no/such/file");
+        let no_certificate = OwnCertificate {
+            file: write("key", &key),
+            ..good.clone()
+        };
+        refused(&no_certificate, "127.0.0.1", NOW, "expected a certificate");
+        let of_another = OwnCertificate {
+            ca_file: write("other.crt", &CertificateAuthority::new().pem()),
+            ..good
+        };
+        let found = problem_of(&of_another, "127.0.0.1", NOW);
+        assert!(
+            matches!(found, Some(CertificateProblem::Unknown(_))),
+            "{found:?}"
+        );
+    }
+}

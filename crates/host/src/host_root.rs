@@ -1,0 +1,90 @@
+//! The files of a node, whose root directory can be mounted elsewhere.
+
+use disk::regular_file::{read_small, text_of};
+use platform::NodeFiles;
+use rustix::fs::{Mode, OFlags, ResolveFlags};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Manifests and configurations are a few KiB.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// The node's root directory, mounted at this path.
+pub struct HostRoot<'r>(pub &'r Path);
+
+impl HostRoot<'_> {
+    /// Where a path of the node is seen here. Symbolic links stay as they are.
+    #[must_use]
+    pub fn path(&self, path: &str) -> PathBuf {
+        self.0.join(path.trim_start_matches('/'))
+    }
+
+    /// Resolves a path of the node. Absolute symbolic links are relative to the node's root directory. Returns the path
+    /// unchanged if it does not exist.
+    #[must_use]
+    pub fn target(&self, path: &str) -> PathBuf {
+        let plain = self.path(path);
+        if self.0 == Path::new("/") {
+            return plain;
+        }
+        let resolved = || {
+            let root = std::fs::File::open(self.0).ok()?;
+            let flags = OFlags::PATH | OFlags::CLOEXEC;
+            let at = rustix::fs::openat2(&root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT);
+            let at = at.ok()?;
+            std::fs::read_link(format!("/proc/self/fd/{}", at.as_raw_fd())).ok()
+        };
+        resolved().unwrap_or(plain)
+    }
+
+    /// Whether another file has taken the place of one that a pod mounts by itself. The pod still sees the earlier one, which has no name any
+    /// more.
+    #[must_use]
+    pub fn is_replaced(&self, path: &str) -> bool {
+        std::fs::metadata(self.target(path)).is_ok_and(|file| file.nlink() == 0)
+    }
+
+    /// Resolves symbolic links in a path that is already below the root directory.
+    #[must_use]
+    pub fn followed(&self, path: &Path) -> PathBuf {
+        if self.0 == Path::new("/") {
+            return std::fs::canonicalize(path).unwrap_or_else(|_| path.into());
+        }
+        let own = path.strip_prefix(self.0).unwrap_or(path);
+        self.target(&own.to_string_lossy())
+    }
+}
+
+impl NodeFiles for HostRoot<'_> {
+    fn read(&self, path: &str) -> io::Result<Option<String>> {
+        match read_small(&self.target(path), MAX_FILE_BYTES) {
+            // Also with a comment in Latin-1: systemd reads such files.
+            Ok(bytes) => Ok(Some(text_of(bytes))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn exists(&self, path: &str) -> bool {
+        self.target(path).exists()
+    }
+
+    fn real_file(&self, path: &str) -> Option<String> {
+        let target = self.target(path).canonicalize().ok()?;
+        let root = self.0.canonicalize().ok()?;
+        let below = target.strip_prefix(&root).ok()?.to_str()?;
+        target.is_file().then(|| format!("/{below}"))
+    }
+
+    fn names(&self, path: &str) -> Vec<String> {
+        let entries = std::fs::read_dir(self.target(path)).into_iter().flatten();
+        let mut names: Vec<_> = entries
+            .flatten()
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .collect();
+        names.sort();
+        names
+    }
+}

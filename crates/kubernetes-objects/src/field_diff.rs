@@ -1,0 +1,143 @@
+//! What has changed between two states of an object, field by field.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use std::collections::BTreeSet;
+
+/// What changes with every write, and says nothing to people.
+const BOOKKEEPING: [&str; 4] = [
+    "metadata.managedFields",
+    "metadata.resourceVersion",
+    "metadata.generation",
+    "status.observedGeneration",
+];
+/// One object names the entries of a list by one of these.
+const NAMES: [&str; 4] = ["name", "type", "ip", "uid"];
+
+/// A field that has changed.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FieldChange {
+    /// Such as `spec.template.spec.containers[web].image`.
+    pub field: String,
+    /// `None` if it did not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<Value>,
+    /// `None` if it does not exist any more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<Value>,
+}
+
+/// The fields in which two states of an object differ, without what changes with every write.
+#[must_use]
+pub fn difference(from: &Value, to: &Value) -> Vec<FieldChange> {
+    let mut all = Vec::new();
+    compare("", Some(from), Some(to), &mut all);
+    all
+}
+
+fn compare(path: &str, from: Option<&Value>, to: Option<&Value>, all: &mut Vec<FieldChange>) {
+    if from == to || BOOKKEEPING.contains(&path) {
+        return;
+    }
+    match (from, to) {
+        (Some(Value::Object(from)), Some(Value::Object(to))) => {
+            for name in names_of(from, to) {
+                compare(&below(path, name), from.get(name), to.get(name), all);
+            }
+        }
+        (Some(Value::Array(from)), Some(Value::Array(to))) => {
+            let before = all.len();
+            if let Some((from, to)) = named(from).zip(named(to)) {
+                for name in names_of(&from, &to) {
+                    compare(
+                        &format!("{path}[{name}]"),
+                        from.get(name),
+                        to.get(name),
+                        all,
+                    );
+                }
+            }
+            // They have no names, or only their order has changed.
+            if all.len() == before {
+                all.push(FieldChange {
+                    field: path.into(),
+                    from: Some(from.clone().into()),
+                    to: Some(to.clone().into()),
+                });
+            }
+        }
+        (from, to) => all.push(FieldChange {
+            field: path.into(),
+            from: from.cloned(),
+            to: to.cloned(),
+        }),
+    }
+}
+
+/// The names that one of them has.
+fn names_of<'o>(from: &'o Map<String, Value>, to: &'o Map<String, Value>) -> BTreeSet<&'o String> {
+    from.keys().chain(to.keys()).collect()
+}
+
+pub fn below(path: &str, name: &str) -> String {
+    // Names of labels and files have dots.
+    let name = match name.contains(['.', '/', '[', ' ']) {
+        true => format!("[{name}]"),
+        false if path.is_empty() => name.into(),
+        false => format!(".{name}"),
+    };
+    format!("{path}{name}")
+}
+
+/// The entries of a list by their names. `None` if they have none, or two have the same.
+fn named(list: &[Value]) -> Option<Map<String, Value>> {
+    let field = NAMES.iter().find(|field| {
+        let has_name = |entry: &Value| entry.get(**field).is_some_and(Value::is_string);
+        !list.is_empty() && list.iter().all(has_name)
+    });
+    let mut all = Map::new();
+    for entry in list {
+        let name = entry.get(field?)?.as_str()?;
+        if all.insert(name.into(), entry.clone()).is_some() {
+            return None;
+        }
+    }
+    Some(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_change_names_the_field_as_people_read_it() {
+        let from = json!({
+            "metadata": {"resourceVersion": "1", "labels": {"app": "web", "example.com/a": "1"}},
+            "spec": {"replicas": 1, "containers": [{"name": "web", "image": "a:1"}, {"name": "log"}], "args": ["a"]},
+        });
+        let to = json!({
+            "metadata": {"resourceVersion": "2", "labels": {"app": "web", "example.com/a": "2"}},
+            "spec": {"containers": [{"name": "web", "image": "a:2"}, {"name": "new"}], "args": ["a", "b"]},
+        });
+        let found = difference(&from, &to);
+        let fields: Vec<_> = found.iter().map(|change| change.field.as_str()).collect();
+        let expected = [
+            "metadata.labels[example.com/a]",
+            "spec.args",
+            "spec.containers[log]",
+            "spec.containers[new]",
+            "spec.containers[web].image",
+            "spec.replicas",
+        ];
+        assert_eq!(fields, expected);
+        assert_eq!(found[4].from, Some(json!("a:1")));
+        assert_eq!(found[5].to, None);
+        assert_eq!(difference(&from, &from), []);
+        let reordered = json!([{"name": "b"}, {"name": "a"}]);
+        assert_eq!(
+            difference(&json!([{"name": "a"}, {"name": "b"}]), &reordered).len(),
+            1
+        );
+    }
+}

@@ -1,0 +1,3 @@
+//! Restoring deleted or changed Kubernetes objects through the API server.
+
+pub mod plan;

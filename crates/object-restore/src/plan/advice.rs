@@ -1,0 +1,59 @@
+//! What a plan advises beside an object.
+
+use super::item::Item;
+use crate::plan::object_id::Id;
+use std::collections::BTreeSet;
+use text::shell::ShellCommand;
+
+/// A definition comes back without the objects that were deleted with it.
+pub(super) fn objects_of_crd(item: &Item) -> Option<String> {
+    let names = item.object.pointer("/spec/names/plural");
+    let is_crd = item
+        .id
+        .is("apiextensions.k8s.io", "CustomResourceDefinition");
+    names.filter(|_| is_crd)?;
+    let command = ShellCommand::new("kubectl lifeboat restore")
+        .arg(&item.id.name)
+        .flag("-A --yes");
+    Some(format!(
+        "to also restore the custom resources of this type, run: {command}"
+    ))
+}
+
+/// A controller makes the token of such a Secret.
+pub(super) fn new_token(item: &Item) -> Option<String> {
+    let is_token = item.object.get("type")? == "kubernetes.io/service-account-token";
+    is_token.then(|| {
+        "warning: a new token will be issued; update any clients that use the old one".into()
+    })
+}
+
+/// Whoever names no namespace gets them empty.
+pub(super) fn objects_of_namespace(item: &Item, ids: &BTreeSet<Id>) -> Option<String> {
+    let name = &item.id.name;
+    let is_empty = item.id.is("", "Namespace") && !ids.iter().any(|id| id.namespace == *name);
+    is_empty.then(|| {
+        let command = ShellCommand::new("kubectl lifeboat restore")
+            .arg(&item.id)
+            .flag("--yes");
+        format!("to also restore the contents of this namespace, run: {command}")
+    })
+}
+
+/// The command that brings an object back although it stays out otherwise.
+pub(super) fn included(id: &Id) -> String {
+    let namespace = Some(&id.namespace).filter(|namespace| !namespace.is_empty());
+    ShellCommand::new("kubectl lifeboat restore")
+        .arg(id)
+        .options("-n", namespace)
+        .option("--include", &id.kind)
+        .flag("--yes")
+        .into()
+}
+
+pub(super) fn paused(end: &str) -> String {
+    format!(
+        "autoscaling will be paused to keep the workload from starting without its data. Once the \
+         data is restored, resume autoscaling with: {end}"
+    )
+}

@@ -1,0 +1,62 @@
+//! Databases whose own object says that they begin from a backup. Without its status, the operator would do that again, over the data that is there.
+
+use crate::plan::object_id::Id;
+use serde_json::Value;
+
+/// Kind, and where it says so.
+const RESTORES: [(&str, &str, &[&str]); 3] = [
+    (
+        "postgres-operator.crunchydata.com",
+        "PostgresCluster",
+        &[
+            "/spec/dataSource",
+            "/spec/backups/pgbackrest/restore",
+            "/metadata/annotations/postgres-operator.crunchydata.com~1pgbackrest-restore",
+        ],
+    ),
+    ("k8s.mariadb.com", "MariaDB", &["/spec/bootstrapFrom"]),
+    ("mariadb.mmontes.io", "MariaDB", &["/spec/bootstrapFrom"]),
+];
+
+/// Removes that from an object that is made again. Returns what a person should know.
+pub(super) fn without_restore(object: &mut Value, id: &Id) -> Option<String> {
+    let (_, _, places) = RESTORES
+        .iter()
+        .find(|(group, kind, _)| id.is(group, kind))?;
+    let removed = places.iter().filter(|place| {
+        let Some((above, name)) = place.rsplit_once('/') else {
+            return false;
+        };
+        let above = object.pointer_mut(above).and_then(Value::as_object_mut);
+        above.is_some_and(|above| above.remove(&name.replace("~1", "/")).is_some())
+    });
+    let removed: Vec<_> = removed.map(|place| place.replace("~1", "/")).collect();
+    (!removed.is_empty()).then(|| {
+        format!(
+            "{} will be omitted so that the database operator does not overwrite the existing \
+             data with an old backup",
+            removed.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_database_does_not_restore_its_first_backup_again() {
+        let mut cluster = json!({
+            "apiVersion": "postgres-operator.crunchydata.com/v1beta1", "kind": "PostgresCluster",
+            "metadata": {"name": "db", "annotations": {"postgres-operator.crunchydata.com/pgbackrest-restore": "1", "a": "b"}},
+            "spec": {"dataSource": {"pgbackrest": {}}, "instances": []},
+        });
+        let id = Id::of(&cluster);
+        let note = without_restore(&mut cluster, &id).unwrap();
+        assert!(note.contains("/spec/dataSource"), "{note}");
+        assert_eq!(cluster["spec"], json!({"instances": []}));
+        assert_eq!(cluster["metadata"]["annotations"], json!({"a": "b"}));
+        assert_eq!(without_restore(&mut cluster, &id), None);
+    }
+}

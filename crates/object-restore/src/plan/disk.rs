@@ -1,0 +1,164 @@
+//! The disk behind a PersistentVolume. Two volumes with one disk let two pods write to one filesystem, which destroys it.
+
+use crate::plan::object_id::text;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// The fields that name a disk, for each kind of volume.
+const NAMES: [(&str, &[&str]); 17] = [
+    ("csi", &["driver", "volumeHandle"]),
+    ("nfs", &["server", "path"]),
+    ("hostPath", &["path"]),
+    ("local", &["path"]),
+    ("awsElasticBlockStore", &["volumeID"]),
+    ("gcePersistentDisk", &["pdName"]),
+    ("azureDisk", &["diskURI"]),
+    ("azureFile", &["secretNamespace", "secretName", "shareName"]),
+    ("cinder", &["volumeID"]),
+    ("vsphereVolume", &["volumePath"]),
+    ("portworxVolume", &["volumeID"]),
+    ("iscsi", &["targetPortal", "iqn", "lun"]),
+    ("fc", &["targetWWNs", "lun", "wwids"]),
+    ("rbd", &["monitors", "pool", "image"]),
+    ("cephfs", &["monitors", "path"]),
+    ("glusterfs", &["endpoints", "path"]),
+    ("flexVolume", &["driver", "options"]),
+];
+/// The CSI drivers that took over volumes of older kinds, whose disks they name in the same way, or with a path before the name.
+const TAKEN_OVER: [(&str, &str); 4] = [
+    ("ebs.csi.aws.com", "awsElasticBlockStore"),
+    ("pd.csi.storage.gke.io", "gcePersistentDisk"),
+    ("disk.csi.azure.com", "azureDisk"),
+    ("cinder.csi.openstack.org", "cinder"),
+];
+
+/// What names the disk of a volume. `None` if nobody knows.
+fn disk(volume: &Value) -> Option<(&str, Vec<String>)> {
+    let spec = volume.get("spec")?;
+    let (kind, fields) = NAMES.iter().find(|(kind, _)| spec.get(kind).is_some())?;
+    let source = spec.get(kind)?;
+    let words = fields.iter().map(|field| match source.get(field) {
+        Some(Value::String(word)) => word.trim_end_matches('/').to_string(),
+        Some(other) => other.to_string(),
+        None => String::new(),
+    });
+    let mut words: Vec<_> = words.collect();
+    let mut kind = match *kind {
+        // Both are directories of a node.
+        "local" => "hostPath",
+        kind => kind,
+    };
+    if let Some((_, old)) = TAKEN_OVER
+        .iter()
+        .find(|(driver, _)| kind == "csi" && words.first().is_some_and(|word| word == driver))
+    {
+        kind = old;
+        words.remove(0);
+    }
+    if TAKEN_OVER.iter().any(|(_, old)| kind == *old) {
+        for word in &mut words {
+            *word = word.rsplit('/').next().unwrap_or_default().to_lowercase();
+        }
+    }
+    words
+        .iter()
+        .any(|word| !word.is_empty())
+        .then_some((kind, words))
+}
+
+/// The nodes, zones and so on that a volume is bound to.
+fn places(volume: &Value) -> BTreeSet<&str> {
+    let terms = volume
+        .pointer("/spec/nodeAffinity/required/nodeSelectorTerms")
+        .and_then(Value::as_array);
+    let expressions = terms.into_iter().flatten().filter_map(|term| {
+        let expressions = term.get("matchExpressions")?;
+        expressions.as_array()
+    });
+    let values = expressions
+        .flatten()
+        .filter_map(|one| one.get("values").and_then(Value::as_array));
+    values.flatten().filter_map(Value::as_str).collect()
+}
+
+/// Whether two volumes have the same disk. A path is another disk on each node.
+pub(super) fn is_same_disk(one: &Value, other: &Value) -> bool {
+    let Some(disk_of_one) = disk(one) else {
+        return false;
+    };
+    let (here, there) = (places(one), places(other));
+    let is_of_node = disk_of_one.0 == "hostPath";
+    let can_meet = here.is_empty() || there.is_empty() || !here.is_disjoint(&there);
+    disk(other) == Some(disk_of_one) && (!is_of_node || can_meet)
+}
+
+/// The volume that has the disk of this one now. Volumes that shared it at that moment do so on purpose, as with a directory of an NFS server.
+pub(super) fn holder<'v>(
+    volume: &Value,
+    mut live: impl Iterator<Item = &'v Value>,
+    past: &dyn Fn(&str) -> Option<&'v Value>,
+) -> Option<&'v str> {
+    let own = text(volume, "/metadata/name");
+    let holder = live.find(|other| {
+        let name = text(other, "/metadata/name");
+        name != own
+            && is_same_disk(volume, other)
+            && !past(name).is_some_and(|other| is_same_disk(volume, other))
+    });
+    holder.map(|other| text(other, "/metadata/name"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn on(node: &str, source: Value) -> Value {
+        let mut volume = json!({"spec": source});
+        if !node.is_empty() {
+            let expression =
+                json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
+            volume["spec"]["nodeAffinity"] =
+                json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [expression]}]}});
+        }
+        volume
+    }
+
+    #[test]
+    fn a_disk_is_known_however_a_volume_names_it() {
+        let csi = |driver: &str, handle: &str| {
+            on(
+                "",
+                json!({"csi": {"driver": driver, "volumeHandle": handle, "fsType": "ext4"}}),
+            )
+        };
+        let old = |kind: &str, field: &str, name: &str| on("", json!({kind: {field: name}}));
+        let nfs = |path: &str| on("", json!({"nfs": {"server": "files", "path": path}}));
+        let path = |node: &str, kind: &str| on(node, json!({kind: {"path": "/disks/a"}}));
+        for (one, other) in [
+            (csi("a", "1"), csi("a", "1")),
+            (nfs("/a"), nfs("/a/")),
+            (path("n1", "local"), path("n1", "hostPath")),
+            (path("n1", "local"), path("", "hostPath")),
+            (
+                old("awsElasticBlockStore", "volumeID", "aws://z/vol-1"),
+                csi("ebs.csi.aws.com", "vol-1"),
+            ),
+            (
+                old("gcePersistentDisk", "pdName", "d"),
+                csi("pd.csi.storage.gke.io", "projects/p/zones/z/disks/d"),
+            ),
+        ] {
+            assert!(is_same_disk(&one, &other), "{one} {other}");
+        }
+        for (one, other) in [
+            (csi("a", "1"), csi("a", "2")),
+            (csi("a", "1"), csi("b", "1")),
+            (nfs("/a"), nfs("/b")),
+            (path("n1", "local"), path("n2", "local")),
+            (json!({"spec": {}}), json!({"spec": {}})),
+        ] {
+            assert!(!is_same_disk(&one, &other), "{one} {other}");
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Programs that keep objects as their source says, and so would undo the work: Argo CD and Flux.
+
+use super::item::{Action, Item};
+use crate::plan::object_id::text;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use text::shell::{ShellCommand, quote};
+
+/// A program that manages some of the objects that are written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Managed {
+    /// Such as `Argo CD application shop`.
+    pub manager: String,
+    pub objects: usize,
+    /// What a person should do before.
+    pub advice: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Manager {
+    /// The namespace is empty if the object does not say it.
+    Argo { namespace: String, name: String },
+    Flux {
+        resource: &'static str,
+        kind: &'static str,
+        namespace: String,
+        name: String,
+    },
+}
+
+const FLUX: [(&str, &str, &str); 2] = [
+    (
+        "kustomize.toolkit.fluxcd.io",
+        "kustomizations",
+        "Kustomization",
+    ),
+    ("helm.toolkit.fluxcd.io", "helmreleases", "HelmRelease"),
+];
+
+/// The program that manages an object. `applications` are those of Argo CD.
+fn manager_of(object: &Value, applications: &[Value]) -> Option<Manager> {
+    let value = |place: &str, name: &str| {
+        let all = object.pointer(&format!("/metadata/{place}"))?;
+        all.get(name)?.as_str()
+    };
+    if let Some(id) = value("annotations", "argocd.argoproj.io/tracking-id") {
+        let application = id.split(':').next().unwrap_or_default();
+        // Applications outside of Argo CD's own namespace have it before their name (argo-cd: docs/operator-manual/app-any-namespace.md).
+        let (namespace, name) = application.split_once('_').unwrap_or(("", application));
+        return Some(Manager::Argo {
+            namespace: namespace.into(),
+            name: name.into(),
+        });
+    }
+    for (group, resource, kind) in FLUX {
+        if let Some(name) = value("labels", &format!("{group}/name")) {
+            let namespace = value("labels", &format!("{group}/namespace"));
+            return Some(Manager::Flux {
+                resource,
+                kind,
+                namespace: namespace.unwrap_or_default().into(),
+                name: name.into(),
+            });
+        }
+    }
+    // The labels by which Argo CD can know its objects. Others write the second one, too.
+    let instance = value("labels", "argocd.argoproj.io/instance")
+        .or_else(|| value("labels", "app.kubernetes.io/instance"))?;
+    let is_of_helm = value("annotations", "meta.helm.sh/release-name").is_some();
+    let application = applications.iter().find(|application| {
+        let to = text(application, "/spec/destination/namespace");
+        let namespace = text(object, "/metadata/namespace");
+        text(application, "/metadata/name") == instance && (to.is_empty() || to == namespace)
+    });
+    application
+        .filter(|_| !is_of_helm)
+        .map(|application| Manager::Argo {
+            namespace: text(application, "/metadata/namespace").into(),
+            name: instance.into(),
+        })
+}
+
+impl Manager {
+    fn name(&self) -> String {
+        match self {
+            Manager::Argo { name, .. } => format!("Argo CD application {}", quote(name)),
+            Manager::Flux { kind, name, .. } => format!("Flux {kind} {}", quote(name)),
+        }
+    }
+
+    fn advice(&self, applications: &[Value]) -> String {
+        match self {
+            Manager::Argo { namespace, name } => argo(namespace, name, applications),
+            Manager::Flux {
+                resource,
+                namespace,
+                name,
+                ..
+            } if !name.is_empty() && !namespace.is_empty() => {
+                let group = FLUX.iter().find(|(_, one, _)| one == resource);
+                let group = group.map_or("", |(group, ..)| group);
+                // Flux takes back what other writers do to an object that is in Git itself (its FAQ: "Why are kubectl edits rolled back by Flux?").
+                let suspend = |is: bool| {
+                    ShellCommand::new("kubectl patch")
+                        .arg(format!("{resource}.{group}"))
+                        .arg(name)
+                        .option("-n", namespace)
+                        .flag("--field-manager=flux-client-side-apply --type=merge")
+                        .option("-p", json!({"spec": {"suspend": is}}))
+                };
+                pause(&suspend(true), &suspend(false))
+            }
+            Manager::Flux { .. } => {
+                "Pause syncing before you restore, and update the source repository to match".into()
+            }
+        }
+    }
+}
+
+fn pause(begin: &ShellCommand, end: &ShellCommand) -> String {
+    format!(
+        "Pause syncing before you restore: {begin}\nAfter updating the source repository, \
+     resume syncing: {end}"
+    )
+}
+
+/// An application that synchronises by itself changes objects back, and deletes those that its source does not have.
+fn argo(namespace: &str, name: &str, applications: &[Value]) -> String {
+    let application = applications.iter().find(|application| {
+        let of = text(application, "/metadata/namespace");
+        text(application, "/metadata/name") == name && (namespace.is_empty() || of == namespace)
+    });
+    let Some(application) = application else {
+        return "Pause syncing before you restore, and update the source repository to match"
+            .into();
+    };
+    let automated = application.pointer("/spec/syncPolicy/automated");
+    let Some(automated) = automated.and_then(Value::as_object) else {
+        return "Automated sync is off, but the next manual sync may undo the restore unless you \
+            update the source repository first"
+            .into();
+    };
+    let references = application.pointer("/metadata/ownerReferences");
+    let references = references.and_then(Value::as_array).into_iter().flatten();
+    let mut sets = references.filter(|reference| text(reference, "/kind") == "ApplicationSet");
+    if let Some(set) = sets.next() {
+        return format!(
+            "Before you restore, pause syncing in ApplicationSet {}; pausing only the \
+             application has no effect",
+            quote(text(set, "/name"))
+        );
+    }
+    // A parent that synchronises turns its children on again.
+    let parent = manager_of(application, applications)
+        .filter(|parent| parent.name() != format!("Argo CD application {}", quote(name)));
+    if let Some(parent) = parent {
+        return format!(
+            "Before you restore, pause syncing in the parent {}; pausing only the child \
+             application has no effect",
+            parent.name()
+        );
+    }
+    let namespace = text(application, "/metadata/namespace");
+    let policy = |automated: Value| {
+        let patch = json!({"spec": {"syncPolicy": {"automated": automated}}});
+        ShellCommand::new("kubectl patch")
+            .literal("applications.argoproj.io")
+            .arg(name)
+            .option("-n", namespace)
+            .flag("--type=merge")
+            .option("-p", patch)
+    };
+    let switches = automated.iter().filter(|(_, value)| value.is_boolean());
+    let switches: Map<_, _> = switches
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
+    pause(&policy(Value::Null), &policy(switches.into()))
+}
+
+/// Who manages the objects that a plan writes. `applications` are those of Argo CD, as far as the person may read them.
+#[must_use]
+pub fn managers(items: &[Item], applications: &[Value]) -> Vec<Managed> {
+    let written = items
+        .iter()
+        .filter(|item| !matches!(item.action, Action::LeaveOut(_)));
+    let mut all: BTreeMap<Manager, usize> = BTreeMap::new();
+    for manager in written.filter_map(|item| manager_of(&item.object, applications)) {
+        *all.entry(manager).or_default() += 1;
+    }
+    let managed = all.into_iter().map(|(manager, objects)| Managed {
+        manager: manager.name(),
+        objects,
+        advice: manager.advice(applications),
+    });
+    managed.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::item::item_of;
+    use super::*;
+    use crate::plan::object_id::Id;
+
+    fn item(metadata: Value) -> Item {
+        let mut object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
+        object["metadata"]["namespace"] = "shop".into();
+        item_of(Id::of(&object), Action::Create, object)
+    }
+
+    fn application(sync: Value) -> Value {
+        json!({
+            "metadata": {"name": "shop", "namespace": "argocd"},
+            "spec": {"destination": {"namespace": "shop"}, "syncPolicy": sync},
+        })
+    }
+
+    #[test]
+    fn who_would_undo_the_work_is_named_with_the_command_that_pauses_it() {
+        let tracked = item(
+            json!({"annotations": {"argocd.argoproj.io/tracking-id": "shop:/ConfigMap:shop/a"}}),
+        );
+        let labelled = item(json!({"labels": {"app.kubernetes.io/instance": "shop"}}));
+        let automated = [application(json!({"automated": {"prune": true}}))];
+        let found = managers(std::slice::from_ref(&tracked), &automated);
+        assert_eq!(found[0].manager, "Argo CD application shop");
+        let advice = &found[0].advice;
+        assert!(
+            advice.contains(
+                r#"shop -n argocd --type=merge -p '{"spec":{"syncPolicy":{"automated":null}}}'"#
+            ),
+            "{advice}"
+        );
+        assert!(
+            advice.contains(r#"{"automated":{"prune":true}}"#),
+            "{advice}"
+        );
+        assert_eq!(
+            managers(std::slice::from_ref(&labelled), &automated).len(),
+            1
+        );
+        // This label alone says nothing.
+        assert!(managers(&[labelled], &[]).is_empty());
+        let by_hand = managers(std::slice::from_ref(&tracked), &[application(json!({}))]);
+        assert!(by_hand[0].advice.contains("Automated sync is off"));
+        assert!(!managers(&[tracked], &[])[0].advice.contains("kubectl"));
+    }
+
+    #[test]
+    fn a_label_of_somebody_else_never_becomes_a_command() {
+        let flux = |name: &str| {
+            let labels = json!({"kustomize.toolkit.fluxcd.io/name": name, "kustomize.toolkit.fluxcd.io/namespace": "flux-system"});
+            managers(&[item(json!({"labels": labels}))], &[])
+                .remove(0)
+                .advice
+        };
+        let advice = flux("apps");
+        assert!(
+            advice.contains("kustomizations.kustomize.toolkit.fluxcd.io apps -n flux-system"),
+            "{advice}"
+        );
+        assert!(flux("a; reboot").contains("fluxcd.io 'a; reboot' -n flux-system"));
+        let advice = flux("--all");
+        assert!(
+            advice.ends_with("' -- kustomizations.kustomize.toolkit.fluxcd.io --all"),
+            "{advice}"
+        );
+    }
+}

@@ -1,0 +1,188 @@
+//! What single kinds need to come back, beside their metadata.
+
+use super::metadata::remove_annotations;
+use crate::plan::object_id::{Id, text};
+use serde_json::{Map, Value, json};
+use text::shell::ShellCommand;
+
+/// Removes a field that a pointer names.
+pub(super) fn remove(object: &mut Value, parent: &str, field: &str) {
+    if let Some(parent) = object.pointer_mut(parent).and_then(Value::as_object_mut) {
+        parent.remove(field);
+    }
+}
+
+/// Changes an object of a built-in kind so that the API server accepts it as a new one.
+pub(super) fn prepare(object: &mut Value, id: &Id, has_owner: bool) {
+    match (id.group.as_str(), id.kind.as_str()) {
+        ("", "Pod") => prepare_pod(object),
+        ("batch", "Job") => prepare_job(object),
+        ("apps", "ReplicaSet") if has_owner => {
+            // Its Deployment takes it over, and says how many pods there are.
+            if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
+                spec.insert("replicas".into(), 0.into());
+            }
+        }
+        ("", "Secret") if text(object, "/type") == "kubernetes.io/service-account-token" => {
+            // The token of the old ServiceAccount is worth nothing. Without it, a controller makes a new one.
+            remove_annotations(object, &["kubernetes.io/service-account.uid"]);
+            for field in ["token", "ca.crt", "namespace"] {
+                remove(object, "/data", field);
+            }
+        }
+        ("", "Namespace") => remove(object, "/spec", "finalizers"),
+        _ => {}
+    }
+}
+
+fn prepare_pod(object: &mut Value) {
+    for field in [
+        "nodeName",
+        "priority",
+        "preemptionPolicy",
+        "ephemeralContainers",
+    ] {
+        remove(object, "/spec", field);
+    }
+    // Admission adds the volume with the token, and its mounts.
+    let is_token = |name: &str| name.starts_with("kube-api-access-");
+    let volumes = object
+        .pointer_mut("/spec/volumes")
+        .and_then(Value::as_array_mut);
+    if let Some(volumes) = volumes {
+        volumes.retain(|volume| !is_token(text(volume, "/name")));
+    }
+    for containers in ["/spec/containers", "/spec/initContainers"] {
+        let containers = object.pointer_mut(containers).and_then(Value::as_array_mut);
+        for container in containers.into_iter().flatten() {
+            let mounts = container
+                .get_mut("volumeMounts")
+                .and_then(Value::as_array_mut);
+            if let Some(mounts) = mounts {
+                mounts.retain(|mount| !is_token(text(mount, "/name")));
+            }
+        }
+    }
+}
+
+/// The API server sets a selector and labels with the uid of the job.
+fn prepare_job(object: &mut Value) {
+    const LABELS: [&str; 4] = [
+        "controller-uid",
+        "batch.kubernetes.io/controller-uid",
+        "job-name",
+        "batch.kubernetes.io/job-name",
+    ];
+    if object.pointer("/spec/manualSelector") != Some(&Value::Bool(true)) {
+        remove(object, "/spec", "selector");
+        for place in ["/metadata/labels", "/spec/template/metadata/labels"] {
+            for label in LABELS {
+                remove(object, place, label);
+            }
+        }
+    }
+}
+
+/// Whether a workload can exist without pods.
+pub(super) enum Stopped {
+    /// It has none now. This command starts it.
+    By(String),
+    /// It had none before.
+    Before,
+    Cannot,
+}
+
+/// Makes a workload wait for a person.
+pub(super) fn stop(object: &mut Value, id: &Id) -> Stopped {
+    let kubectl = |program| {
+        ShellCommand::new(program)
+            .arg(id)
+            .option("-n", &id.namespace)
+    };
+    let is_scaled_job = id.is("keda.sh", "ScaledJob");
+    if is_scaled_job && let Some(metadata) = object.get_mut("metadata") {
+        let name = "autoscaling.keda.sh/paused";
+        super::scalers::add(metadata, &json!({"annotations": {name: "true"}}));
+        return Stopped::By(kubectl("kubectl annotate").arg(format!("{name}-")).into());
+    }
+    let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else {
+        return Stopped::Cannot;
+    };
+    if id.is("batch", "CronJob") || id.is("batch", "Job") {
+        if spec.insert("suspend".into(), true.into()) == Some(Value::Bool(true)) {
+            return Stopped::Before;
+        }
+        let patch = json!({"spec": {"suspend": false}});
+        return Stopped::By(kubectl("kubectl patch").option("-p", patch).into());
+    }
+    let has_number = [
+        "Deployment",
+        "StatefulSet",
+        "ReplicaSet",
+        "ReplicationController",
+    ]
+    .contains(&id.kind.as_str());
+    // So do workloads of other makers, such as a Rollout of Argo.
+    if !(has_number || id.is_custom() && spec.contains_key("replicas")) {
+        return Stopped::Cannot;
+    }
+    let replicas = spec.insert("replicas".into(), 0.into());
+    match replicas.and_then(|number| number.as_i64()).unwrap_or(1) {
+        0 => Stopped::Before,
+        replicas => Stopped::By(
+            kubectl("kubectl scale")
+                .option("--replicas=", replicas)
+                .into(),
+        ),
+    }
+}
+
+/// The pods of a workload.
+pub(super) fn pod_spec(object: &Value) -> Option<&Value> {
+    [
+        "/spec/jobTemplate/spec/template/spec",
+        "/spec/jobTargetRef/template/spec",
+        "/spec/template/spec",
+    ]
+    .iter()
+    .find_map(|place| object.pointer(place))
+    .or_else(|| {
+        object
+            .get("spec")
+            .filter(|_| text(object, "/kind") == "Pod")
+    })
+}
+
+/// Whether an object already has what a patch would add.
+pub(super) fn has(object: &Value, patch: &Value) -> bool {
+    match (object, patch) {
+        (Value::Object(object), Value::Object(patch)) => patch.iter().all(|(name, value)| {
+            let is_empty = value.as_object().is_some_and(Map::is_empty);
+            is_empty || object.get(name).is_some_and(|own| has(own, value))
+        }),
+        _ => object == patch,
+    }
+}
+
+/// What of a `ServiceAccount` is added to one that exists: a new namespace has the account `default` at once.
+#[must_use]
+pub fn account_patch(object: &Value) -> Value {
+    let mut patch = Map::new();
+    for field in [
+        "secrets",
+        "imagePullSecrets",
+        "automountServiceAccountToken",
+    ] {
+        if let Some(value) = object.get(field) {
+            patch.insert(field.into(), value.clone());
+        }
+    }
+    let mut metadata = Map::new();
+    for field in ["labels", "annotations"] {
+        if let Some(value) = object.pointer(&format!("/metadata/{field}")) {
+            metadata.insert(field.into(), value.clone());
+        }
+    }
+    patch.insert("metadata".into(), metadata.into());
+    json!(patch)
+}

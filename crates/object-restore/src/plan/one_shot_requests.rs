@@ -1,0 +1,235 @@
+//! Objects that only ask for work, such as the restore of a database: when they are created again, the work is done again.
+//!
+//! Controllers know from the status what is done, and a new object has none. So these objects stay out, whether their work had ended or not.
+
+use crate::plan::object_id::{Id, text};
+use serde_json::Value;
+
+/// Kinds whose names mean this only in their group.
+const OF_A_GROUP: [(&str, &str); 28] = [
+    ("", "Pod"),
+    ("batch", "Job"),
+    ("certificates.k8s.io", "PodCertificateRequest"),
+    ("storagemigration.k8s.io", "StorageVersionMigration"),
+    ("cert-manager.io", "CertificateRequest"),
+    ("acme.cert-manager.io", "Order"),
+    ("acme.cert-manager.io", "Challenge"),
+    ("build.openshift.io", "Build"),
+    ("kpack.io", "Build"),
+    ("operator.openshift.io", "EtcdBackup"),
+    ("template.openshift.io", "TemplateInstance"),
+    ("operators.coreos.com", "InstallPlan"),
+    ("argoproj.io", "Workflow"),
+    ("argoproj.io", "Experiment"),
+    ("batch.volcano.sh", "Job"),
+    ("jobset.x-k8s.io", "JobSet"),
+    ("cr.kanister.io", "ActionSet"),
+    ("volsync.backube", "ReplicationDestination"),
+    ("velero.io", "DataUpload"),
+    ("velero.io", "DataDownload"),
+    ("velero.io", "DeleteBackupRequest"),
+    ("velero.io", "DownloadRequest"),
+    ("velero.io", "ServerStatusRequest"),
+    ("kubevirt.io", "VirtualMachineInstanceMigration"),
+    ("clone.kubevirt.io", "VirtualMachineClone"),
+    ("kafka.strimzi.io", "KafkaRebalance"),
+    ("sparkoperator.k8s.io", "SparkApplication"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
+];
+/// How the names of such kinds end in all groups: `PerconaXtraDBClusterRestore`, `PipelineRun`, `VolumeSnapshot`.
+const ENDINGS: [&str; 8] = [
+    "Backup",
+    "Restore",
+    "Run",
+    "Snapshot",
+    "OpsRequest",
+    "BackupSession",
+    "RestoreSession",
+    "PGUpgrade",
+];
+/// What has such a name, and lasts: the settings of backups.
+const LASTING: [(&str, &str); 4] = [
+    ("lifeboat.etcd.io", "Backup"),
+    ("config.openshift.io", "Backup"),
+    // Its status has the phase Succeeded as long as the operator is installed.
+    ("operators.coreos.com", "ClusterServiceVersion"),
+    ("operators.coreos.com", "OperatorCondition"),
+];
+/// How the names of kinds begin that ask for work again and again.
+const RECURRING: [&str; 4] = ["Scheduled", "Cron", "Recurring", "Periodic"];
+
+const BEGINNINGS: [&str; 6] = [
+    "startTime",
+    "startTimestamp",
+    "startedAt",
+    "started",
+    "startedTime",
+    "start",
+];
+const ENDS: [&str; 9] = [
+    "completionTime",
+    "completionTimestamp",
+    "completedAt",
+    "completed",
+    "finishedAt",
+    "finishTime",
+    "endTime",
+    "stoppedAt",
+    "end",
+];
+const ENDED: [&str; 6] = [
+    "complete",
+    "completed",
+    "succeeded",
+    "done",
+    "finished",
+    "failed",
+];
+
+/// Whether an object only asks for work. `has_workload` says whether something that keeps running belongs to it: then it lasts, whatever its status says.
+pub(super) fn is_request(object: &Value, id: &Id, has_workload: bool) -> bool {
+    let is_one_of = |all: &[(&str, &str)]| all.iter().any(|(group, kind)| id.is(group, kind));
+    if id.is("", "Pod") {
+        return ["Never", "OnFailure"].contains(&text(object, "/spec/restartPolicy"));
+    }
+    if is_one_of(&OF_A_GROUP) {
+        return true;
+    }
+    let is_recurring = RECURRING.iter().any(|start| id.kind.starts_with(start));
+    if is_one_of(&LASTING) || is_recurring || has_schedule(object) {
+        return false;
+    }
+    let is_named_so = ENDINGS.iter().any(|ending| id.kind.ends_with(ending));
+    let is_of_snapshots = id.group.ends_with("snapshot.storage.k8s.io");
+    if (id.is_custom() || is_of_snapshots) && is_named_so {
+        return true;
+    }
+    id.is_custom() && !has_workload && object.get("status").is_some_and(speaks_of_an_end)
+}
+
+/// Some kinds ask for one backup, or for one each night: `spec.schedule`, or one level deeper.
+fn has_schedule(object: &Value) -> bool {
+    let is_set = |value: Option<&Value>| {
+        value.is_some_and(|value| !value.is_null() && value.as_str() != Some(""))
+    };
+    let spec = object.get("spec").and_then(Value::as_object);
+    spec.is_some_and(|spec| {
+        is_set(spec.get("schedule")) || spec.values().any(|part| is_set(part.get("schedule")))
+    })
+}
+
+/// What lasts has no end.
+fn speaks_of_an_end(status: &Value) -> bool {
+    let has = |names: &[&str]| {
+        let mut values = names.iter().filter_map(|name| status.get(name));
+        values.any(|value| !value.is_null())
+    };
+    let is_end = |word: &str| ENDED.contains(&word.to_ascii_lowercase().as_str());
+    let conditions = status.get("conditions").and_then(Value::as_array);
+    let mut conditions = conditions.into_iter().flatten();
+    (has(&BEGINNINGS) && has(&ENDS))
+        || ["/phase", "/state"]
+            .iter()
+            .any(|at| is_end(text(status, at)))
+        || conditions.any(|one| is_end(text(one, "/type")) && text(one, "/status") == "True")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn is(api_version: &str, kind: &str, rest: Value) -> bool {
+        let mut object = rest;
+        object["apiVersion"] = api_version.into();
+        object["kind"] = kind.into();
+        is_request(&object, &Id::of(&object), false)
+    }
+
+    #[test]
+    fn what_asks_for_work_is_known_by_its_kind_whether_it_had_ended_or_not() {
+        for (api_version, kind) in [
+            ("pxc.percona.com/v1", "PerconaXtraDBClusterRestore"),
+            ("velero.io/v1", "Restore"),
+            ("velero.io/v1", "PodVolumeBackup"),
+            ("postgresql.cnpg.io/v1", "Backup"),
+            ("acme.cert-manager.io/v1", "Order"),
+            ("acme.cert-manager.io/v1", "Challenge"),
+            ("cert-manager.io/v1", "CertificateRequest"),
+            ("build.openshift.io/v1", "Build"),
+            ("shipwright.io/v1beta1", "BuildRun"),
+            ("tekton.dev/v1", "PipelineRun"),
+            ("tekton.dev/v1", "TaskRun"),
+            ("argoproj.io/v1alpha1", "Workflow"),
+            ("batch/v1", "Job"),
+            ("snapshot.storage.k8s.io/v1", "VolumeSnapshot"),
+            ("groupsnapshot.storage.k8s.io/v1", "VolumeGroupSnapshot"),
+        ] {
+            assert!(is(api_version, kind, json!({"spec": {}})), "{kind}");
+        }
+    }
+
+    #[test]
+    fn what_lasts_comes_back_although_its_name_is_similar() {
+        for (api_version, kind, spec) in [
+            ("velero.io/v1", "BackupStorageLocation", json!({})),
+            ("velero.io/v1", "BackupRepository", json!({})),
+            ("velero.io/v1", "Schedule", json!({"schedule": "@daily"})),
+            ("postgresql.cnpg.io/v1", "ScheduledBackup", json!({})),
+            ("pingcap.com/v1alpha1", "BackupSchedule", json!({})),
+            (
+                "k8s.mariadb.com/v1",
+                "Backup",
+                json!({"schedule": {"cron": "@daily"}}),
+            ),
+            (
+                "couchbase.com/v2",
+                "CouchbaseBackup",
+                json!({"full": {"schedule": "@daily"}}),
+            ),
+            ("config.openshift.io/v1alpha1", "Backup", json!({})),
+            ("lifeboat.etcd.io/v1", "Backup", json!({})),
+            ("batch/v1", "CronJob", json!({"schedule": "@daily"})),
+            ("keda.sh/v1alpha1", "ScaledJob", json!({})),
+            ("longhorn.io/v1beta2", "RecurringJob", json!({})),
+            ("build.openshift.io/v1", "BuildConfig", json!({})),
+            ("shipwright.io/v1beta1", "Build", json!({})),
+            ("argoproj.io/v1alpha1", "WorkflowTemplate", json!({})),
+            ("tekton.dev/v1", "Pipeline", json!({})),
+            (
+                "snapshot.storage.k8s.io/v1",
+                "VolumeSnapshotClass",
+                json!({}),
+            ),
+            ("shop.example/v1", "Order", json!({"items": 3})),
+            ("apps/v1", "Deployment", json!({})),
+        ] {
+            assert!(!is(api_version, kind, json!({"spec": spec})), "{kind}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_kind_asks_for_work_if_its_status_speaks_of_an_end() {
+        let unknown = |status: Value| is("shop.example/v1", "Copy", json!({"status": status}));
+        for status in [
+            json!({"phase": "Done"}),
+            json!({"state": "Succeeded"}),
+            json!({"startTime": "2026-01-01T00:00:00Z", "completionTime": "2026-01-01T00:01:00Z"}),
+            json!({"conditions": [{"type": "Complete", "status": "True"}]}),
+        ] {
+            assert!(unknown(status.clone()), "{status}");
+        }
+        for status in [
+            json!({}),
+            json!({"phase": "Running", "startTime": "2026-01-01T00:00:00Z"}),
+            json!({"conditions": [{"type": "Ready", "status": "True"}, {"type": "Failed", "status": "False"}]}),
+            // The last work of an application that lasts.
+            json!({"operationState": {"phase": "Succeeded", "startedAt": "x", "finishedAt": "y"}}),
+        ] {
+            assert!(!unknown(status.clone()), "{status}");
+        }
+        // A database that failed is a database.
+        let object = json!({"apiVersion": "mongodb.com/v1", "kind": "MongoDB", "status": {"phase": "Failed"}});
+        assert!(!is_request(&object, &Id::of(&object), true));
+    }
+}

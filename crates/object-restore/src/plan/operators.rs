@@ -1,0 +1,169 @@
+//! Custom resources whose operators would begin again on an empty volume, such as a database of CloudNativePG.
+
+use super::scalers::add;
+use super::volumes::used_claim;
+use crate::plan::field_managers::programs;
+use crate::plan::object_id::Id;
+use crate::plan::options::Wishes;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use text::shell::ShellCommand;
+
+/// Why each of these objects has to wait until its data is back: the custom resource, the claims, and what the operator makes of them. A workload without an
+/// operator can be stopped instead. `empty` has the claims whose data is gone.
+pub(super) fn waiting(
+    past: &[Value],
+    live: &BTreeMap<Id, Value>,
+    empty: &BTreeSet<(String, String)>,
+    wishes: &Wishes,
+) -> BTreeMap<Id, String> {
+    let objects: BTreeMap<_, _> = past.iter().map(|object| (Id::of(object), object)).collect();
+    let mut waiting = BTreeMap::new();
+    let mut claims_of: BTreeMap<Id, BTreeSet<&str>> = BTreeMap::new();
+    for (id, object) in &objects {
+        let is_claim = id.is("", "PersistentVolumeClaim");
+        let own = (id.namespace.clone(), id.name.clone());
+        let claim = match is_claim {
+            true => empty.get(&own).map(|(_, name)| name.as_str()),
+            false => used_claim(object, id, empty),
+        };
+        let Some(claim) = claim else { continue };
+        let above = owners(id, &objects);
+        let resource = above
+            .iter()
+            .rfind(|owner| owner.is_custom() && !live.contains_key(owner));
+        let Some(resource) = resource.filter(|resource| !wishes.includes(resource)) else {
+            continue;
+        };
+        let waits = format!("{resource} must be restored first");
+        let claim_id = Id {
+            group: String::new(),
+            kind: "PersistentVolumeClaim".into(),
+            namespace: id.namespace.clone(),
+            name: claim.into(),
+        };
+        for made in above.iter().chain([id, &claim_id]) {
+            waiting.entry(made.clone()).or_insert_with(|| waits.clone());
+        }
+        claims_of.entry(resource.clone()).or_default().insert(claim);
+    }
+    for (resource, claims_of_resource) in claims_of {
+        let names = claims_of_resource
+            .iter()
+            .copied()
+            .collect::<Vec<_>>()
+            .join(", ");
+        let (claims, create) = match claims_of_resource.len() {
+            1 => ("PVC", "the PVC with its original"),
+            _ => ("PVCs", "the PVCs with their original"),
+        };
+        let first = claims_of_resource.first().copied().unwrap_or_default();
+        let show = ShellCommand::new("kubectl lifeboat get pvc")
+            .arg(first)
+            .option("-n", &resource.namespace)
+            .flag("--at before-deletion --clean -o yaml");
+        let include = ShellCommand::fragment().option("--include", &resource.kind);
+        let reason = format!(
+            "{claims} {names} would be empty, so {resource} would start without its data. \
+             Recreate {create} data, labels and annotations, then rerun the restore. To start \
+             without the data instead, add {include}. To see the original labels and annotations, \
+             run: {show}"
+        );
+        waiting.insert(resource, reason);
+    }
+    waiting
+}
+
+/// Whether its operator takes this claim over only if it has no owner. CloudNativePG sets itself as the owner then.
+pub(super) fn adopts(claim: &Id, owners: &[Value]) -> bool {
+    let mut named = owners.iter().flat_map(|reference| claim.owners(reference));
+    claim.is("", "PersistentVolumeClaim") && named.any(|owner| owner.group == "postgresql.cnpg.io")
+}
+
+/// Pauses a Kafka cluster of Strimzi, whose operator would give it a new ID: then its brokers refuse their old disks. Returns the status that it needs before a
+/// person starts it, and the command for that.
+pub(super) fn pause(
+    object: &mut Value,
+    id: &Id,
+    status: Option<&Value>,
+) -> Option<(Value, String)> {
+    const PAUSED: &str = "strimzi.io/pause-reconciliation";
+    if !id.is("kafka.strimzi.io", "Kafka") {
+        return None;
+    }
+    let cluster_id = status?.get("clusterId")?;
+    let is_paused = |object: &Value| {
+        let annotations = object.pointer("/metadata/annotations")?;
+        Some(annotations.get(PAUSED)? == "true")
+    };
+    if is_paused(object) != Some(true) {
+        add(
+            object,
+            &json!({"metadata": {"annotations": {PAUSED: "true"}}}),
+        );
+    }
+    let start = ShellCommand::new("kubectl annotate")
+        .arg(id)
+        .option("-n", &id.namespace)
+        .arg(format!("{PAUSED}-"));
+    Some((
+        json!({"clusterId": cluster_id}),
+        format!(
+            "reconciliation will be paused so that the original Kafka cluster ID can be restored. \
+             After the restore, resume reconciliation with: {start}"
+        ),
+    ))
+}
+
+/// The custom resource of a workload that names no owner, as with the Postgres operator of Zalando: its operator has written the pods of the workload, which has
+/// the name of the resource or a label with it.
+fn founder(id: &Id, object: &Value, objects: &BTreeMap<Id, &Value>) -> Option<Id> {
+    // An autoscaler writes only how many there are.
+    const TEMPLATE: &str = "/f:spec/f:template";
+    if id.is_custom() {
+        return None;
+    }
+    let labels = object
+        .pointer("/metadata/labels")
+        .and_then(Value::as_object);
+    let is_named = |name: &str| {
+        let mut values = labels.into_iter().flat_map(|labels| labels.values());
+        id.name == name || values.any(|value| value == name)
+    };
+    let is_founder = |(other, resource): &(&Id, &&Value)| {
+        other.is_custom()
+            && other.namespace == id.namespace
+            && is_named(&other.name)
+            && programs(resource, "")
+                .any(|one| programs(object, TEMPLATE).any(|other| other == one))
+    };
+    objects
+        .iter()
+        .find(is_founder)
+        .map(|(other, _)| other.clone())
+}
+
+/// The owners of an object, and theirs, as far as they are known.
+fn owners<'o>(id: &'o Id, objects: &BTreeMap<Id, &'o Value>) -> Vec<Id> {
+    let mut found = Vec::new();
+    let mut next = vec![id.clone()];
+    while let Some(id) = next.pop() {
+        let object = objects.get(&id);
+        let references = object.and_then(|object| object.pointer("/metadata/ownerReferences"));
+        let references = references.and_then(Value::as_array);
+        if references.is_none_or(Vec::is_empty) {
+            found.extend(object.and_then(|object| founder(&id, object, objects)));
+            continue;
+        }
+        for reference in references.into_iter().flatten() {
+            let named = id.owners(reference);
+            let known = named.into_iter().find(|owner| objects.contains_key(owner));
+            // References of damaged objects can go round in a circle.
+            if let Some(owner) = known.filter(|owner| !found.contains(owner)) {
+                found.push(owner.clone());
+                next.push(owner);
+            }
+        }
+    }
+    found
+}

@@ -1,0 +1,187 @@
+//! Workloads whose volumes do not have their data yet. They come back without pods, because a database would begin again on an empty disk.
+
+use super::kinds;
+use super::scalers;
+use super::volumes::{Volume, Volumes, used_claim, used_claims};
+use crate::plan::object_id::{Id, text};
+use crate::plan::options::Wishes;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use text::shell::{ShellCommand, quote};
+
+/// Claims by their namespaces and names.
+pub(super) type Claims = BTreeSet<(String, String)>;
+
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    /// They come back empty.
+    pub(super) empty: Claims,
+    /// A person has to do something for their data.
+    pub(super) waiting: Claims,
+    /// They neither exist nor come back, and their data is known. A `StatefulSet` would make them anew, and empty.
+    absent: Claims,
+    /// They exist, and have another volume than then.
+    replaced: Claims,
+}
+
+/// Whether a workload starts.
+#[derive(Debug, PartialEq)]
+pub(super) enum Start {
+    Now,
+    /// It has no pods until a person starts it, as this note says. Without a note, it had none before.
+    Later(Option<String>),
+    /// It cannot exist without pods.
+    Never(String),
+}
+
+impl Held {
+    pub(super) fn new(
+        fates: &BTreeMap<Id, Volume>,
+        live: &BTreeMap<Id, Value>,
+        volumes: &Volumes<'_>,
+    ) -> Self {
+        let mut held = Held::default();
+        for (id, fate) in fates {
+            let name = (id.namespace.clone(), id.name.clone());
+            match fate {
+                Volume::Empty(_) => held.empty.insert(name),
+                Volume::Waits { .. } => held.waiting.insert(name),
+                _ => false,
+            };
+        }
+        let bound = volumes.past.values();
+        for volume in bound.filter(|volume| text(volume, "/status/phase") == "Bound") {
+            let claim = Id {
+                group: String::new(),
+                kind: "PersistentVolumeClaim".into(),
+                namespace: text(volume, "/spec/claimRef/namespace").into(),
+                name: text(volume, "/spec/claimRef/name").into(),
+            };
+            let name = (claim.namespace.clone(), claim.name.clone());
+            match live.get(&claim) {
+                None if !fates.contains_key(&claim) => held.absent.insert(name),
+                Some(now) if text(now, "/spec/volumeName") != text(volume, "/metadata/name") => {
+                    held.replaced.insert(name)
+                }
+                _ => false,
+            };
+        }
+        held
+    }
+
+    /// All claims that are or would be without their data.
+    pub(super) fn without_data(&self) -> Claims {
+        self.empty.union(&self.waiting).cloned().collect()
+    }
+
+    /// Which claims of a `StatefulSet` do not exist although their data is known, and what brings them back.
+    fn absent_of(&self, object: &Value, id: &Id) -> Option<(String, String)> {
+        let claims = used_claims(object, id, &self.absent);
+        if id.kind != "StatefulSet" || claims.is_empty() {
+            return None;
+        }
+        let (why, back) = match claims.as_slice() {
+            [claim] => (
+                format!(
+                    "PVC {} does not exist and would be recreated empty",
+                    quote(claim)
+                ),
+                "Restore the PVC",
+            ),
+            several => (
+                format!(
+                    "PVCs {} do not exist and would be recreated empty",
+                    Vec::from_iter(several.iter().map(quote)).join(", ")
+                ),
+                "Restore the PVCs",
+            ),
+        };
+        let command = ShellCommand::new("kubectl lifeboat restore")
+            .args(claims.iter().map(|claim| format!("pvc/{claim}")))
+            .option("-n", &id.namespace)
+            .flag("--yes");
+        Some((why, format!("{back} ({command})")))
+    }
+
+    /// Why a `StatefulSet` that exists does not get its old content: it would start more pods, on new and empty disks.
+    pub(super) fn more_pods(&self, object: &Value, now: &Value, id: &Id) -> Option<String> {
+        let replicas = |set: &Value| set.pointer("/spec/replicas").and_then(Value::as_i64);
+        let is_more = replicas(object).unwrap_or(1) > replicas(now).unwrap_or(1);
+        if !is_more {
+            return None;
+        }
+        if let Some((why, first)) = self.absent_of(object, id) {
+            return Some(format!(
+                "cannot scale up because {why}. {first}, then run this command again"
+            ));
+        }
+        let claim = used_claim(object, id, &self.replaced)?;
+        let scale = ShellCommand::new("kubectl scale")
+            .arg(id)
+            .option("-n", &id.namespace)
+            .flag("--replicas=N");
+        Some(format!(
+            "cannot scale up because PVC {claim} is now bound to a different volume, which \
+             may be empty. Check its data, then scale up manually: {scale}"
+        ))
+    }
+
+    /// Stops a new workload whose data is not there.
+    pub(super) fn stop(&self, object: &mut Value, id: &Id, wishes: &Wishes) -> Start {
+        let find = |claims| used_claim(object, id, claims).map(str::to_string);
+        let (why, first) = if let Some(claim) = find(&self.empty) {
+            (
+                format!("PVC {claim} will be empty"),
+                "Restore the data".into(),
+            )
+        } else if let Some(claim) = find(&self.waiting) {
+            (
+                format!("the data for PVC {claim} has not been restored yet"),
+                "Follow the instructions for that PVC".into(),
+            )
+        } else if let Some((why, first)) = self.absent_of(object, id) {
+            (why, first)
+        } else {
+            return Start::Now;
+        };
+        match kinds::stop(object, id) {
+            kinds::Stopped::By(start) => Start::Later(Some(format!(
+                "will not be started because {why}. {first}, then start the workload with: {start}"
+            ))),
+            kinds::Stopped::Before => Start::Later(None),
+            kinds::Stopped::Cannot if wishes.includes(id) => Start::Now,
+            kinds::Stopped::Cannot => Start::Never(why),
+        }
+    }
+}
+
+/// Objects that scale a workload, and exist already: what changes each of them so that the workload stays stopped, and the command that ends this.
+pub(super) fn scalers_of(
+    workload: &Id,
+    live: &BTreeMap<Id, Value>,
+) -> Vec<(Id, Value, Value, String)> {
+    let of_workload = live
+        .iter()
+        .filter(|(id, scaler)| scalers::target(scaler, id).as_ref() == Some(workload));
+    let held = of_workload.filter_map(|(id, scaler)| {
+        let (patch, end) = scalers::hold(scaler, id)?;
+        let named = json!({
+            "apiVersion": scaler.get("apiVersion"), "kind": id.kind,
+            "metadata": {"name": id.name, "namespace": id.namespace},
+        });
+        Some((id.clone(), named, patch, end))
+    });
+    held.collect()
+}
+
+/// Claims that have another volume now than then.
+pub(super) fn moved(past: &[Value], live: &BTreeMap<Id, Value>) -> Claims {
+    let claims = past.iter().map(|object| (Id::of(object), object));
+    let claims = claims.filter(|(id, _)| id.is("", "PersistentVolumeClaim"));
+    let moved = claims.filter(|(id, claim)| {
+        let volume = |claim| text(claim, "/spec/volumeName");
+        let then = volume(claim);
+        !then.is_empty() && live.get(id).is_some_and(|now| volume(now) != then)
+    });
+    moved.map(|(id, _)| (id.namespace, id.name)).collect()
+}

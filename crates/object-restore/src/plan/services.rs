@@ -1,0 +1,116 @@
+//! Addresses and ports of a Service that another one can have meanwhile.
+
+use super::kinds::remove;
+use crate::plan::object_id::text;
+use serde_json::Value;
+
+/// The service without what the API server refused, and what a person should know. `fields` are those that it named. `live` is the service as it is, if it exists: it
+/// keeps its own ports then. `None` if they are not the cause.
+#[must_use]
+pub fn without_taken(
+    service: &Value,
+    fields: &[String],
+    live: Option<&Value>,
+) -> Option<(Value, String)> {
+    if text(service, "/kind") != "Service" {
+        return None;
+    }
+    let mut other = service.clone();
+    for field in fields {
+        if field.starts_with("spec.clusterIP") {
+            let address = text(service, "/spec/clusterIP").to_string();
+            for field in ["clusterIP", "clusterIPs"] {
+                remove(&mut other, "/spec", field);
+            }
+            if other != *service {
+                let says =
+                    format!("cluster IP {address} is already in use; a new IP will be allocated");
+                return Some((other, says));
+            }
+        }
+        if field == "spec.healthCheckNodePort" {
+            remove(&mut other, "/spec", "healthCheckNodePort");
+            if other != *service {
+                return Some((
+                    other,
+                    "the health check node port is already in use; a new port will be allocated"
+                        .into(),
+                ));
+            }
+        }
+        let number = field
+            .strip_prefix("spec.ports[")
+            .and_then(|rest| rest.strip_suffix("].nodePort"));
+        let Some(place) = number.map(|number| format!("/spec/ports/{number}")) else {
+            continue;
+        };
+        let Some(taken) = other
+            .pointer_mut(&place)
+            .and_then(Value::as_object_mut)
+            .and_then(|port| port.remove("nodePort"))
+        else {
+            continue;
+        };
+        let own = live.and_then(|live| node_port(live, other.pointer(&place)?));
+        let gets = match own.filter(|own| *own != taken) {
+            Some(own) => {
+                let says = format!("keeping the current port ({own})");
+                if let Some(port) = other.pointer_mut(&place).and_then(Value::as_object_mut) {
+                    port.insert("nodePort".into(), own);
+                }
+                says
+            }
+            None => "a new port will be allocated".into(),
+        };
+        return Some((other, format!("nodePort {taken} is already in use; {gets}")));
+    }
+    None
+}
+
+/// The port on the nodes that a service has for a port of its own.
+fn node_port(service: &Value, port: &Value) -> Option<Value> {
+    let mut ports = service.pointer("/spec/ports")?.as_array()?.iter();
+    let is_same = |own: &&Value| {
+        ["port", "protocol"]
+            .iter()
+            .all(|field| own.get(field) == port.get(field))
+    };
+    ports.find(is_same)?.get("nodePort").cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_what_another_service_has_is_given_up() {
+        let service = |ports: [i32; 2]| {
+            let ports = ports.iter().zip([80, 443]);
+            let ports: Vec<_> = ports
+                .map(|(own, port)| json!({"port": port, "nodePort": own}))
+                .collect();
+            json!({"kind": "Service", "spec": {"clusterIP": "10.0.0.9", "ports": ports}})
+        };
+        let old = service([30080, 30443]);
+        let fields = ["spec.ports[1].nodePort".to_string()];
+        let (other, says) = without_taken(&old, &fields, None).unwrap();
+        assert_eq!(other["spec"]["ports"][0], old["spec"]["ports"][0]);
+        assert_eq!(other["spec"]["ports"][1], json!({"port": 443}));
+        assert_eq!(
+            says,
+            "nodePort 30443 is already in use; a new port will be allocated"
+        );
+        let live = service([31080, 31443]);
+        let (other, says) = without_taken(&old, &fields, Some(&live)).unwrap();
+        assert_eq!(other, service([30080, 31443]));
+        assert_eq!(
+            says,
+            "nodePort 30443 is already in use; keeping the current port (31443)"
+        );
+        let fields = ["spec.clusterIPs[0]".to_string()];
+        let (other, _) = without_taken(&old, &fields, None).unwrap();
+        assert_eq!(other["spec"]["ports"], old["spec"]["ports"]);
+        assert_eq!(without_taken(&other, &fields, None), None);
+    }
+}

@@ -1,0 +1,138 @@
+//! Objects that controllers make again, or that must not come back.
+
+use crate::plan::object_id::Id;
+use crate::plan::options::Wishes;
+use serde_json::Value;
+
+/// They describe the present, or belong to a kubelet.
+const OF_THE_MOMENT: [(&str, &str); 10] = [
+    ("", "Event"),
+    ("events.k8s.io", "Event"),
+    ("coordination.k8s.io", "Lease"),
+    ("coordination.k8s.io", "LeaseCandidate"),
+    ("", "Node"),
+    ("storage.k8s.io", "CSINode"),
+    ("storage.k8s.io", "CSIStorageCapacity"),
+    ("storage.k8s.io", "VolumeAttachment"),
+    ("", "RangeAllocation"),
+    ("certificates.k8s.io", "CertificateSigningRequest"),
+];
+
+/// Groups whose objects stand for machines, clusters or other things that cost money. A controller could create them once more, or delete them.
+const WITH_THINGS_BEHIND: [&str; 10] = [
+    "cluster.x-k8s.io",
+    "crossplane.io",
+    "upbound.io",
+    "services.k8s.aws",
+    "cnrm.cloud.google.com",
+    "azure.com",
+    "oci.oracle.com",
+    "hypershift.openshift.io",
+    "machine.openshift.io",
+    "metal3.io",
+];
+
+/// What is known of other objects.
+#[derive(Clone, Copy)]
+pub(super) struct Others<'o> {
+    /// Whether the service of this name selects pods.
+    pub(super) has_service_selector: &'o dyn Fn(&Id) -> bool,
+    /// Whether an object exists, or comes back, too.
+    pub(super) comes_back: &'o dyn Fn(&Id) -> bool,
+    pub(super) is_live: &'o dyn Fn(&Id) -> bool,
+}
+
+/// Why an object does not come back.
+pub(super) fn reason(
+    object: &Value,
+    id: &Id,
+    wishes: &Wishes,
+    others: &Others<'_>,
+) -> Option<&'static str> {
+    let is_one_of = |all: &[(&str, &str)]| all.iter().any(|(group, kind)| id.is(group, kind));
+    if is_one_of(&OF_THE_MOMENT) {
+        return Some("transient cluster state");
+    }
+    let is_in = |group: &str| id.group == *group || id.group.ends_with(&format!(".{group}"));
+    if WITH_THINGS_BEHIND.iter().any(|group| is_in(group)) && !wishes.includes(id) {
+        return Some(
+            "restoring could create or delete machines or cloud resources (use --include KIND to \
+             restore anyway)",
+        );
+    }
+    let annotation = |name: &str| {
+        let annotations = object.pointer("/metadata/annotations");
+        annotations.and_then(|all| all.get(name)).is_some()
+    };
+    if annotation("kubernetes.io/config.mirror") {
+        return Some("managed by the kubelet");
+    }
+    let manager = object
+        .pointer("/metadata/labels")
+        .and_then(|labels| labels.get("endpointslice.kubernetes.io/managed-by"))
+        .and_then(Value::as_str);
+    if id.kind == "EndpointSlice" && manager.is_some_and(|by| by.ends_with("-controller.k8s.io")) {
+        return Some("managed by a controller");
+    }
+    if id.is("", "Endpoints") && (others.has_service_selector)(id) {
+        return Some("managed by a controller");
+    }
+    let is_root_certificate =
+        ["kube-root-ca.crt", "openshift-service-ca.crt"].contains(&id.name.as_str());
+    if id.is("", "ConfigMap") && is_root_certificate {
+        return Some("managed by a controller");
+    }
+    if id.is("", "Secret")
+        && (annotation("openshift.io/token-secret.name")
+            || annotation("service.beta.openshift.io/originating-service-name")
+            || annotation("service.alpha.openshift.io/originating-service-name"))
+    {
+        return Some("managed by a controller");
+    }
+    let is_of = |is: &dyn Fn(&Id) -> bool| {
+        let mut controllers = references_of(object)
+            .filter(|reference| reference.get("controller") == Some(&Value::Bool(true)));
+        controllers.any(|reference| id.owners(reference).iter().any(is))
+    };
+    // A Deployment takes its old ReplicaSets over, and with them its rollout history.
+    let is_history = id.is("apps", "ReplicaSet") || id.is("apps", "ControllerRevision");
+    let is_made = is_made_by_controllers(id) && !wishes.includes(id);
+    if is_of(others.comes_back) && !is_history && is_made {
+        return Some("managed by a controller");
+    }
+    // One that exists has a history of its own, and may select other pods.
+    if is_history && is_of(others.is_live) && !(others.is_live)(id) {
+        return Some("managed by a controller");
+    }
+    // Each pod with an ephemeral volume makes the claim of it, and accepts no other.
+    let is_of_pod =
+        |reference: &Value| id.owners(reference).iter().any(|owner| owner.is("", "Pod"));
+    let mut references = references_of(object);
+    if id.is("", "PersistentVolumeClaim") && references.any(is_of_pod) {
+        return Some("ephemeral storage, recreated with the pod");
+    }
+    None
+}
+
+fn references_of(object: &Value) -> impl Iterator<Item = &Value> {
+    let references = object.pointer("/metadata/ownerReferences");
+    references.and_then(Value::as_array).into_iter().flatten()
+}
+
+/// Kinds that a controller creates as often as it needs them. Other owned objects can hold state, such as a Secret of an operator.
+fn is_made_by_controllers(id: &Id) -> bool {
+    [
+        ("", "Pod"),
+        ("batch", "Job"),
+        ("", "ReplicationController"),
+        ("discovery.k8s.io", "EndpointSlice"),
+        ("policy", "PodDisruptionBudget"),
+        ("autoscaling", "HorizontalPodAutoscaler"),
+        ("cert-manager.io", "CertificateRequest"),
+        ("acme.cert-manager.io", "Order"),
+        ("acme.cert-manager.io", "Challenge"),
+        ("tekton.dev", "TaskRun"),
+    ]
+    .iter()
+    .any(|(group, kind)| id.is(group, kind))
+}

@@ -1,0 +1,221 @@
+//! What was done to an object, so that it can be undone exactly: only if nobody has changed the object since.
+
+use super::order::step;
+use crate::plan::object_id::{Id, text};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+/// Parts of Kubernetes, by the names under which they write. They may go on with an object.
+const KUBERNETES: [&str; 8] = [
+    "cloud-controller-manager",
+    // It applies our own work, which has a receipt of its own.
+    "etcd-lifeboat",
+    "k3s",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+    "kubelet",
+    "kubelite",
+];
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Done {
+    /// Only its version, kind, namespace and name.
+    pub object: Value,
+    uid: String,
+    /// The `resourceVersion` that it had before. `None` if it did not exist.
+    pub before: Option<i64>,
+    /// `None` if the answer of the API server was lost.
+    pub after: Option<i64>,
+    /// The entries of `managedFields` of all others than Kubernetes itself.
+    writers: Vec<Value>,
+}
+
+fn version(object: &Value) -> Option<i64> {
+    text(object, "/metadata/resourceVersion").parse().ok()
+}
+
+fn writers(object: &Value) -> Vec<Value> {
+    let fields = object.pointer("/metadata/managedFields");
+    let fields = fields.and_then(Value::as_array).into_iter().flatten();
+    let is_other = |entry: &&Value| {
+        text(entry, "/subresource") != "status" && !KUBERNETES.contains(&text(entry, "/manager"))
+    };
+    fields.filter(is_other).cloned().collect()
+}
+
+impl Done {
+    /// `before` and `after` are the object as it was, and as it is now.
+    #[must_use]
+    pub fn of(before: Option<&Value>, after: &Value) -> Self {
+        Done {
+            uid: text(after, "/metadata/uid").into(),
+            before: before.and_then(version),
+            after: version(after),
+            writers: writers(after),
+            ..Done::unknown(after)
+        }
+    }
+
+    /// A write whose answer was lost.
+    #[must_use]
+    pub fn unknown(object: &Value) -> Self {
+        let mut metadata = Map::new();
+        for part in ["namespace", "name"] {
+            if let Some(value) = object.pointer(&format!("/metadata/{part}")) {
+                metadata.insert(part.into(), value.clone());
+            }
+        }
+        let part = |name: &str| object.get(name).cloned().unwrap_or_default();
+        Done {
+            object: json!({"apiVersion": part("apiVersion"), "kind": part("kind"), "metadata": metadata}),
+            uid: String::new(),
+            before: None,
+            after: None,
+            writers: Vec::new(),
+        }
+    }
+
+    /// Whether the API server can have written anything.
+    #[must_use]
+    pub fn has_changed(&self) -> bool {
+        self.after.is_none() || self.before != self.after
+    }
+
+    #[must_use]
+    pub fn id(&self) -> Id {
+        Id::of(&self.object)
+    }
+
+    /// Whether it can need other objects of its namespace, as workloads do.
+    #[must_use]
+    pub fn needs_others(&self) -> bool {
+        let workload = Id {
+            group: "apps".into(),
+            kind: "ReplicaSet".into(),
+            ..self.id()
+        };
+        step(&self.id()) >= step(&workload)
+    }
+
+    /// Whether nobody at all has written to the object since.
+    #[must_use]
+    pub fn is_last(&self, live: &Value) -> bool {
+        self.after.is_some() && version(live) == self.after
+    }
+
+    /// Whether a write can be undone. `live` is how the object is now.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn check(&self, live: &Value) -> Result<(), String> {
+        let Some(after) = self.after else {
+            return Err(
+                "the API server did not confirm that this object was restored; check it manually"
+                    .into(),
+            );
+        };
+        if text(live, "/metadata/uid") != self.uid {
+            return Err("deleted and recreated since the restore".into());
+        }
+        let now = writers(live);
+        // Without these entries, nobody knows who has written.
+        let is_untracked = live.pointer("/metadata/managedFields").is_none();
+        if version(live) == Some(after) || (now == self.writers && !is_untracked) {
+            return Ok(());
+        }
+        let new = now.iter().find(|entry| !self.writers.contains(entry));
+        Err(match new.map_or("", |entry| text(entry, "/manager")) {
+            "" => "modified since the restore".into(),
+            by => format!("modified by {by} since the restore"),
+        })
+    }
+
+    /// Why a created object stays: data or other objects could go with it.
+    #[must_use]
+    pub fn holds_more(&self) -> Option<&'static str> {
+        let id = self.id();
+        Some(match (id.group.as_str(), id.kind.as_str()) {
+            ("", "PersistentVolumeClaim" | "PersistentVolume") | ("snapshot.storage.k8s.io", _) => {
+                "deleting it could destroy data"
+            }
+            ("", "Namespace") => "deleting it would delete everything in it",
+            ("", "ServiceAccount") if id.name == "default" => "required in every namespace",
+            ("apiextensions.k8s.io", "CustomResourceDefinition") => {
+                "deleting it would delete all objects of this kind"
+            }
+            _ if id.is_custom() => "deleting it could cause its operator to delete data",
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn live(version: &str, managers: &[(&str, &str)]) -> Value {
+        let fields: Vec<_> = managers
+            .iter()
+            .map(|(manager, time)| json!({"manager": manager, "time": time}))
+            .collect();
+        json!({
+            "apiVersion": "apps/v1", "kind": "Deployment",
+            "metadata": {"name": "web", "namespace": "shop", "uid": "1", "resourceVersion": version, "managedFields": fields},
+            "spec": {"replicas": 1},
+        })
+    }
+
+    #[test]
+    fn only_what_nobody_has_changed_since_is_undone() {
+        let after = live("7", &[("helm", "1")]);
+        let done = Done::of(None, &after);
+        assert_eq!(
+            done.object["metadata"],
+            json!({"name": "web", "namespace": "shop"})
+        );
+        assert_eq!(done.check(&after), Ok(()));
+        let by_controller = live("9", &[("helm", "1"), ("kube-controller-manager", "2")]);
+        assert_eq!(done.check(&by_controller), Ok(()));
+        for (now, reason) in [
+            (
+                live("9", &[("helm", "1"), ("our-deploy", "2")]),
+                "by our-deploy since the restore",
+            ),
+            (live("9", &[("helm", "2")]), "by helm since the restore"),
+            (live("9", &[]), "modified since the restore"),
+        ] {
+            let found = done.check(&now).unwrap_err();
+            assert!(found.ends_with(reason), "{found}");
+        }
+        let mut other = after.clone();
+        other["metadata"]["uid"] = "2".into();
+        assert!(done.check(&other).unwrap_err().contains("recreated"));
+        assert!(Done::unknown(&after).check(&after).is_err());
+        let mut untracked = live("8", &[]);
+        untracked["metadata"]
+            .as_object_mut()
+            .unwrap()
+            .remove("managedFields");
+        let done = Done::of(None, &untracked);
+        untracked["metadata"]["resourceVersion"] = "9".into();
+        assert!(done.check(&untracked).is_err());
+    }
+
+    #[test]
+    fn nothing_is_deleted_that_takes_data_with_it() {
+        for (version, kind, stays) in [
+            ("v1", "PersistentVolumeClaim", true),
+            ("v1", "PersistentVolume", true),
+            ("v1", "Namespace", true),
+            ("apiextensions.k8s.io/v1", "CustomResourceDefinition", true),
+            ("v1", "ConfigMap", false),
+            ("example.com/v1", "Widget", true),
+            ("apps/v1", "Deployment", false),
+        ] {
+            let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "a"}});
+            let done = Done::of(None, &object);
+            assert_eq!(done.holds_more().is_some(), stays, "{kind}");
+        }
+    }
+}

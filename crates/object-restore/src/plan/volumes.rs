@@ -1,0 +1,486 @@
+//! What becomes of the data behind each claim.
+
+use super::disk;
+use super::kinds::{pod_spec, remove};
+use super::metadata::{clean, remove_annotations};
+use crate::plan::object_id::{Id, text};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use text::shell::ShellCommand;
+
+/// What a claim remembers of its old binding. With it, a new claim is `Lost` for good.
+const OF_BINDING: [&str; 5] = [
+    "pv.kubernetes.io/bind-completed",
+    "pv.kubernetes.io/bound-by-controller",
+    "volume.beta.kubernetes.io/storage-provisioner",
+    "volume.kubernetes.io/storage-provisioner",
+    "volume.kubernetes.io/selected-node",
+];
+
+/// What becomes of the volume of a claim.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Volume {
+    /// It had none yet.
+    New,
+    /// The claim exists, and nothing else has its data.
+    Own,
+    /// Its data is gone: the claim gets a new, empty one.
+    Empty(String),
+    /// It still exists, and is bound again after this change.
+    Kept {
+        name: String,
+        patch: Option<Value>,
+        note: String,
+    },
+    /// Its disk was kept, and only the object is missing. It comes back without the uid of the old claim.
+    Back { volume: Value },
+    /// A person has to do something before the claim can have its data.
+    Waits {
+        reason: String,
+        /// The volume whose disk would be deleted.
+        endangered: Option<String>,
+    },
+}
+
+/// The command that saves the disk of a volume.
+fn keep(name: &str) -> ShellCommand {
+    let patch = serde_json::json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    ShellCommand::new("kubectl patch pv")
+        .arg(name)
+        .option("-p", patch)
+}
+
+pub(super) fn is_kept(volume: &Value) -> bool {
+    text(volume, "/spec/persistentVolumeReclaimPolicy") == "Retain"
+}
+
+pub(super) fn is_being_deleted(object: &Value) -> bool {
+    object.pointer("/metadata/deletionTimestamp").is_some()
+}
+
+/// The PersistentVolumes of now and of that moment, by their names.
+#[derive(Debug, Default)]
+pub(super) struct Volumes<'v> {
+    pub(super) live: BTreeMap<&'v str, &'v Value>,
+    pub(super) past: BTreeMap<&'v str, &'v Value>,
+}
+
+impl<'v> Volumes<'v> {
+    pub(super) fn new(
+        live: impl Iterator<Item = &'v Value>,
+        past: impl Iterator<Item = &'v Value>,
+    ) -> Self {
+        let name = |volume: &'v Value| (text(volume, "/metadata/name"), volume);
+        Volumes {
+            live: live.map(name).collect(),
+            past: past.map(name).collect(),
+        }
+    }
+
+    /// What becomes of the volume of a claim. `now` is the claim that exists.
+    pub(super) fn of(&self, claim: &Value, now: Option<&Value>) -> Volume {
+        let Some(now) = now else {
+            return self.of_missing(claim);
+        };
+        let name = text(claim, "/spec/volumeName");
+        let new = text(now, "/spec/volumeName");
+        let is_in_danger = |name: &str| self.live.get(name).is_some_and(|one| !is_kept(one));
+        if is_being_deleted(now) {
+            let again = "Wait for the PVC to be deleted, then run this command again";
+            return match is_in_danger(new) {
+                true => Volume::Waits {
+                    reason: format!(
+                        "the PVC is being deleted, and the data on volume {new} will be lost \
+                         when the last pod using it stops. To keep the data, set the volume's \
+                         reclaim policy to Retain now ({}). {again}",
+                        keep(new)
+                    ),
+                    endangered: Some(new.into()),
+                },
+                false => Volume::Waits {
+                    reason: format!(
+                        "the PVC is being deleted, but its data will be retained. {again}"
+                    ),
+                    endangered: None,
+                },
+            };
+        }
+        if name == new {
+            return Volume::Own;
+        }
+        let (endangered, first) = match self.of_missing(claim) {
+            Volume::Kept { .. }
+            | Volume::Waits {
+                endangered: Some(_),
+                ..
+            } if is_in_danger(name) => (
+                Some(name.into()),
+                format!(
+                    "Set that volume's reclaim policy to Retain now so that the data is not \
+                     deleted ({}). To recover the data, stop",
+                    keep(name)
+                ),
+            ),
+            Volume::Kept { .. } | Volume::Back { .. } => (None, "To recover the data, stop".into()),
+            _ => return Volume::Own,
+        };
+        let lost = match is_in_danger(new) {
+            true => format!(", which also destroys any data on its new volume, {new}"),
+            false => String::new(),
+        };
+        let delete = ShellCommand::new("kubectl delete pvc")
+            .arg(text(claim, "/metadata/name"))
+            .option("-n", text(claim, "/metadata/namespace"));
+        Volume::Waits {
+            reason: format!(
+                "the PVC was recreated, but the original data is still on volume {name}. {first} \
+                 the workloads that use the PVC and delete the new PVC ({delete}){lost}. Then \
+                 run this command again"
+            ),
+            endangered,
+        }
+    }
+
+    /// What a person should know of a claim that was made again: its old data is gone. `None` if it has the same volume.
+    pub(super) fn lost_of(&self, claim: &Value, now: &Value) -> Option<String> {
+        let (name, new) = (
+            text(claim, "/spec/volumeName"),
+            text(now, "/spec/volumeName"),
+        );
+        if name.is_empty() || name == new {
+            return None;
+        }
+        match self.of_missing(claim) {
+            Volume::Empty(reason) => Some(format!(
+                "warning: the PVC was recreated without its original data ({reason})"
+            )),
+            _ => None,
+        }
+    }
+
+    fn of_missing(&self, claim: &Value) -> Volume {
+        let name = text(claim, "/spec/volumeName");
+        if name.is_empty() {
+            return Volume::New;
+        }
+        match self.live.get(name) {
+            Some(volume) => self
+                .in_use(name, volume)
+                .unwrap_or_else(|| of_live(claim, name, volume)),
+            None => self.of_lost(name),
+        }
+    }
+
+    /// Two pods must not write to one filesystem.
+    fn in_use(&self, name: &str, volume: &Value) -> Option<Volume> {
+        let then = |name: &str| self.past.get(name).copied();
+        let holder = disk::holder(volume, self.live.values().copied(), &then)?;
+        Some(Volume::Waits {
+            reason: format!(
+                "volume {name} has been replaced by volume {holder}, which uses the same disk. \
+                 To use the data on that disk, create a PVC with spec.volumeName set to \
+                 {holder}. To start with an empty volume instead, add --include \
+                 PersistentVolumeClaim"
+            ),
+            endangered: None,
+        })
+    }
+
+    /// The object of the volume does not exist. Its disk can.
+    pub(super) fn of_lost(&self, name: &str) -> Volume {
+        let Some(volume) = self.past.get(name) else {
+            return Volume::Waits {
+                reason: format!(
+                    "cannot yet determine whether the data on volume {name} was retained. If the \
+                     volume was deleted recently, run `kubectl lifeboat backup` to record its \
+                     final state, then try again in a minute. To start with an empty volume \
+                     instead, add --include PersistentVolumeClaim"
+                ),
+                endangered: None,
+            };
+        };
+        if let Some(waits) = self.in_use(name, volume) {
+            return waits;
+        }
+        if !is_kept(volume) {
+            return Volume::Empty("the underlying disk was deleted".into());
+        }
+        let mut volume = (*volume).clone();
+        clean(&mut volume);
+        for field in ["uid", "resourceVersion"] {
+            remove(&mut volume, "/spec/claimRef", field);
+        }
+        remove_annotations(&mut volume, &OF_BINDING);
+        Volume::Back { volume }
+    }
+}
+
+fn of_live(claim: &Value, name: &str, volume: &Value) -> Volume {
+    let has_owner = volume.pointer("/spec/claimRef").is_some();
+    let is_of_claim = ["namespace", "name"].iter().all(|field| {
+        text(volume, &format!("/spec/claimRef/{field}"))
+            == text(claim, &format!("/metadata/{field}"))
+    });
+    if has_owner && !is_of_claim {
+        let other = text(volume, "/spec/claimRef/name");
+        let namespace = text(volume, "/spec/claimRef/namespace");
+        return Volume::Empty(format!(
+            "volume {name} is now bound to PVC {other} in namespace {namespace}"
+        ));
+    }
+    if is_being_deleted(volume) {
+        let again = "Wait for the volume to be deleted, then run this command again";
+        return match is_kept(volume) {
+            true => Volume::Waits {
+                reason: format!(
+                    "volume {name} is being deleted, but its data will be retained. {again}"
+                ),
+                endangered: None,
+            },
+            false => Volume::Waits {
+                reason: format!(
+                    "volume {name} is being deleted, and its data will be lost. To keep the \
+                     data, set the reclaim policy to Retain now ({}). {again}",
+                    keep(name)
+                ),
+                endangered: Some(name.into()),
+            },
+        };
+    }
+    let free = json!({"uid": null, "resourceVersion": null});
+    let (patch, note) = match (has_owner, is_kept(volume)) {
+        (false, _) => (
+            None,
+            format!("volume {name} still exists and will be bound to this PVC"),
+        ),
+        (true, true) => (
+            Some(json!({"spec": {"claimRef": free}})),
+            format!("data preserved: volume {name} still exists and will be bound to this PVC"),
+        ),
+        // Its driver has not deleted the disk yet, and does not if the policy changes.
+        (true, false) => (
+            Some(json!({"spec": {"claimRef": free, "persistentVolumeReclaimPolicy": "Retain"}})),
+            format!(
+                "volume {name} still exists, but its underlying disk is about to be deleted. To \
+                 avoid losing the data, run this now: {}",
+                keep(name)
+            ),
+        ),
+    };
+    Volume::Kept {
+        name: name.into(),
+        patch,
+        note,
+    }
+}
+
+/// The volumes of claims that do not exist any more, and whose disks can still exist: their policy may have changed after that moment.
+#[must_use]
+pub fn volumes_in_question(past: &[Value], live: &BTreeMap<Id, Value>) -> BTreeSet<String> {
+    let of_kind = |kind: &'static str| {
+        let objects = past.iter().map(|object| (Id::of(object), object));
+        objects.filter(move |(id, _)| id.is("", kind))
+    };
+    let kept: BTreeSet<_> = of_kind("PersistentVolume")
+        .filter(|(_, volume)| is_kept(volume))
+        .map(|(id, _)| id.name)
+        .collect();
+    let exists = |name: &str| live.contains_key(&Id::of_volume(name));
+    of_kind("PersistentVolumeClaim")
+        .map(|(_, claim)| text(claim, "/spec/volumeName"))
+        .filter(|name| !name.is_empty() && !kept.contains(*name) && !exists(name))
+        .map(str::to_string)
+        .collect()
+}
+
+/// Makes a claim bind again, or get a new volume.
+pub(super) fn prepare_claim(claim: &mut Value, volume: &Volume) {
+    remove_annotations(claim, &OF_BINDING);
+    if matches!(volume, Volume::New | Volume::Empty(_)) {
+        remove(claim, "/spec", "volumeName");
+    }
+}
+
+/// Gives a claim the volume that it has now. Nobody can change it, and without its binding the claim would be `Lost`.
+pub(super) fn keep_binding(claim: &mut Value, now: &Value) {
+    remove_annotations(claim, &OF_BINDING);
+    if let (Some(claim), Some(spec)) = (claim.as_object_mut(), now.get("spec")) {
+        claim.insert("spec".into(), spec.clone());
+    }
+    for name in OF_BINDING {
+        let annotations = now.pointer("/metadata/annotations");
+        let Some(value) = annotations.and_then(|all| all.get(name)) else {
+            continue;
+        };
+        if let Some(metadata) = claim.get_mut("metadata").and_then(Value::as_object_mut) {
+            let own = metadata.entry("annotations").or_insert_with(|| json!({}));
+            if let Some(own) = own.as_object_mut() {
+                own.insert(name.into(), value.clone());
+            }
+        }
+    }
+}
+
+/// Whether a workload uses a claim of its namespace.
+#[must_use]
+pub fn uses_claim(workload: &Value, claim: &Id) -> bool {
+    let claims = BTreeSet::from([(claim.namespace.clone(), claim.name.clone())]);
+    used_claim(workload, &Id::of(workload), &claims).is_some()
+}
+
+/// The first of these claims that a workload uses.
+pub(super) fn used_claim<'c>(
+    workload: &Value,
+    id: &Id,
+    claims: &'c BTreeSet<(String, String)>,
+) -> Option<&'c str> {
+    used_claims(workload, id, claims).into_iter().next()
+}
+
+/// Those of these claims that a workload uses.
+pub(super) fn used_claims<'c>(
+    workload: &Value,
+    id: &Id,
+    claims: &'c BTreeSet<(String, String)>,
+) -> Vec<&'c str> {
+    let volumes = pod_spec(workload).and_then(|pod| pod.get("volumes"));
+    let volumes = volumes.and_then(Value::as_array).into_iter().flatten();
+    let named: Vec<_> = volumes
+        .map(|volume| text(volume, "/persistentVolumeClaim/claimName"))
+        .collect();
+    let templates = workload.pointer("/spec/volumeClaimTemplates");
+    let templates = templates.and_then(Value::as_array).into_iter().flatten();
+    // The claims of a StatefulSet are TEMPLATE-NAME-NUMBER.
+    let templates: Vec<_> = templates
+        .filter(|_| id.kind == "StatefulSet")
+        .map(|template| format!("{}-{}-", text(template, "/metadata/name"), id.name))
+        .collect();
+    let is_used = |claim: &str| {
+        let of_template = |start: &String| {
+            let number = claim.strip_prefix(start.as_str());
+            number.is_some_and(|number| number.parse::<u32>().is_ok())
+        };
+        named.contains(&claim) || templates.iter().any(of_template)
+    };
+    let of_namespace = claims
+        .iter()
+        .filter(|(namespace, _)| *namespace == id.namespace);
+    of_namespace
+        .map(|(_, claim)| claim.as_str())
+        .filter(|claim| is_used(claim))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(volume: &str) -> Value {
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "namespace": "shop"}, "spec": {"volumeName": volume}})
+    }
+
+    fn volume(name: &str, policy: &str, disk: &str) -> Value {
+        json!({
+            "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name},
+            "spec": {
+                "persistentVolumeReclaimPolicy": policy, "csi": {"driver": "csi.example", "volumeHandle": disk},
+                "claimRef": {"namespace": "shop", "name": "data", "uid": "old"},
+            },
+        })
+    }
+
+    fn deleted(mut object: Value) -> Value {
+        object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        object
+    }
+
+    fn fate(now: Option<&Value>, live: &[Value], past: &[Value]) -> Volume {
+        Volumes::new(live.iter(), past.iter()).of(&claim("pv"), now)
+    }
+
+    fn waits(volume: &Volume) -> (&str, Option<&str>) {
+        match volume {
+            Volume::Waits { reason, endangered } => (reason, endangered.as_deref()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_disk_of_a_claim_that_is_being_deleted_can_be_saved() {
+        let going = deleted(claim("pv"));
+        let fate_now = fate(Some(&going), &[volume("pv", "Delete", "a")], &[]);
+        let (reason, endangered) = waits(&fate_now);
+        assert!(
+            reason.contains("when the last pod using it stops"),
+            "{reason}"
+        );
+        let command =
+            r#"kubectl patch pv pv -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"#;
+        assert!(reason.contains(command), "{reason}");
+        assert_eq!(endangered, Some("pv"));
+        let kept = fate(Some(&going), &[volume("pv", "Retain", "a")], &[]);
+        assert!(waits(&kept).0.contains("its data will be retained"));
+    }
+
+    #[test]
+    fn a_claim_that_was_made_again_hides_no_volume_with_data() {
+        for now in [claim(""), claim("new")] {
+            let released = fate(Some(&now), &[volume("pv", "Retain", "a")], &[]);
+            let (reason, endangered) = waits(&released);
+            assert!(reason.contains("still on volume pv"), "{reason}");
+            assert!(
+                reason.contains("kubectl delete pvc data -n shop"),
+                "{reason}"
+            );
+            assert_eq!(endangered, None);
+            let only_disk = fate(Some(&now), &[], &[volume("pv", "Retain", "a")]);
+            assert!(waits(&only_disk).0.contains("still on volume pv"));
+            let in_danger = fate(Some(&now), &[volume("pv", "Delete", "a")], &[]);
+            assert_eq!(waits(&in_danger).1, Some("pv"));
+            let gone = fate(Some(&now), &[], &[volume("pv", "Delete", "a")]);
+            assert_eq!(gone, Volume::Own);
+        }
+        let same = fate(Some(&claim("pv")), &[volume("pv", "Delete", "a")], &[]);
+        assert_eq!(same, Volume::Own);
+    }
+
+    #[test]
+    fn no_disk_gets_two_volumes() {
+        let past = [volume("pv", "Retain", "a")];
+        let taken = fate(None, &[volume("new", "Retain", "a")], &past);
+        assert!(
+            waits(&taken)
+                .0
+                .contains("volume pv has been replaced by volume new, which uses the same disk")
+        );
+        let free = fate(None, &[volume("new", "Retain", "b")], &past);
+        assert!(matches!(free, Volume::Back { .. }), "{free:?}");
+        // They shared it at that moment, too.
+        let both = [volume("pv", "Retain", "a"), volume("new", "Retain", "a")];
+        let shared = fate(None, &both[1..], &both);
+        assert!(matches!(shared, Volume::Back { .. }), "{shared:?}");
+    }
+
+    #[test]
+    fn a_disk_that_can_still_exist_is_not_called_empty() {
+        let released = fate(None, &[volume("pv", "Delete", "a")], &[]);
+        let Volume::Kept { patch, note, .. } = released else {
+            panic!("{released:?}");
+        };
+        let policy = "/spec/persistentVolumeReclaimPolicy";
+        assert_eq!(patch.unwrap().pointer(policy).unwrap(), "Retain");
+        assert!(note.contains("kubectl patch pv pv"), "{note}");
+        let going = fate(None, &[deleted(volume("pv", "Delete", "a"))], &[]);
+        assert_eq!(waits(&going).1, Some("pv"));
+        assert!(
+            waits(&fate(None, &[], &[]))
+                .0
+                .contains("cannot yet determine")
+        );
+        let past = [claim("pv"), volume("pv", "Delete", "a")];
+        let in_question = volumes_in_question(&past, &BTreeMap::new());
+        assert_eq!(in_question, BTreeSet::from(["pv".to_string()]));
+        let past = [claim("pv"), volume("pv", "Retain", "a")];
+        assert!(volumes_in_question(&past, &BTreeMap::new()).is_empty());
+    }
+}

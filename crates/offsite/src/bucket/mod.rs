@@ -1,0 +1,5 @@
+//! Tests what a bucket and its credentials allow, and generates rules that protect it.
+
+pub mod credential_audit;
+pub mod probe;
+pub mod protection;

@@ -1,0 +1,369 @@
+//! The commands with which an administrator protects copies from stolen credentials. No input and no output.
+
+use crate::bucket::credential_audit::{Theft, Tried};
+use crate::format::{Class, Keep, ROOT};
+use crate::lifecycle::days;
+use crate::rule_name::own_name;
+use crate::store::{Protocol, StoreUrl};
+use ::object_store::path::Path;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+use text::instruction::Instruction;
+use text::shell::ShellCommand;
+
+/// The software of an object store, as far as its commands differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Software {
+    Amazon,
+    MinIo,
+    /// Its policies name a user by the access key (versitygw, auth/bucket_policy_principals.go).
+    Versity,
+    /// Ceph, and others with the commands of Amazon. Bucket policies have no condition for `If-None-Match` there:
+    /// <https://docs.ceph.com/en/latest/radosgw/bucketpolicy/>
+    Other,
+}
+
+impl Software {
+    /// `name` is what the store calls itself.
+    fn of(name: Option<&str>) -> Self {
+        match name {
+            Some("AmazonS3") => Software::Amazon,
+            Some(name) if name.starts_with("MinIO") => Software::MinIo,
+            Some("VERSITYGW") => Software::Versity,
+            _ => Software::Other,
+        }
+    }
+}
+
+/// What closes the holes that were found.
+#[must_use]
+pub fn protection(
+    place: &StoreUrl,
+    software: Option<&str>,
+    theft: &Theft,
+    now: Timestamp,
+) -> Vec<Instruction> {
+    let StoreUrl::Bucket {
+        protocol,
+        bucket,
+        prefix,
+    } = place
+    else {
+        return vec![step(
+            "Configure the storage server to take snapshots that the nodes cannot delete",
+            Vec::new(),
+        )];
+    };
+    match protocol {
+        Protocol::S3 => {
+            let bucket = Bucket {
+                name: bucket,
+                policy_name: own_name(bucket, prefix),
+                // As the names of the objects have it.
+                copies: Path::from(format!("{prefix}/{ROOT}")).to_string(),
+            };
+            bucket.protection(Software::of(software), theft)
+        }
+        Protocol::Azure => azure(bucket, now),
+        Protocol::Google => google(bucket),
+    }
+}
+
+struct Bucket<'b> {
+    name: &'b str,
+    /// Of the policies for this place.
+    policy_name: String,
+    copies: String,
+}
+
+impl Bucket<'_> {
+    fn protection(&self, software: Software, theft: &Theft) -> Vec<Instruction> {
+        let mut steps = Vec::new();
+
+        let can = |tried: &Tried| *tried != Tried::Refused;
+        if software == Software::Amazon {
+            if can(&theft.overwrites) {
+                steps.push(step(
+                    "Configure the bucket to reject overwrites. The following command \
+                     replaces the bucket policy; if the bucket already has a policy, add \
+                     the statement to it instead",
+                    vec![self.put_policy(&self.written_once())],
+                ));
+            }
+        } else if theft.removes_versions.is_none() {
+            steps.push(step(
+                "Enable versioning on the bucket",
+                vec![match software {
+                    Software::MinIo => ShellCommand::new("mc version enable")
+                        .arg(format!("ALIAS/{}", self.name))
+                        .into(),
+                    _ => ShellCommand::new("aws s3api put-bucket-versioning")
+                        .option("--bucket", self.name)
+                        .flag("--versioning-configuration Status=Enabled")
+                        .into(),
+                }],
+            ));
+        }
+        let others = [&theft.removes_versions, &theft.ends_locks];
+        if can(&theft.removes) || others.into_iter().flatten().any(can) {
+            steps.push(self.rights(software, None));
+            if theft.ends_locks.is_some() {
+                steps.push(self.rights(software, days(Keep::default(), Class::Month)));
+            }
+        }
+        if theft.ends_locks == Some(Tried::Refused) {
+            steps.push(step(
+                "Alternatively, lock the backups with `offsite copy --lock governance`. These \
+                 credentials cannot bypass the lock",
+                Vec::new(),
+            ));
+        }
+        steps
+    }
+
+    /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html>. Uploads in parts cannot have the header, and so are
+    /// refused, too. No copy is written in parts.
+    fn written_once(&self) -> Value {
+        policy(&[json!({
+            "Sid": "WriteCopiesOnce",
+            "Effect": "Deny",
+            "Principal": "*",
+            "Action": "s3:PutObject",
+            "Resource": self.objects(),
+            "Condition": {"Null": {"s3:if-none-match": "true"}},
+        })])
+    }
+
+    /// All that a node needs. Who may lock an object cannot shorten its lock, but could make one of a hundred years, which nobody can end:
+    /// <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>
+    fn rights(&self, software: Software, locks_days: Option<i64>) -> Instruction {
+        let text = match locks_days {
+            None => "Grant only the following permissions to the user that uploads backups".into(),
+            Some(days) => format!(
+                "If you use `offsite copy --lock`, grant the following permissions instead. They \
+                 allow objects to be locked for up to {days} days. Raise that limit if you use \
+                 --keep to retain backups for longer than the default"
+            ),
+        };
+        let lock = locks_days.map(|_| "s3:PutObjectRetention");
+        let actions: Vec<_> = ["s3:PutObject"].into_iter().chain(lock).collect();
+        let write = json!({
+            "Effect": "Allow",
+            "Action": actions,
+            "Resource": [self.objects()],
+        });
+        let list = json!({
+            "Effect": "Allow",
+            "Action": ["s3:ListBucket"],
+            "Resource": [format!("arn:aws:s3:::{}", self.name)],
+        });
+        let limit = locks_days.map(|days| {
+            json!({
+                "Effect": "Deny",
+                "Action": ["s3:PutObjectRetention"],
+                "Resource": [self.objects()],
+                "Condition": {"NumericGreaterThan": {"s3:object-lock-remaining-retention-days": days.to_string()}},
+            })
+        });
+        let mut statements: Vec<_> = [write, list].into_iter().chain(limit).collect();
+
+        let policy_name = &self.policy_name;
+        match software {
+            // https://docs.aws.amazon.com/cli/latest/reference/iam/put-user-policy.html
+            Software::Amazon => step(
+                &format!("{text}. For an IAM role, use put-role-policy"),
+                vec![
+                    ShellCommand::new("aws iam put-user-policy --user-name USER")
+                        .option("--policy-name", policy_name)
+                        .option("--policy-document", policy(&statements))
+                        .into(),
+                ],
+            ),
+            // https://min.io/docs/minio/linux/reference/minio-mc-admin/mc-admin-policy.html
+            Software::MinIo => step(
+                &format!("{text}. Replace ALIAS with your mc alias for this server"),
+                vec![
+                    ShellCommand::new("echo")
+                        .arg(policy(&statements))
+                        .redirect(format!("{policy_name}.json"))
+                        .into(),
+                    ShellCommand::new("mc admin policy create ALIAS")
+                        .arg(policy_name)
+                        .arg(format!("{policy_name}.json"))
+                        .into(),
+                    ShellCommand::new("mc admin policy attach ALIAS")
+                        .arg(policy_name)
+                        .flag("--user USER")
+                        .into(),
+                ],
+            ),
+            // https://docs.ceph.com/en/latest/radosgw/bucketpolicy/
+            Software::Versity | Software::Other => {
+                let user = match software {
+                    Software::Versity => "USER",
+                    _ => "arn:aws:iam:::user/USER",
+                };
+                for statement in &mut statements {
+                    statement["Principal"] = json!({"AWS": [user]});
+                }
+                let more = match locks_days {
+                    None if software == Software::Versity => {
+                        "Replace USER with the access key used by the nodes. Do not use the \
+                         bucket owner's account, which always has full access"
+                    }
+                    None => {
+                        "Replace USER with the user's name. Do not use the bucket owner's \
+                         account, which always has full access. On Backblaze B2, use an \
+                         application key without the deleteFiles capability instead"
+                    }
+                    Some(_) => {
+                        "Some providers do not enforce the limit on lock duration, so an \
+                         attacker with stolen credentials could lock objects indefinitely \
+                         at your expense"
+                    }
+                };
+                step(
+                    &format!(
+                        "{text}. The command replaces the bucket policy; if the bucket \
+                         already has a policy, add the statements to it instead. {more}"
+                    ),
+                    vec![self.put_policy(&policy(&statements))],
+                )
+            }
+        }
+    }
+
+    fn objects(&self) -> String {
+        format!("arn:aws:s3:::{}/{}/*", self.name, self.copies)
+    }
+
+    fn put_policy(&self, policy: &Value) -> String {
+        ShellCommand::new("aws s3api put-bucket-policy")
+            .option("--bucket", self.name)
+            .option("--policy", policy)
+            .into()
+    }
+}
+
+/// With the right to create, but not to write, an existing blob cannot be changed:
+/// <https://learn.microsoft.com/rest/api/storageservices/create-service-sas#permissions-for-a-directory-container-or-blob>
+fn azure(container: &str, now: Timestamp) -> Vec<Instruction> {
+    let in_a_year = now + SignedDuration::from_hours(365 * 24);
+    let command = ShellCommand::new("az storage container generate-sas")
+        .option("--name", container)
+        .flag("--permissions cl")
+        .option("--expiry", in_a_year.strftime("%Y-%m-%d"))
+        .flag("--https-only --output tsv");
+    vec![step(
+        "Generate a SAS token that can only create and list blobs, and set it as \
+         AZURE_STORAGE_SAS_TOKEN on the nodes in place of the account key. The token is valid \
+         for one year; renew it before it expires",
+        vec![command.into()],
+    )]
+}
+
+/// Who cannot delete an object cannot replace it: <https://cloud.google.com/storage/docs/access-control/iam-roles>
+fn google(bucket: &str) -> Vec<Instruction> {
+    let grant = |role: &str| {
+        ShellCommand::new("gcloud storage buckets add-iam-policy-binding")
+            .arg(format!("gs://{bucket}"))
+            .flag("--member=serviceAccount:ACCOUNT")
+            .option("--role=", format!("roles/storage.{role}"))
+            .to_string()
+    };
+    vec![step(
+        "Grant the nodes' service account these two roles, and revoke any other access it has to \
+         this bucket",
+        vec![grant("objectCreator"), grant("legacyBucketReader")],
+    )]
+}
+
+fn step(text: &str, commands: Vec<String>) -> Instruction {
+    Instruction {
+        text: text.into(),
+        commands,
+    }
+}
+
+fn policy(statements: &[Value]) -> Value {
+    json!({"Version": "2012-10-17", "Statement": statements})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn commands(place: &str, software: Option<&str>, theft: &Theft) -> Vec<String> {
+        let now = "2026-12-22T00:00:00Z".parse().unwrap();
+        let steps = protection(&place.parse().unwrap(), software, theft, now);
+        steps.into_iter().flat_map(|step| step.commands).collect()
+    }
+
+    /// Everything is possible, and there are no versions.
+    fn careless() -> Theft {
+        Theft {
+            overwrites: Tried::Possible,
+            removes: Tried::Possible,
+            removes_versions: None,
+            ends_locks: None,
+        }
+    }
+
+    #[test]
+    fn each_store_gets_its_own_commands_with_the_names_filled_in() {
+        let minio = commands("s3://backups/etcd", Some("MinIO"), &careless());
+        assert_eq!(minio[0], "mc version enable ALIAS/backups");
+        assert!(minio[1].contains(r#""arn:aws:s3:::backups/etcd/lifeboat1/*""#));
+        assert!(minio[1].ends_with("> etcd-copies-backups-etcd-076dee.json"));
+        assert_eq!(
+            minio[3],
+            "mc admin policy attach ALIAS etcd-copies-backups-etcd-076dee --user USER"
+        );
+        assert_eq!(
+            commands("s3://backups", None, &careless())[0],
+            "aws s3api put-bucket-versioning --bucket backups --versioning-configuration Status=Enabled"
+        );
+        assert_eq!(
+            commands("az://backups/etcd", None, &careless()),
+            [
+                "az storage container generate-sas --name backups --permissions cl --expiry 2027-12-22 --https-only --output tsv"
+            ]
+        );
+        assert_eq!(
+            commands("gs://backups/etcd", None, &careless())[0],
+            "gcloud storage buckets add-iam-policy-binding gs://backups --member=serviceAccount:ACCOUNT --role=roles/storage.objectCreator"
+        );
+        assert!(commands("file:///mnt/nfs", None, &careless()).is_empty());
+    }
+
+    #[test]
+    fn a_thief_can_lock_nothing_or_only_for_as_long_as_copies_stay() {
+        let locks = Theft {
+            removes_versions: Some(Tried::Possible),
+            ends_locks: Some(Tried::Possible),
+            ..careless()
+        };
+        for software in ["AmazonS3", "MinIO", "Ceph"] {
+            let all = commands("s3://backups", Some(software), &locks);
+            let rights: Vec<_> = all.iter().filter(|one| one.contains("s3:List")).collect();
+            let [usual, with_locks] = rights[..] else {
+                panic!("{all:?}");
+            };
+            assert!(!usual.contains("Retention"), "{usual}");
+            let limit =
+                r#"{"NumericGreaterThan":{"s3:object-lock-remaining-retention-days":"466"}}"#;
+            assert!(with_locks.contains(limit), "{with_locks}");
+        }
+    }
+
+    #[test]
+    fn only_what_is_open_is_closed() {
+        let overwrites = Theft {
+            removes: Tried::Refused,
+            ..careless()
+        };
+        let commands = commands("s3://backups", Some("AmazonS3"), &overwrites);
+        assert_eq!(commands.len(), 1);
+        assert!(commands[0].contains("s3:if-none-match"), "{commands:?}");
+    }
+}

@@ -1,0 +1,141 @@
+//! When copies were made. Their names say it, unless a clock was wrong.
+
+use crate::format::{Holder, Key, Kind};
+use jiff::{SignedDuration, Timestamp};
+use repository::directory::name_of;
+use std::collections::BTreeMap;
+
+/// How far the clock of a node can be ahead.
+const GRACE: SignedDuration = SignedDuration::from_hours(24);
+/// A node that makes copies at all makes one in this time.
+const PAUSE: SignedDuration = SignedDuration::from_hours(32 * 24);
+const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
+
+/// When the store got a copy, if its name is in the future. If the clock of a node was ahead, the names of its backups are so also when the clock is right
+/// again.
+pub(crate) fn arrived_at(backup: &str, written_at: Option<Timestamp>) -> Option<Timestamp> {
+    let is_ahead = |at: &Timestamp| {
+        let latest = at.checked_add(GRACE).unwrap_or(Timestamp::MAX);
+        *backup > *name_of(latest)
+    };
+    written_at.filter(is_ahead)
+}
+
+/// When the copies with these names were made, as the names of backups of that time. With each comes when the store got it.
+///
+/// A disk of the node has the same wrong clock. But a node gives each backup a later name than all before it. So no copy was made after one with a later
+/// name, and none will be made in the future.
+pub(crate) fn when_made<'k>(
+    manifests: impl IntoIterator<Item = (&'k Key, Option<Timestamp>)>,
+    now: Timestamp,
+) -> BTreeMap<&'k Key, String> {
+    let mut lineages: BTreeMap<&Holder, Vec<(&String, &Key, String)>> = BTreeMap::new();
+    for (key, written_at) in manifests {
+        if let Kind::Manifest { backup, .. } = &key.kind {
+            let made = arrived_at(backup, written_at).map_or_else(|| backup.clone(), name_of);
+            let of_lineage = lineages.entry(&key.holder).or_default();
+            of_lineage.push((backup, key, made));
+        }
+    }
+    let now = name_of(now.checked_add(GRACE).unwrap_or(Timestamp::MAX));
+    let mut all = BTreeMap::new();
+    for mut of_lineage in lineages.into_values() {
+        of_lineage.sort_unstable();
+        let mut next: Option<&String> = None;
+        for (_, _, made) in of_lineage.iter_mut().rev() {
+            if let Some(next) = next.filter(|next| *made > now && **next < *made) {
+                made.clone_from(next);
+            }
+            next = Some(made);
+        }
+        let mut latest = String::new();
+        for (_, key, made) in of_lineage {
+            latest = latest.max(made);
+            all.insert(key, latest.clone());
+        }
+    }
+    all
+}
+
+/// The latest of the times at which a disk has got copies, as far as its clock can be believed: a jump is believed after a week.
+pub(crate) fn latest_believed(mut times: Vec<Timestamp>) -> Option<Timestamp> {
+    times.sort_unstable();
+    let mut latest = *times.last()?;
+    let mut later = latest;
+    for at in times.into_iter().rev() {
+        if later.duration_since(at) > PAUSE {
+            if latest.duration_since(later) >= WEEK {
+                break;
+            }
+            latest = at;
+        }
+        later = at;
+    }
+    Some(latest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The names and the times of the files, oldest first, and what follows from them on a day.
+    fn made(copies: &[(&str, &str)], now: &str) -> Vec<String> {
+        let key = |(name, _): &(&str, &str)| {
+            let name = format!(
+                "h/manifest/0000000000000001/n-0000000000000001/20290102T150405Z/{name}-r7.age"
+            );
+            Key::parse_short(&name).unwrap()
+        };
+        let keys: Vec<_> = copies.iter().map(key).collect();
+        let times = copies.iter().map(|(_, at)| at.parse().ok());
+        let made = when_made(keys.iter().zip(times), now.parse().unwrap());
+        keys.iter().map(|key| made[key].clone()).collect()
+    }
+
+    #[test]
+    fn a_clock_that_was_wrong_for_a_while_changes_the_order_of_copies_in_no_store() {
+        let right = ("2026-11-02_090000", "2026-11-02T09:01:00Z");
+        // The clock was a year ahead, and the disk has the same clock.
+        let ahead = [
+            right,
+            ("2027-11-03_100000", "2027-11-03T10:00:00Z"),
+            ("2027-11-03_100001", "2026-11-04T11:00:00Z"),
+            ("2027-11-03_100002", "2026-11-05T11:00:00Z"),
+        ];
+        assert_eq!(
+            made(&ahead, "2026-11-05T12:00:00Z"),
+            [
+                "2026-11-02_090000",
+                "2026-11-04_110000",
+                "2026-11-04_110000",
+                "2026-11-05_110000"
+            ]
+        );
+        assert!(made(&ahead, "2027-12-01T12:00:00Z").is_sorted());
+        // It was a year behind.
+        let behind = [
+            right,
+            ("2026-11-02_090001", "2025-11-04T10:00:00Z"),
+            ("2026-11-02_090002", "2025-11-05T10:00:00Z"),
+        ];
+        assert_eq!(
+            made(&behind, "2026-11-05T12:00:00Z"),
+            [right.0, right.0, right.0]
+        );
+    }
+
+    #[test]
+    fn a_clock_that_has_jumped_is_believed_after_a_week() {
+        let latest = |days: &[i64]| {
+            let day = |day: &i64| Timestamp::UNIX_EPOCH + SignedDuration::from_hours(24 * day);
+            let latest = latest_believed(days.iter().map(day).collect())?;
+            Some(latest.duration_since(Timestamp::UNIX_EPOCH).as_hours() / 24)
+        };
+        assert_eq!(latest(&[]), None);
+        assert_eq!(latest(&[1, 2, 9, 3]), Some(9));
+        assert_eq!(latest(&[1, 2, 9, 400]), Some(9));
+        assert_eq!(latest(&[1, 2, 9, 400, 401]), Some(9));
+        assert_eq!(latest(&[1, 2, 9, 400, 407]), Some(407));
+        assert_eq!(latest(&[1, 400, 800]), Some(1));
+    }
+}

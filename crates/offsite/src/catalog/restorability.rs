@@ -1,0 +1,165 @@
+//! Whether copies can come back: by what a store lists, and by what their nodes say that they need.
+
+use crate::download::backup::{Copy, MAX_MANIFEST_BYTES};
+use crate::format::Loss;
+use crate::format::{Beside, Holder, Key, Needs, ROOT, sum_of};
+use crate::remote_packs::Stored;
+use crate::store::{Store, StoreError};
+use jiff::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+
+const MAX_NEEDS_BYTES: u64 = 8 << 20;
+/// What it can have after it was unpacked.
+const MAX_JSON_BYTES: u64 = 64 << 20;
+/// Each lineage takes some requests. Who has more of them chooses a node or a cluster.
+pub const MOST_LINEAGES: usize = 100;
+
+/// What is known of a copy without its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// All that it needs is there.
+    Whole {
+        /// When the part of it that waits longest was read back or sent. `None` if its node has never read anything.
+        read_at: Option<Timestamp>,
+    },
+    Lost(Loss),
+    /// An older program has made it, or these credentials cannot read.
+    Unknown,
+}
+
+/// The conditions of copies, in their order. Also notes of which cluster and member each copy is, where the store says it.
+///
+/// # Errors
+/// The store did not answer, or refused.
+pub fn conditions(store: &dyn Store, copies: &mut [Copy]) -> Result<Vec<Condition>, StoreError> {
+    let mut lineages: BTreeMap<(&Holder, Option<Timestamp>), Vec<&Copy>> = BTreeMap::new();
+    for copy in copies.iter() {
+        // The last copy of a former cluster is sent again without a state, so it knows only what it needs itself.
+        let alone = copy.key.is_last_of_former().then_some(copy.key.expires);
+        lineages
+            .entry((&copy.key.holder, alone))
+            .or_default()
+            .push(copy);
+    }
+    if lineages.len() > MOST_LINEAGES {
+        return Ok(vec![Condition::Unknown; copies.len()]);
+    }
+    let (mut known, mut origins) = (BTreeMap::new(), BTreeMap::new());
+    for ((holder, _), copies) in lineages {
+        let Some(needs) = needs(store, &copies) else {
+            continue;
+        };
+        origins.insert(
+            holder.clone(),
+            (needs.member.clone(), needs.cluster.clone()),
+        );
+        let first = copies.iter().map(|copy| copy.key.expires).min();
+        let stored = Stored::packs(store, holder, first.unwrap_or_default())?;
+        let readable = readable_again(store, &needs, &stored);
+        for copy in copies {
+            let manifest = copy.key.short();
+            let is_marked = copy.is_marked && !is_whole_again(store, &needs, &manifest);
+            if is_marked || needs.is_damaged(&manifest, copy.bytes) {
+                known.insert(&copy.key, Condition::Lost(Loss::Damaged));
+                continue;
+            }
+            let found = needs.of(&manifest);
+            let found = found.map(|packs| {
+                let lost = packs.iter();
+                let lost = lost.filter_map(|pack| {
+                    let is_readable = readable.contains(pack.key.as_str());
+                    if pack.is_whole || is_readable {
+                        let listed = stored.listed_loss(&pack.key, pack.bytes);
+                        listed.or(pack.loss.filter(|_| !is_readable))
+                    } else {
+                        stored.loss(&pack.key, pack.bytes).or(pack.loss)
+                    }
+                });
+                let seen = packs.iter().filter_map(|pack| pack.seen_at).min();
+                match lost.min() {
+                    Some(loss) => Condition::Lost(loss),
+                    None => Condition::Whole {
+                        read_at: needs.read_at.and(seen),
+                    },
+                }
+            });
+            known.insert(&copy.key, found.unwrap_or(Condition::Unknown));
+        }
+    }
+    let of = |copy: &Copy| match Needs::is_cut_off(copy.bytes) {
+        true => Some(Condition::Lost(Loss::Damaged)),
+        false => known.get(&copy.key).copied(),
+    };
+    let all = copies.iter();
+    let found = all
+        .map(|copy| of(copy).unwrap_or(Condition::Unknown))
+        .collect();
+    for copy in copies {
+        if let Some((member, cluster)) = origins.get(&copy.key.holder) {
+            copy.member.clone_from(member);
+            copy.cluster.clone_from(cluster);
+        }
+    }
+    Ok(found)
+}
+
+/// Whether a manifest that somebody has called damaged is what its node has sent.
+fn is_whole_again(store: &dyn Store, needs: &Needs, manifest: &str) -> bool {
+    let mut sums = needs.sums(manifest).into_iter();
+    sums.find(|(key, _)| key == manifest)
+        .is_some_and(|(_, sum)| {
+            let object = store.get(
+                &format!("{ROOT}/{manifest}"),
+                sum.bytes.min(MAX_MANIFEST_BYTES),
+            );
+            object.is_ok_and(|object| sum_of(&object) == sum.sha256)
+        })
+}
+
+/// The packs that somebody could not read, and that can be read now: the store or the way to it may have had a fault, or somebody has restored them from an
+/// archive. A node that is lost cannot look again itself.
+fn readable_again<'n>(store: &dyn Store, needs: &'n Needs, stored: &Stored) -> BTreeSet<&'n str> {
+    /// A pack has some MiB.
+    const TRIES: usize = 5;
+    let lost = needs.packs.iter().filter(|pack| {
+        let is_marked = !pack.is_whole && stored.is_marked(&pack.key);
+        is_marked || pack.loss.is_some()
+    });
+    let read = lost.take(TRIES).filter(|pack| {
+        let name = format!("{ROOT}/{}", pack.key);
+        let object = store.get(&name, pack.bytes);
+        object.is_ok_and(|object| pack.sha256.as_ref() == Some(&sum_of(&object)))
+    });
+    read.map(|pack| pack.key.as_str()).collect()
+}
+
+/// What the copies of a lineage need, as its newest manifest that says it knows it. These credentials may have no right to read.
+pub(crate) fn needs(store: &dyn Store, copies: &[&Copy]) -> Option<Needs> {
+    /// An older program may have made the newest ones.
+    const TRIES: usize = 3;
+    let mut newest: Vec<_> = copies.iter().collect();
+    newest.sort_by_key(|copy| std::cmp::Reverse(&copy.backup));
+    for copy in newest.into_iter().take(TRIES) {
+        match needs_beside(store, &copy.key) {
+            Ok(needs) => return needs,
+            Err(StoreError::Missing { .. }) => {}
+            Err(_) => return None,
+        }
+    }
+    None
+}
+
+/// What is written beside a manifest. `None` if it cannot be used.
+pub(crate) fn needs_beside(store: &dyn Store, manifest: &Key) -> Result<Option<Needs>, StoreError> {
+    let name = Beside::Needs.name(&manifest.to_string());
+    let packed = store.get(&name, MAX_NEEDS_BYTES)?;
+    Ok(unpacked(&packed).and_then(|json| Needs::read(&json)))
+}
+
+fn unpacked(packed: &[u8]) -> Option<Vec<u8>> {
+    let mut json = Vec::new();
+    let content = crate::encryption::open(packed, false, None).ok()?;
+    content.take(MAX_JSON_BYTES).read_to_end(&mut json).ok()?;
+    Some(json)
+}

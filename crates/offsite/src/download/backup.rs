@@ -1,0 +1,300 @@
+//! Brings a copy back: to an ordinary directory of a backup, which is proven before it gets its name.
+
+use crate::catalog::creation_times::{arrived_at, when_made};
+use crate::catalog::filter::Whose;
+use crate::download::error::FetchError;
+use crate::download::incoming_file::{Incoming, write_error};
+use crate::download::packs::{get, read_packs};
+use crate::encryption::{Identities, OpenError, open};
+use crate::format::Loss;
+use crate::format::{Beside, Key, Kind, Manifest, Pack, ROOT, from_hex};
+use crate::remote_packs::{Stored, mark_damaged};
+use crate::store::{Store, StoreError};
+use crate::upload_state::HashKey;
+use disk::durable_file;
+use disk::progress::Monitor;
+use jiff::Timestamp;
+use policy::metadata::Record;
+use repository::directory::block_hashes;
+use repository::directory::{Repository, name_of};
+use repository::logbook::file;
+use repository::transfer::{Arrived, chosen};
+use repository::verify::report::Report;
+use ring::digest::{SHA256, digest};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use text::hex::hex;
+
+/// A manifest of the largest database that etcd can have is far smaller.
+pub(crate) const MAX_MANIFEST_BYTES: u64 = 32 << 20;
+
+/// A copy, as its name describes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Copy {
+    pub key: Key,
+    /// The name of the backup.
+    pub backup: String,
+    pub revision: i64,
+    /// When it was made, as the name of a backup has it.
+    pub made: String,
+    /// When the store got it, if its name is in the future.
+    pub arrived_at: Option<Timestamp>,
+    /// The size of its manifest.
+    pub bytes: u64,
+    /// Whether somebody has read its manifest, and it was not what was sent.
+    pub is_marked: bool,
+    /// The ID of the member of etcd that it is of, if that was looked for.
+    pub member: Option<String>,
+    /// What tells the Kubernetes cluster apart that it is of, if that was looked for, and is known.
+    pub cluster: Option<String>,
+}
+
+/// What a store lists.
+pub struct Listed {
+    /// Newest first.
+    pub copies: Vec<Copy>,
+    /// The manifests that nodes have announced, and that are not there.
+    pub missing: BTreeSet<Key>,
+}
+
+/// The copies in a store, newest first.
+///
+/// # Errors
+/// The store did not answer, or refused.
+pub fn copies(store: &dyn Store, whose: &Whose<'_>) -> Result<Vec<Copy>, StoreError> {
+    Ok(listed(store, whose)?.copies)
+}
+
+/// The same, and what is missing.
+///
+/// # Errors
+/// The store did not answer, or refused.
+pub fn listed(store: &dyn Store, whose: &Whose<'_>) -> Result<Listed, StoreError> {
+    let mut found = Vec::new();
+    let mut missing = BTreeSet::new();
+    let mut marked = BTreeSet::new();
+    for dir in whose.manifest_dirs(store)? {
+        for object in store.list(&dir)? {
+            marked.extend(Beside::Damaged.object(&object.name));
+            missing.extend(Beside::Needs.object(&object.name));
+            if let Ok(key) = object.name.parse::<Key>() {
+                found.push((key, object));
+            }
+        }
+    }
+    let written = found.iter().map(|(key, object)| (key, object.written_at));
+    let made = when_made(written, Timestamp::now());
+    let copies = found.iter().filter_map(|(key, object)| {
+        let Kind::Manifest { backup, revision } = key.kind.clone() else {
+            return None;
+        };
+        let made = made.get(key)?.clone();
+        Some(Copy {
+            arrived_at: arrived_at(&backup, object.written_at).filter(|at| name_of(*at) == made),
+            made,
+            bytes: object.bytes,
+            member: None,
+            cluster: None,
+            is_marked: marked.contains(key),
+            key: key.clone(),
+            backup,
+            revision,
+        })
+    });
+    let mut copies: Vec<_> = copies.collect();
+    copies.sort_by(|a, b| (&b.made, &b.backup, &b.key).cmp(&(&a.made, &a.backup, &a.key)));
+    for copy in &copies {
+        missing.remove(&copy.key);
+    }
+    Ok(Listed { copies, missing })
+}
+
+/// Reads the manifest of a copy.
+///
+/// # Errors
+/// It cannot be read or decrypted, or is not what its node wrote.
+pub fn manifest(
+    store: &dyn Store,
+    key: &Key,
+    identities: Option<&Identities>,
+    signer: Option<&str>,
+) -> Result<Manifest, FetchError> {
+    let manifest = match read_manifest(store, key, identities) {
+        // What went wrong on its way once does not go wrong again.
+        Err(
+            FetchError::Open {
+                source: OpenError::Damaged(_),
+                ..
+            }
+            | FetchError::Manifest { .. },
+        ) => read_manifest(store, key, identities),
+        read => read,
+    };
+    if let Err(FetchError::Open {
+        name,
+        source: OpenError::Damaged(_),
+    }) = &manifest
+    {
+        mark_damaged(store, name);
+    }
+    let manifest = manifest?;
+    match signer.filter(|signer| !signer.eq_ignore_ascii_case(&manifest.head.signer)) {
+        Some(expected) => Err(FetchError::Signer {
+            name: key.to_string(),
+            found: manifest.head.signer,
+            expected: expected.into(),
+        }),
+        None => Ok(manifest),
+    }
+}
+
+/// The same, and takes back a wrong note of damage, if these credentials can. After a disaster, no node is left to do that.
+pub(crate) fn manifest_of(
+    store: &dyn Store,
+    copy: &Copy,
+    identities: Option<&Identities>,
+    signer: Option<&str>,
+) -> Result<Manifest, FetchError> {
+    let manifest = manifest(store, &copy.key, identities, signer)?;
+    if copy.is_marked {
+        let _ = store.remove(&Beside::Damaged.name(&copy.key.to_string()));
+    }
+    Ok(manifest)
+}
+
+fn read_manifest(
+    store: &dyn Store,
+    key: &Key,
+    identities: Option<&Identities>,
+) -> Result<Manifest, FetchError> {
+    let name = key.to_string();
+    let object = get(store, &name, MAX_MANIFEST_BYTES)?;
+    let open_error = |source| FetchError::Open {
+        name: name.clone(),
+        source,
+    };
+    let content = open(&object, key.encrypted, identities).map_err(open_error)?;
+    let mut bytes = Vec::new();
+    let read = content.take(MAX_MANIFEST_BYTES).read_to_end(&mut bytes);
+    read.map_err(|error| open_error(OpenError::Damaged(error.to_string())))?;
+    Manifest::read(&bytes, key).map_err(|source| FetchError::Manifest { name, source })
+}
+
+/// Brings a copy back into a new directory below `dir`, and proves it. Its record gets `seen_revision`.
+///
+/// # Errors
+/// The copy cannot be read, or is damaged. Nothing is left behind then.
+pub fn fetch(
+    store: &dyn Store,
+    copy: &Copy,
+    identities: Option<&Identities>,
+    signer: Option<&str>,
+    dir: &Path,
+    seen_revision: Option<i64>,
+    monitor: &dyn Monitor,
+) -> Result<(PathBuf, Report), FetchError> {
+    let manifest = manifest_of(store, copy, identities, signer)?;
+    let head = &manifest.head;
+    let name = copy.key.to_string();
+    let record = Record::from_json(head.record.as_bytes());
+    let record = record.map_err(|source| FetchError::Record {
+        name: name.clone(),
+        source,
+    })?;
+    if let Some(place) = brought_before(dir, &copy.backup, &record) {
+        return Err(FetchError::Brought { place });
+    }
+    check_packs(store, copy, &head.packs)?;
+    let mut arrived = Arrived::begin(dir, &copy.backup, record)?;
+    let mut files = Vec::new();
+    for file in &head.files {
+        if !arrived.record.sha256.contains_key(&file.name) || file.name == block_hashes::FILE {
+            return Err(FetchError::File {
+                name,
+                file: file.name.clone(),
+            });
+        }
+        let path = arrived.path(&file.name)?;
+        files.push(Incoming::create(path, file.bytes)?);
+    }
+    let hash_key = HashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
+    let take = |file: usize, unit: u64, bytes: &[u8]| match files.get(file) {
+        Some(file) => file.write(unit, bytes),
+        None => Ok(()),
+    };
+    let sha256 = read_packs(store, &manifest, identities, monitor, &take, |arriving| {
+        let mut sha256 = BTreeMap::new();
+        for ((incoming, file), extents) in files.iter().zip(&head.files).zip(&manifest.extents) {
+            let is_snapshot = arrived.is_snapshot(&file.name);
+            let done = incoming.finish(hash_key, extents, is_snapshot, arriving)?;
+            if done.hash != file.hash {
+                return Err(FetchError::Content {
+                    file: file.name.clone(),
+                    found: done.hash,
+                    expected: file.hash.clone(),
+                });
+            }
+            // Only a snapshot changes: pages that are not in use come back as zeros.
+            let recorded = arrived.record.sha256.get(&file.name);
+            if !is_snapshot && recorded != Some(&done.sha256) {
+                return Err(FetchError::Content {
+                    file: file.name.clone(),
+                    found: done.sha256,
+                    expected: recorded.cloned().unwrap_or_default(),
+                });
+            }
+            sha256.insert(file.name.clone(), done.sha256);
+            if let Some(hashes) = done.blocks {
+                let path = arrived.path(block_hashes::FILE)?;
+                durable_file::write(&path, &hashes).map_err(write_error(&path))?;
+                sha256.insert(
+                    block_hashes::FILE.into(),
+                    hex(digest(&SHA256, &hashes).as_ref()),
+                );
+            }
+        }
+        Ok(sha256)
+    })?;
+    arrived.record.sha256 = sha256;
+    arrived.record.is_brought = true;
+    arrived.record.seen_revision = seen_revision;
+    // It shares nothing with the backups of the node any more.
+    arrived.record.shares_pages_with = None;
+    arrived.record.changed_bytes = None;
+    if !head.logbook.is_empty() {
+        let path = arrived.path(block_hashes::FILE)?.with_file_name(file::FILE);
+        durable_file::write(&path, head.logbook.as_bytes()).map_err(write_error(&path))?;
+    }
+    arrived.write_record()?;
+    Ok(arrived.prove(monitor)?)
+}
+
+/// Looks for everything that a copy needs, before gigabytes are downloaded in vain.
+fn check_packs(store: &dyn Store, copy: &Copy, packs: &[Pack]) -> Result<(), FetchError> {
+    let stored = Stored::packs(store, &copy.key.holder, copy.key.expires)?;
+    for pack in packs {
+        let name = format!("{ROOT}/{}", pack.key);
+        match stored.loss(&pack.key, pack.bytes) {
+            Some(loss @ Loss::Missing) => {
+                return Err(FetchError::Lost {
+                    name: copy.key.to_string(),
+                    pack: name,
+                    loss,
+                });
+            }
+            // Somebody may have restored it for a few days, which the list does not show.
+            Some(Loss::Archived) => drop(store.get_part(&name, 0, 1)?),
+            // Everybody who can write can say so. Its content shows it.
+            Some(Loss::Damaged) | None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Where an earlier call has brought this backup. Two nodes can have backups of the same name.
+fn brought_before(dir: &Path, name: &str, record: &Record) -> Option<PathBuf> {
+    let there = chosen(&Repository::open(dir).ok()?, Some(name)).ok()?;
+    let is_same = there.record.node == record.node && there.record.snapshot == record.snapshot;
+    is_same.then(|| dir.join(name))
+}

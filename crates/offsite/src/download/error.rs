@@ -1,0 +1,124 @@
+//! Why a copy cannot be brought back.
+
+use crate::encryption::OpenError;
+use crate::format::Loss;
+use crate::format::ManifestError;
+use crate::store::StoreError;
+use policy::metadata::RecordError;
+use repository::transfer::TransferError;
+use std::io;
+use std::path::PathBuf;
+
+/// Why a copy cannot be brought back.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FetchError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("{0}. The destination itself is reachable; try another backup")]
+    Unreadable(StoreError),
+    #[error("cannot read {name}: {source}")]
+    Open { name: String, source: OpenError },
+    #[error("cannot use {name}: {source}")]
+    Manifest { name: String, source: ManifestError },
+    #[error("invalid backup metadata in {name}: {source}")]
+    Record { name: String, source: RecordError },
+    #[error(
+        "unexpected signing key for {name}: expected {expected}, found {found}. The backup may \
+         belong to another node or be forged. Check the --signer value, or select the correct \
+         node with --node"
+    )]
+    Signer {
+        name: String,
+        found: String,
+        expected: String,
+    },
+    #[error(
+        "found backups from two independent etcd servers, on nodes {one} and {other}. Select one \
+         with --node, or append the node name to the URL, for example s3://BUCKET/PREFIX#{one}"
+    )]
+    Servers { one: String, other: String },
+    #[error("{name} is not restorable: {pack} {loss}; use another backup")]
+    Lost {
+        name: String,
+        pack: String,
+        loss: Loss,
+    },
+    #[error("{name} is corrupt: expected SHA-256 {expected}, found {found}. Use another backup. {}", heals(*.is_marked))]
+    Pack {
+        name: String,
+        found: String,
+        expected: String,
+        /// Whether the node learns it.
+        is_marked: bool,
+    },
+    #[error(
+        "{file} does not match what was uploaded: expected hash {expected}, found {found}. \
+         Use another backup"
+    )]
+    Content {
+        file: String,
+        found: String,
+        expected: String,
+    },
+    #[error("{name} lists {file:?}, which is not a valid backup file name")]
+    File { name: String, file: String },
+    #[error("cannot write {path}: {source}")]
+    Write { path: PathBuf, source: io::Error },
+    #[error(
+        "this backup has already been downloaded to {place}. If `etcd-lifeboat verify` reports \
+         it as corrupt, move that directory out of the way and download the backup again"
+    )]
+    Brought { place: PathBuf },
+    #[error(transparent)]
+    Transfer(#[from] TransferError),
+    #[error("interrupted")]
+    Stopped,
+}
+
+fn heals(is_marked: bool) -> &'static str {
+    match is_marked {
+        true => "The node will resend the affected data with its next upload",
+        false => {
+            "Delete the corrupt object so that new backups do not reuse it. The node will then \
+             resend the data with its next upload"
+        }
+    }
+}
+
+impl FetchError {
+    /// Whether the store has lost or damaged a part of this copy.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        let is_damaged = |source: &OpenError| matches!(source, OpenError::Damaged(_));
+        match self {
+            FetchError::Open { source, .. } => is_damaged(source),
+            error => error.is_of_this_copy(),
+        }
+    }
+
+    /// Whether another private key is needed.
+    #[must_use]
+    pub fn needs_other_key(&self) -> bool {
+        let source = match self {
+            FetchError::Open { source, .. } => source,
+            _ => return false,
+        };
+        matches!(source, OpenError::OtherKey)
+    }
+
+    /// Whether another copy of the same backup may still come back.
+    #[must_use]
+    pub fn is_of_this_copy(&self) -> bool {
+        matches!(
+            self,
+            FetchError::Lost { .. }
+                | FetchError::Unreadable(_)
+                | FetchError::Pack { .. }
+                | FetchError::Content { .. }
+                | FetchError::Manifest { .. }
+                | FetchError::Open { .. }
+                | FetchError::Store(StoreError::Missing { .. } | StoreError::Archived { .. })
+        )
+    }
+}

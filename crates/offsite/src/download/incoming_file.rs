@@ -1,0 +1,206 @@
+//! A file of a copy that arrives in pieces, in any order. It is hashed beside that, from its beginning on.
+
+use crate::download::error::FetchError;
+use crate::download::packs::Arriving;
+use crate::format::{Extent, UNIT_BYTES};
+use crate::upload_state::{HashKey, UNUSED};
+use disk::durable_file;
+use etcd_file::snapshot_file::Trailer;
+use repository::directory::block_hashes;
+use ring::digest::{Context, SHA256};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender};
+use text::hex::hex;
+
+/// Data is synced after so many bytes, so that others can use the disk meanwhile.
+const SYNCED_EVERY_BYTES: u64 = 8 << 20;
+/// How many units are hashed at once.
+const PIECE_UNITS: u64 = 16;
+/// One piece is read while others are hashed.
+const PIECES_AT_ONCE: usize = 8;
+
+pub(crate) struct Incoming {
+    path: PathBuf,
+    file: File,
+    bytes: u64,
+    unsynced_bytes: AtomicU64,
+}
+
+/// What a complete file is.
+pub(crate) struct Done {
+    /// The hash by which its node names the content.
+    pub(crate) hash: String,
+    pub(crate) sha256: String,
+    /// The block hashes of a snapshot.
+    pub(crate) blocks: Option<Vec<u8>>,
+}
+
+impl Incoming {
+    /// Creates the file with its size. Nothing is downloaded in vain if the disk has no room for it.
+    pub(crate) fn create(path: PathBuf, bytes: u64) -> Result<Self, FetchError> {
+        let created = durable_file::create(&path).and_then(|created| {
+            durable_file::reserve(&created, bytes)?;
+            durable_file::set_len(&created, bytes)?;
+            Ok(created)
+        });
+        Ok(Incoming {
+            file: created.map_err(write_error(&path))?,
+            path,
+            bytes,
+            unsynced_bytes: AtomicU64::new(0),
+        })
+    }
+
+    /// Writes units that have arrived.
+    pub(crate) fn write(&self, unit: u64, bytes: &[u8]) -> Result<(), FetchError> {
+        let start = unit * UNIT_BYTES as u64;
+        let length = self.bytes.saturating_sub(start).min(bytes.len() as u64);
+        let bytes = bytes.get(..length as usize).unwrap_or_default();
+        let failed = write_error(&self.path);
+        durable_file::write_at(&self.file, bytes, start).map_err(&failed)?;
+        let unsynced_bytes = self.unsynced_bytes.fetch_add(length, Ordering::Relaxed) + length;
+        if unsynced_bytes >= SYNCED_EVERY_BYTES {
+            self.unsynced_bytes.store(0, Ordering::Relaxed);
+            durable_file::sync_data(&self.file).map_err(&failed)?;
+        }
+        Ok(())
+    }
+
+    /// Hashes the file while its data arrives, and completes a snapshot with its SHA-256. What the disk has is compared with these hashes later, when the
+    /// backup is proven.
+    pub(crate) fn finish(
+        &self,
+        hash_key: HashKey,
+        extents: &[Extent],
+        is_snapshot: bool,
+        arriving: &mut Arriving<'_>,
+    ) -> Result<Done, FetchError> {
+        let failed = write_error(&self.path);
+        let data_bytes = match Trailer::of(self.bytes) {
+            Trailer::Present { data_bytes } if is_snapshot => data_bytes,
+            _ => self.bytes,
+        };
+        let mut sha256 = Context::new(&SHA256);
+        // SHA-256 takes as long as all others together, and cannot be divided.
+        let mut others = std::thread::scope(|scope| {
+            let (hashed, to_hash) = mpsc::channel();
+            let (emptied, buffers) = mpsc::channel();
+            for _ in 0..PIECES_AT_ONCE {
+                // Its receiver is here.
+                let _ = emptied.send(vec![0; PIECE_UNITS as usize * UNIT_BYTES]);
+            }
+            let others = scope.spawn(move || Others::of(hash_key, &to_hash, &emptied));
+            for piece in pieces(extents, data_bytes.div_ceil(UNIT_BYTES as u64)) {
+                if let Some(pack) = piece.pack {
+                    arriving.wait_for(pack as usize)?;
+                }
+                let start = piece.start * UNIT_BYTES as u64;
+                let length = (data_bytes - start).min(piece.units * UNIT_BYTES as u64);
+                let mut buffer = buffers.recv().map_err(|_| FetchError::Stopped)?;
+                buffer.resize(length as usize, 0);
+                self.file
+                    .read_exact_at(&mut buffer, start)
+                    .map_err(&failed)?;
+                sha256.update(&buffer);
+                let is_stored = piece.pack.is_some();
+                let sent = hashed.send(Hashed { buffer, is_stored });
+                sent.map_err(|_| FetchError::Stopped)?;
+                arriving.go_on(0)?;
+            }
+            drop(hashed);
+            others.join().map_err(|_| FetchError::Stopped)
+        })?;
+        if data_bytes < self.bytes {
+            let trailer = sha256.clone().finish();
+            durable_file::write_at(&self.file, trailer.as_ref(), data_bytes).map_err(&failed)?;
+            sha256.update(trailer.as_ref());
+            others.blocks.update(trailer.as_ref());
+            others.units.update(&UNUSED);
+        }
+        durable_file::sync(&self.file).map_err(&failed)?;
+        Ok(Done {
+            hash: others.units.finalize().to_hex().to_string(),
+            sha256: hex(sha256.finish().as_ref()),
+            blocks: is_snapshot.then(|| others.blocks.finish()),
+        })
+    }
+}
+
+/// A piece whose SHA-256 is known.
+struct Hashed {
+    buffer: Vec<u8>,
+    is_stored: bool,
+}
+
+/// The other hashes of a file.
+struct Others {
+    units: blake3::Hasher,
+    blocks: block_hashes::Hasher,
+}
+
+impl Others {
+    /// Hashes all pieces that come, and gives their buffers back.
+    fn of(hash_key: HashKey, pieces: &Receiver<Hashed>, emptied: &Sender<Vec<u8>>) -> Self {
+        let mut others = Others {
+            units: blake3::Hasher::new(),
+            blocks: block_hashes::Hasher::default(),
+        };
+        for Hashed { buffer, is_stored } in pieces {
+            others.blocks.update(&buffer);
+            for unit in buffer.chunks(UNIT_BYTES) {
+                let hash = if is_stored {
+                    hash_key.hash(unit)
+                } else {
+                    UNUSED
+                };
+                others.units.update(&hash);
+            }
+            // After the last piece, nobody needs it.
+            let _ = emptied.send(buffer);
+        }
+        others
+    }
+}
+
+pub(crate) fn write_error(path: &Path) -> impl Fn(io::Error) -> FetchError {
+    move |source| FetchError::Write {
+        path: path.into(),
+        source,
+    }
+}
+
+/// Units that follow each other in a file.
+struct Piece {
+    start: u64,
+    units: u64,
+    /// The pack that has them. `None` if they are not stored.
+    pack: Option<u32>,
+}
+
+/// All units of a file, in order.
+fn pieces(extents: &[Extent], units: u64) -> impl Iterator<Item = Piece> {
+    let mut done = 0;
+    let rows = extents.iter().flat_map(move |extent| {
+        let before = done;
+        done = extent.start + extent.units;
+        [
+            (before..extent.start, None),
+            (extent.start..done, Some(extent.pack)),
+        ]
+    });
+    let stored = extents.last().map_or(0, |last| last.start + last.units);
+    let rows = rows.chain([(stored..units, None)]);
+    rows.flat_map(move |(row, pack)| {
+        let end = row.end.min(units);
+        let starts = (row.start..end).step_by(PIECE_UNITS as usize);
+        starts.map(move |start| Piece {
+            start,
+            units: PIECE_UNITS.min(end - start),
+            pack,
+        })
+    })
+}

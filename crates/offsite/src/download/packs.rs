@@ -1,0 +1,228 @@
+//! Reads the packs of a copy, several at the same time.
+
+use crate::download::error::FetchError;
+use crate::encryption::{Identities, OpenError, open};
+use crate::format::{Extent, Key, Manifest, Pack, ROOT, UNIT_BYTES};
+use crate::remote_packs::mark_damaged;
+use crate::store::{Store, StoreError};
+use bytes::Bytes;
+use disk::progress::Monitor;
+use ring::digest::{SHA256, digest};
+use std::io::Read;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver};
+use text::hex::hex;
+
+const MAX_PACK_BYTES: u64 = 64 << 20;
+/// How many packs are read at once: while some are on their way, the others are decrypted, unpacked and written. Our packs have 4 MiB, so all of them together
+/// need some 40 MiB. Fewer are read at once if they are larger, so that they never need more than one pack of the largest size. More would not arrive in time
+/// on the slowest line.
+const AT_ONCE: u64 = 6;
+
+/// Takes a row of units, with the index of its file and the first unit in that.
+pub(crate) type TakeUnits<'t> = dyn Fn(usize, u64, &[u8]) -> Result<(), FetchError> + Sync + 't;
+
+/// Reads all packs of a copy. `take` gets their units in any order. Meanwhile, `follow` can use those that have arrived.
+///
+/// # Errors
+/// What is wrong with the first pack that cannot be read, or what `follow` found.
+pub(crate) fn read_packs<F>(
+    store: &dyn Store,
+    Manifest { head, extents }: &Manifest,
+    identities: Option<&Identities>,
+    monitor: &dyn Monitor,
+    take: &TakeUnits<'_>,
+    follow: impl FnOnce(&mut Arriving<'_>) -> Result<F, FetchError>,
+) -> Result<F, FetchError> {
+    monitor.step(
+        "downloading",
+        head.packs.iter().map(|pack| pack.bytes).sum(),
+    );
+    let places = places(extents);
+    let largest = head.packs.iter().map(|pack| pack.bytes).max();
+    let readers = MAX_PACK_BYTES / largest.unwrap_or_default().max(1);
+    let next = AtomicUsize::new(0);
+    let (sender, arrived) = mpsc::channel();
+    std::thread::scope(|scope| {
+        for _ in 0..readers.clamp(1, AT_ONCE) {
+            let (sender, next, places) = (sender.clone(), &next, &places);
+            scope.spawn(move || {
+                loop {
+                    let index = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(pack) = head.packs.get(index) else {
+                        break;
+                    };
+                    let read = read_pack(store, pack, identities, in_pack(places, index), take);
+                    if read.is_err() {
+                        next.store(head.packs.len(), Ordering::Relaxed);
+                    }
+                    // If nobody waits for it any more, the others are not needed either.
+                    if sender.send((index, read)).is_err() {
+                        break;
+                    }
+                }
+            });
+        }
+        drop(sender);
+        let mut arriving = Arriving {
+            packs: &head.packs,
+            has: vec![false; head.packs.len()],
+            arrived,
+            monitor,
+        };
+        let followed = follow(&mut arriving)?;
+        for index in 0..head.packs.len() {
+            arriving.wait_for(index)?;
+        }
+        Ok(followed)
+    })
+}
+
+/// The packs that have been read, while others still are.
+pub(crate) struct Arriving<'a> {
+    packs: &'a [Pack],
+    has: Vec<bool>,
+    arrived: Receiver<(usize, Result<(), FetchError>)>,
+    monitor: &'a dyn Monitor,
+}
+
+impl Arriving<'_> {
+    /// Waits until all units of a pack have been taken.
+    pub(crate) fn wait_for(&mut self, index: usize) -> Result<(), FetchError> {
+        while self.has.get(index) == Some(&false) {
+            let Ok((index, read)) = self.arrived.recv() else {
+                // Its reader has panicked, and the scope passes that on.
+                return Err(FetchError::Stopped);
+            };
+            if let Err(error) = read {
+                // Several can fail at the same time. They began in order, so the first one is among them.
+                let others = self.arrived.iter();
+                let others = others.filter_map(|(index, read)| Some((index, read.err()?)));
+                let first = others
+                    .chain([(index, error)])
+                    .min_by_key(|(index, _)| *index);
+                return first.map_or(Err(FetchError::Stopped), |(_, error)| Err(error));
+            }
+            if let Some(has) = self.has.get_mut(index) {
+                *has = true;
+            }
+            let bytes = self.packs.get(index).map_or(0, |pack| pack.bytes);
+            self.go_on(bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Reports progress, and ends if that is wanted.
+    pub(crate) fn go_on(&self, bytes: u64) -> Result<(), FetchError> {
+        match self.monitor.advance(bytes).is_break() {
+            true => Err(FetchError::Stopped),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Reads an object. One bad sector is not a store that is away: then others can still be read.
+pub(crate) fn get(store: &dyn Store, name: &str, max_bytes: u64) -> Result<Bytes, FetchError> {
+    store.get(name, max_bytes).map_err(|error| match error {
+        StoreError::Failed { .. } if store.dirs(ROOT).is_ok() => FetchError::Unreadable(error),
+        error => error.into(),
+    })
+}
+
+/// Where a row of units of a pack belongs.
+struct Belongs {
+    file: usize,
+    extent: Extent,
+}
+
+/// The rows of all files, in the order of their places in the packs.
+fn places(extents: &[Vec<Extent>]) -> Vec<Belongs> {
+    let all = extents.iter().enumerate().flat_map(|(file, extents)| {
+        extents.iter().map(move |extent| Belongs {
+            file,
+            extent: *extent,
+        })
+    });
+    let mut all: Vec<_> = all.collect();
+    all.sort_by_key(|place| (place.extent.pack, place.extent.place));
+    all
+}
+
+/// The rows of one pack.
+fn in_pack(places: &[Belongs], index: usize) -> &[Belongs] {
+    let before = |end: usize| places.partition_point(|place| (place.extent.pack as usize) < end);
+    places
+        .get(before(index)..before(index + 1))
+        .unwrap_or_default()
+}
+
+/// Reads a pack.
+fn read_pack(
+    store: &dyn Store,
+    pack: &Pack,
+    identities: Option<&Identities>,
+    places: &[Belongs],
+    take: &TakeUnits<'_>,
+) -> Result<(), FetchError> {
+    /// How many units are unpacked at once.
+    const BUFFER_UNITS: u64 = 16;
+    let name = format!("{ROOT}/{}", pack.key);
+    let sum = |object: &Bytes| hex(digest(&SHA256, object).as_ref());
+    let mut object = get(store, &name, MAX_PACK_BYTES)?;
+    let mut found = sum(&object);
+    if found != pack.sha256 {
+        // What went wrong on its way once does not go wrong again.
+        drop(object);
+        object = get(store, &name, MAX_PACK_BYTES)?;
+        found = sum(&object);
+    }
+    if found != pack.sha256 {
+        return Err(FetchError::Pack {
+            is_marked: mark_damaged(store, &name),
+            name,
+            found,
+            expected: pack.sha256.clone(),
+        });
+    }
+    let open_error = |source| FetchError::Open {
+        name: name.clone(),
+        source,
+    };
+    let is_encrypted = Key::parse_short(&pack.key).is_some_and(|key| key.encrypted);
+    let mut content = open(&object, is_encrypted, identities).map_err(open_error)?;
+    let mut read = |units: u64, buffer: &mut Vec<u8>| {
+        buffer.resize(units as usize * UNIT_BYTES, 0);
+        let read = content.read_exact(buffer);
+        read.map_err(|error| open_error(OpenError::Damaged(error.to_string())))
+    };
+    let mut buffer = Vec::new();
+    // Two files can have the same unit: then it is still in the buffer.
+    let (mut start, mut end) = (0, 0);
+    for Belongs { file, extent } in places {
+        let mut done = 0;
+        while done < extent.units {
+            let wanted = extent.place + done;
+            while wanted >= end {
+                let units = BUFFER_UNITS.min(pack.units.saturating_sub(end));
+                if units == 0 {
+                    return Err(open_error(OpenError::Damaged(
+                        "the pack is truncated".into(),
+                    )));
+                }
+                read(units, &mut buffer)?;
+                (start, end) = (end, end + units);
+            }
+            let Some(skipped) = wanted.checked_sub(start) else {
+                return Err(open_error(OpenError::Damaged(
+                    "the pack has overlapping extents".into(),
+                )));
+            };
+            let units = (extent.units - done).min(end - wanted);
+            let from = skipped as usize * UNIT_BYTES;
+            let bytes = buffer.get(from..from + units as usize * UNIT_BYTES);
+            take(*file, extent.start + done, bytes.unwrap_or_default())?;
+            done += units;
+        }
+    }
+    Ok(())
+}

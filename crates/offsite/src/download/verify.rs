@@ -1,0 +1,113 @@
+//! Reads a copy back, and compares it with what the node has copied. Nothing is written to a disk.
+
+use crate::download::backup::{Copy, manifest_of};
+use crate::download::error::FetchError;
+use crate::download::packs::read_packs;
+use crate::encryption::Identities;
+use crate::format::{File, ManifestError, UNIT_BYTES, from_hex};
+use crate::store::Store;
+use crate::upload_state::{Hash, HashKey, UNUSED};
+use disk::progress::Monitor;
+use etcd_file::snapshot_file::Trailer;
+use std::sync::{Mutex, PoisonError};
+
+/// No database of etcd is nearly so large.
+const MAX_FILE_BYTES: u64 = 1 << 40;
+
+/// What was read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Read {
+    pub objects: u64,
+    pub bytes: u64,
+}
+
+/// Reads and decrypts everything that a copy refers to.
+///
+/// # Errors
+/// The copy cannot be read, or is damaged.
+pub fn verify(
+    store: &dyn Store,
+    copy: &Copy,
+    identities: Option<&Identities>,
+    signer: Option<&str>,
+    monitor: &dyn Monitor,
+) -> Result<Read, FetchError> {
+    let manifest = manifest_of(store, copy, identities, signer)?;
+    let head = &manifest.head;
+    let hash_key = HashKey(from_hex(&head.hash_key).unwrap_or([0; 32]));
+    if head.files.iter().any(|file| file.bytes > MAX_FILE_BYTES) {
+        let source = ManifestError::Damaged("implausible file size".into());
+        let name = copy.key.to_string();
+        return Err(FetchError::Manifest { name, source });
+    }
+    let snapshot = format!("snapshot_{}.db", copy.backup);
+    let files = head.files.iter();
+    let files: Vec<_> = files.map(|file| Hashes::new(file, &snapshot)).collect();
+    let take = |file: usize, unit: u64, bytes: &[u8]| {
+        if let Some(file) = files.get(file) {
+            file.note(hash_key, unit, bytes);
+        }
+        Ok(())
+    };
+    read_packs(store, &manifest, identities, monitor, &take, |_| Ok(()))?;
+    for (hashes, file) in files.iter().zip(&head.files) {
+        let found = hashes.of_all(file);
+        if found != file.hash {
+            return Err(FetchError::Content {
+                file: file.name.clone(),
+                found,
+                expected: file.hash.clone(),
+            });
+        }
+    }
+    Ok(Read {
+        objects: head.packs.len() as u64 + 1,
+        bytes: head.packs.iter().map(|pack| pack.bytes).sum(),
+    })
+}
+
+/// The hashes of the units of a file that are stored.
+struct Hashes {
+    /// The length of what is stored.
+    bytes: u64,
+    units: Mutex<Vec<Hash>>,
+}
+
+impl Hashes {
+    fn new(file: &File, snapshot: &str) -> Self {
+        Hashes {
+            // The SHA-256 at the end of a snapshot is not stored.
+            bytes: match Trailer::of(file.bytes) {
+                Trailer::Present { data_bytes } if file.name == snapshot => data_bytes,
+                _ => file.bytes,
+            },
+            units: Mutex::default(),
+        }
+    }
+
+    fn note(&self, key: HashKey, first: u64, bytes: &[u8]) {
+        let hash = |(unit, bytes): (u64, &[u8])| {
+            let length = self.bytes.saturating_sub(unit * UNIT_BYTES as u64);
+            let length = length.min(bytes.len() as u64) as usize;
+            key.hash(bytes.get(..length).unwrap_or_default())
+        };
+        let found: Vec<_> = (first..).zip(bytes.chunks(UNIT_BYTES)).map(hash).collect();
+        let (start, end) = (first as usize, first as usize + found.len());
+        let mut units = self.units.lock().unwrap_or_else(PoisonError::into_inner);
+        if units.len() < end {
+            units.resize(end, UNUSED);
+        }
+        if let Some(units) = units.get_mut(start..end) {
+            units.copy_from_slice(&found);
+        }
+    }
+
+    fn of_all(&self, file: &File) -> String {
+        let units = self.units.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hasher = blake3::Hasher::new();
+        for unit in 0..file.units() {
+            hasher.update(units.get(unit as usize).unwrap_or(&UNUSED));
+        }
+        hasher.finalize().to_hex().to_string()
+    }
+}

@@ -1,0 +1,412 @@
+//! The content of an object: packed by zstd, and encrypted by age.
+
+use age::secrecy::ExposeSecret;
+use age::x25519;
+use age::{Decryptor, Encryptor, Identity, Recipient, pq};
+use disk::regular_file::{LocalFile, read_small, text_of};
+use std::io::{self, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use text::shell::ShellCommand;
+
+/// The most memory that a frame can ask for.
+const MAX_WINDOW_LOG: u32 = 23;
+const LEVEL: i32 = 3;
+const MAX_KEY_FILE_BYTES: u64 = 1 << 20;
+
+/// Why keys cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyError {
+    #[error("cannot read {path}: {source}")]
+    Read { path: PathBuf, source: io::Error },
+    #[error(
+        "no public key found in {path}: expected one key per line, as printed by \
+         `etcd-lifeboat offsite keygen`"
+    )]
+    NoRecipient { path: PathBuf },
+    #[error("no private key found in {path}: expected a line starting with AGE-SECRET-KEY-")]
+    NoIdentity { path: PathBuf },
+    #[error(
+        "line {line} of {path} is a private key. Do not store private keys on nodes; use \
+         the public key (age1...) instead"
+    )]
+    Private { path: PathBuf, line: usize },
+    #[error(
+        "line {line} of {path} is a public key; decryption requires the private key \
+         (AGE-SECRET-KEY-...)"
+    )]
+    Public { path: PathBuf, line: usize },
+    #[error(
+        "line {line} of {path} is an SSH key, which is not supported; generate an age key \
+         with `etcd-lifeboat offsite keygen`"
+    )]
+    Ssh { path: PathBuf, line: usize },
+    #[error("line {line} of {path} is not a valid age key")]
+    NotAKey { path: PathBuf, line: usize },
+    #[error(
+        "{path} is protected by a passphrase; decrypt it first with `{}`",
+        ShellCommand::new("age -d").arg(path.display()).redirect("FILE")
+    )]
+    Locked { path: PathBuf },
+    #[error("the keys in {path} cannot be used together: {problem}")]
+    Mixed { path: PathBuf, problem: String },
+}
+
+/// The public keys for which copies are encrypted.
+pub struct Recipients {
+    keys: Vec<Box<dyn Recipient + Send>>,
+    fingerprint: String,
+}
+
+/// The private keys that can decrypt copies.
+pub struct Identities(Vec<Box<dyn Identity + Send + Sync>>);
+
+/// The lines of a file of keys that have a key, with their numbers.
+fn lines_of(path: &Path) -> Result<Vec<(usize, String)>, KeyError> {
+    let read_error = |source| KeyError::Read {
+        path: path.into(),
+        source,
+    };
+    // A named pipe is a usual way to pass a key.
+    let bytes = match LocalFile::open(path) {
+        Ok(_) => read_small(path, MAX_KEY_FILE_BYTES),
+        Err(_) => std::fs::File::open(path).and_then(|file| {
+            let mut bytes = Vec::new();
+            file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes)?;
+            Ok(bytes)
+        }),
+    };
+    let text = text_of(bytes.map_err(read_error)?);
+    let lines = text.trim_start_matches('\u{feff}').lines().zip(1..);
+    let keys = lines.filter_map(|(line, number)| {
+        let line = line.trim();
+        (!line.is_empty() && !line.starts_with('#')).then(|| (number, line.to_string()))
+    });
+    Ok(keys.collect())
+}
+
+fn not_a_key(text: &str, path: PathBuf, line: usize) -> KeyError {
+    if ["age-encryption.org/", "-----BEGIN AGE ENCRYPTED"]
+        .iter()
+        .any(|start| text.starts_with(start))
+    {
+        return KeyError::Locked { path };
+    }
+    let kinds = ["ssh-", "ecdsa-", "sk-", "-----BEGIN OPENSSH"];
+    match kinds.iter().any(|kind| text.starts_with(kind)) {
+        true => KeyError::Ssh { path, line },
+        false => KeyError::NotAKey { path, line },
+    }
+}
+
+impl Recipients {
+    /// Reads a file with one public key in each line.
+    ///
+    /// # Errors
+    /// The file has none, or something else.
+    pub fn read(path: &Path) -> Result<Self, KeyError> {
+        let lines = lines_of(path)?;
+        // Some write several into one line.
+        let keys = lines.iter().flat_map(|(line, text)| {
+            let keys = text.split_whitespace();
+            keys.map(|key| (*line, key.to_string()))
+        });
+        Self::parse(keys, path)
+    }
+
+    /// Takes public keys with their numbers. `path` says where they are from.
+    ///
+    /// # Errors
+    /// There are none, or something else.
+    #[expect(deprecated, reason = "many people have keys of the older kind")]
+    pub fn parse(
+        lines: impl IntoIterator<Item = (usize, String)>,
+        path: &Path,
+    ) -> Result<Self, KeyError> {
+        let mut keys = Vec::new();
+        let mut texts = Vec::new();
+        for (line, text) in lines {
+            let path = path.to_path_buf();
+            if text.to_ascii_uppercase().starts_with("AGE-SECRET-KEY-") {
+                return Err(KeyError::Private { path, line });
+            }
+            let classic = text.parse::<x25519::Recipient>();
+            let classic = classic.map(|key| Box::new(key) as Box<dyn Recipient + Send>);
+            let key = classic.or_else(|_| {
+                let key = text.parse::<pq::Recipient>();
+                key.map(|key| Box::new(key) as Box<dyn Recipient + Send>)
+            });
+            keys.push(key.map_err(|_| not_a_key(&text, path, line))?);
+            texts.push(text);
+        }
+        if keys.is_empty() {
+            return Err(KeyError::NoRecipient { path: path.into() });
+        }
+        texts.sort();
+        let fingerprint = blake3::hash(texts.join("\n").as_bytes()).to_hex();
+        let recipients = Recipients {
+            keys,
+            fingerprint: fingerprint.to_string(),
+        };
+        // Keys of both kinds exclude each other, which must not be noticed only when a copy is due.
+        recipients.encryptor().map_err(|error| KeyError::Mixed {
+            path: path.into(),
+            problem: error.to_string(),
+        })?;
+        Ok(recipients)
+    }
+
+    /// The same for the same keys.
+    pub(crate) fn fingerprint(&self) -> &str {
+        &self.fingerprint
+    }
+
+    fn encryptor(&self) -> Result<Encryptor, age::EncryptError> {
+        Encryptor::with_recipients(self.keys.iter().map(|key| &**key as &dyn Recipient))
+    }
+}
+
+impl Identities {
+    /// Reads a file with one private key in each line.
+    ///
+    /// # Errors
+    /// The file has none, or something else.
+    pub fn read(path: &Path) -> Result<Self, KeyError> {
+        let mut identities = Vec::new();
+        for (line, text) in lines_of(path)? {
+            let classic = text.parse::<x25519::Identity>();
+            let classic = classic.map(|key| Box::new(key) as Box<dyn Identity + Send + Sync>);
+            let key = classic.or_else(|_| {
+                let key = text.parse::<pq::Identity>();
+                key.map(|key| Box::new(key) as Box<dyn Identity + Send + Sync>)
+            });
+            let path = path.to_path_buf();
+            let wrong = |_| match text.starts_with("age1") {
+                true => KeyError::Public { path, line },
+                false => not_a_key(&text, path, line),
+            };
+            identities.push(key.map_err(wrong)?);
+        }
+        if identities.is_empty() {
+            return Err(KeyError::NoIdentity { path: path.into() });
+        }
+        Ok(Identities(identities))
+    }
+}
+
+/// The public keys that belong to the private keys in a file.
+///
+/// # Errors
+/// The file has none, or something else.
+pub fn public_keys(path: &Path) -> Result<Vec<String>, KeyError> {
+    let keys = lines_of(path)?.into_iter().map(|(line, text)| {
+        let classic = text.parse::<x25519::Identity>();
+        let classic = classic.map(|key| key.to_public().to_string());
+        let key = classic.or_else(|_| {
+            let key = text.parse::<pq::Identity>();
+            key.map(|key| key.to_public().to_string())
+        });
+        key.map_err(|_| not_a_key(&text, path.into(), line))
+    });
+    keys.collect()
+}
+
+/// A new private key, and its public key. It also protects against those who store a copy today, and have a quantum computer later.
+#[must_use]
+pub fn new_key() -> (String, String) {
+    let key = pq::Identity::generate();
+    let private = key.to_string().expose_secret().to_string();
+    (private, key.to_public().to_string())
+}
+
+enum Output {
+    Plain(Vec<u8>),
+    Encrypted(age::stream::StreamWriter<Vec<u8>>),
+}
+
+/// An object that is being made.
+pub(crate) struct Sealing {
+    output: Output,
+    zstd: zstd::bulk::Compressor<'static>,
+    /// The packed bytes so far.
+    pub(crate) packed_bytes: usize,
+}
+
+impl Sealing {
+    pub(crate) fn new(recipients: Option<&Recipients>) -> io::Result<Self> {
+        let output = match recipients {
+            None => Output::Plain(Vec::new()),
+            Some(recipients) => {
+                let encryptor = recipients.encryptor().map_err(io::Error::other)?;
+                Output::Encrypted(encryptor.wrap_output(Vec::new())?)
+            }
+        };
+        let mut zstd = zstd::bulk::Compressor::new(LEVEL)?;
+        zstd.set_parameter(zstd::zstd_safe::CParameter::ChecksumFlag(true))?;
+        Ok(Sealing {
+            output,
+            zstd,
+            packed_bytes: 0,
+        })
+    }
+
+    /// Adds bytes as one frame.
+    pub(crate) fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let frame = self.zstd.compress(bytes)?;
+        self.packed_bytes += frame.len();
+        match &mut self.output {
+            Output::Plain(out) => out.write_all(&frame),
+            Output::Encrypted(out) => out.write_all(&frame),
+        }
+    }
+
+    pub(crate) fn finish(self) -> io::Result<Vec<u8>> {
+        match self.output {
+            Output::Plain(out) => Ok(out),
+            Output::Encrypted(out) => out.finish(),
+        }
+    }
+}
+
+/// Why the content of an object cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    #[error("the object is encrypted; a private key is required")]
+    NoKey,
+    #[error(
+        "the object was encrypted for a different key; none of the supplied private keys match"
+    )]
+    OtherKey,
+    #[error("corrupt object: {0}")]
+    Damaged(String),
+}
+
+/// The content of an object, as a stream.
+pub(crate) fn open<'b>(
+    object: &'b [u8],
+    is_encrypted: bool,
+    identities: Option<&Identities>,
+) -> Result<impl Read + use<'b>, OpenError> {
+    let packed: Box<dyn Read + 'b> = if is_encrypted {
+        let Identities(identities) = identities.ok_or(OpenError::NoKey)?;
+        let damaged = |error: age::DecryptError| match error {
+            age::DecryptError::NoMatchingKeys => OpenError::OtherKey,
+            error => OpenError::Damaged(error.to_string()),
+        };
+        let decryptor = Decryptor::new_buffered(object).map_err(damaged)?;
+        let keys = identities.iter().map(|key| &**key as &dyn Identity);
+        Box::new(decryptor.decrypt(keys).map_err(damaged)?)
+    } else {
+        Box::new(object)
+    };
+    let damaged = |error: io::Error| OpenError::Damaged(error.to_string());
+    let mut frames =
+        zstd::stream::read::Decoder::with_buffer(BufReader::new(packed)).map_err(damaged)?;
+    frames.window_log_max(MAX_WINDOW_LOG).map_err(damaged)?;
+    Ok(frames)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(text: impl AsRef<[u8]>) -> tempfile::NamedTempFile {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), text).unwrap();
+        file
+    }
+
+    fn pair() -> (String, String) {
+        let (private, public) = new_key();
+        (public, private)
+    }
+
+    fn sealed(recipients: Option<&Recipients>) -> Vec<u8> {
+        let mut sealing = Sealing::new(recipients).unwrap();
+        for part in [[7; 70_000], [8; 70_000]] {
+            sealing.add(&part).unwrap();
+        }
+        sealing.finish().unwrap()
+    }
+
+    fn opened(object: &[u8], encrypted: bool, key: Option<&Identities>) -> Result<Vec<u8>, String> {
+        let mut bytes = Vec::new();
+        let mut content = open(object, encrypted, key).map_err(|error| error.to_string())?;
+        content
+            .read_to_end(&mut bytes)
+            .map_err(|error| error.to_string())?;
+        Ok(bytes)
+    }
+
+    #[test]
+    fn a_copy_opens_with_each_of_its_keys_and_with_no_other() {
+        let pairs = [pair(), pair(), pair()];
+        let public = file(format!(
+            "# both\r\n{}\r\n\r\n {} \r\n",
+            pairs[0].0, pairs[1].0
+        ));
+        let recipients = Recipients::read(public.path()).unwrap();
+        let object = sealed(Some(&recipients));
+        let key = |index: usize| Identities::read(file(&pairs[index].1).path()).unwrap();
+        for index in [0, 1] {
+            assert_eq!(
+                opened(&object, true, Some(&key(index))).unwrap().len(),
+                140_000
+            );
+        }
+        assert!(
+            opened(&object, true, Some(&key(2)))
+                .unwrap_err()
+                .contains("encrypted for a different key")
+        );
+        assert!(
+            opened(&object, true, None)
+                .unwrap_err()
+                .contains("private key is required")
+        );
+        for at in (0..object.len()).step_by(211) {
+            let mut changed = object.clone();
+            changed[at] ^= 1;
+            assert!(opened(&changed, true, Some(&key(0))).is_err(), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn a_private_key_is_refused_where_a_public_one_belongs() {
+        let (public, private) = pair();
+        let refused = |text: String| {
+            Recipients::read(file(text).path())
+                .err()
+                .unwrap()
+                .to_string()
+        };
+        assert!(refused(format!("{public}\n{private}\n")).contains("line 2"));
+        assert!(refused(private.to_lowercase()).contains("is a private key"));
+        assert!(refused("# nothing\n".into()).contains("no public key"));
+        assert!(refused(format!("{public}x")).contains("line 1"));
+        assert!(refused("ssh-ed25519 AAAA me@host".into()).contains("offsite keygen"));
+        let error = Identities::read(file(public).path()).err().unwrap();
+        assert!(error.to_string().contains("requires the private key"));
+        let locked = Identities::read(file("age-encryption.org/v1\n-> scrypt x").path());
+        assert!(
+            locked
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("by a passphrase")
+        );
+    }
+
+    #[test]
+    fn a_file_of_keys_is_read_as_people_save_it() {
+        let (public, _) = pair();
+        let utf16: Vec<u8> = format!("\u{feff}{public}\r\n")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        for bytes in [utf16, format!("\u{feff}{public}").into_bytes()] {
+            assert!(Recipients::read(file(bytes).path()).is_ok());
+        }
+    }
+}

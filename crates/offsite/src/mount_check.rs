@@ -1,0 +1,87 @@
+//! Whether the disk or the share that belongs to a directory is there. Without it, the directory is a place on the disk of the node, which copies would
+//! fill, and with which they would be lost.
+
+use crate::store::Store;
+use crate::upload_error::CopyError;
+use disk::durable_file;
+use disk::regular_file::read_small;
+use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Where the filesystem of the place began at the last copy.
+const FILE: &str = "mounted-at";
+const MAX_PATH_BYTES: u64 = 16 << 10;
+
+/// Refuses a place whose disk was there at the last copy, and is not now. `state` is the directory with the state of this place.
+pub(crate) fn check(store: &dyn Store, state: &Path) -> Result<(), CopyError> {
+    let Some(place) = store.directory() else {
+        return Ok(());
+    };
+    // A place that cannot be read gets a better error from the store.
+    let Ok(now) = mounted_at(place) else {
+        return Ok(());
+    };
+    let file = state.join(FILE);
+    let before = read_small(&file, MAX_PATH_BYTES).ok();
+    let before = before.map(|bytes| PathBuf::from(std::ffi::OsString::from_vec(bytes)));
+    if before.as_ref() == Some(&now) {
+        return Ok(());
+    }
+    if let Some(mount) = before.filter(|before| before.starts_with(&now)) {
+        return Err(CopyError::NotMounted {
+            store: store.name(),
+            mount,
+            file,
+        });
+    }
+    let written = durable_file::replace(&file, now.as_os_str().as_bytes());
+    written.map_err(|source| CopyError::State {
+        dir: state.into(),
+        source,
+    })
+}
+
+/// The highest directory of a filesystem.
+fn mounted_at(place: &Path) -> io::Result<PathBuf> {
+    let place = place.canonicalize()?;
+    let device = place.metadata()?.dev();
+    let is_same = |dir: &&Path| dir.metadata().is_ok_and(|dir| dir.dev() == device);
+    let highest = place.ancestors().take_while(is_same).last();
+    Ok(highest.unwrap_or(&place).into())
+}
+
+/// Whether copies would be lost together with the node: with its backups, or with its system.
+pub(crate) fn is_on_node(store: &dyn Store, backups: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let place = store.directory().and_then(device);
+    place.is_some() && [device(backups), device(Path::new("/"))].contains(&place)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{StoreSettings, StoreUrl};
+
+    #[test]
+    fn a_place_whose_disk_is_away_gets_no_copy_and_another_one_does() {
+        let (place, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let url = format!("file://{}", place.path().display());
+        let store = url.parse::<StoreUrl>().unwrap();
+        let store = store.open(&StoreSettings::default()).unwrap();
+        let note = state.path().join(FILE);
+        check(&*store, state.path()).unwrap();
+        let now = std::fs::read(&note).unwrap();
+        // Something was mounted there.
+        std::fs::write(&note, place.path().as_os_str().as_bytes()).unwrap();
+        let error = check(&*store, state.path()).unwrap_err().to_string();
+        assert!(error.contains("is no longer mounted"), "{error}");
+        // Something else is mounted now, deeper than before.
+        std::fs::write(&note, "/").unwrap();
+        check(&*store, state.path()).unwrap();
+        std::fs::remove_file(&note).unwrap();
+        check(&*store, state.path()).unwrap();
+        assert_eq!(std::fs::read(&note).unwrap(), now);
+    }
+}

@@ -1,0 +1,345 @@
+//! Which copy people mean with `latest`: the same as on a node, by the records in the manifests. Only those are read that can tell lives of the cluster
+//! apart.
+
+use crate::catalog::cluster_backups::TOGETHER;
+use crate::download::backup::{Copy, manifest};
+use crate::download::error::FetchError;
+use crate::encryption::Identities;
+use crate::select::candidates::{candidates, is_other_cluster, is_superseded};
+use crate::select::stale_members::{without_behind, without_cut_off};
+use crate::store::{Store, StoreError};
+use jiff::SignedDuration;
+use policy::metadata::Record;
+use policy::retention::rules::Candidate;
+use policy::selection;
+use policy::selection::is_settled;
+use repository::directory::time_of_name;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// So many manifests are read at most. A state that is lost again and again looks like many lives.
+const MOST: usize = 16;
+
+/// How many earlier manifests are tried in place of one that cannot be read.
+const MOST_DAMAGED: usize = 5;
+
+/// A node that has copied within so long a time still works.
+const AT_WORK: SignedDuration = SignedDuration::from_hours(25);
+
+/// A server that has copied within so long a time may be the one that was lost.
+const KNOWN: SignedDuration = SignedDuration::from_hours(32 * 24);
+/// How many copies of each of two servers are compared.
+const MOST_COMPARED: usize = 100;
+
+/// What `latest` means.
+pub struct Latest {
+    pub best: Copy,
+    /// It, and the newest ones of other lives of the cluster, if a person can mean these as well. Otherwise empty.
+    pub possible: Vec<(Copy, Record)>,
+    /// Whether these are of clusters that were at work side by side.
+    pub are_beside: bool,
+    /// What could not be read, and so was not considered.
+    pub left_out: Vec<FetchError>,
+}
+
+/// The copy that people mean, of those of one cluster and of the ones that it was restored from, which come newest first.
+///
+/// # Errors
+/// The store did not answer, or refused.
+pub fn latest(
+    store: &dyn Store,
+    copies: &[&Copy],
+    identities: Option<&Identities>,
+    signer: Option<&str>,
+) -> Result<Option<Latest>, FetchError> {
+    let Some(newest) = copies.first() else {
+        return Ok(None);
+    };
+    let mut found = Latest {
+        best: Copy::clone(newest),
+        possible: Vec::new(),
+        are_beside: false,
+        left_out: Vec::new(),
+    };
+    let ends = ends_of_lives(copies);
+    let read = |copy: &Copy| -> Result<Record, FetchError> {
+        let head = manifest(store, &copy.key, identities, signer)?.head;
+        Record::from_json(head.record.as_bytes()).map_err(|source| FetchError::Record {
+            name: copy.key.to_string(),
+            source,
+        })
+    };
+    let rivals = newest_of_other_nodes(copies);
+    let beside = beside(newest, copies);
+    // Whoever brings the newest one back learns why it cannot be read. An older one in its place would be a surprise.
+    let nothing_to_tell = ends.len() < 2 && rivals.is_empty() && beside.is_none();
+    let Some(record) = (!nothing_to_tell).then(|| read(newest).ok()).flatten() else {
+        return Ok(Some(found));
+    };
+    // Clusters that were built in the same way have the same ID, also if they run side by side.
+    let began = record.life.clone();
+    for rival in &rivals {
+        // One that has another name now made no copies under both at the same time.
+        let is_beside = copies
+            .iter()
+            .any(|copy| copy.key.holder.node == newest.key.holder.node && copy.made <= rival.made);
+        if is_beside && read(rival).is_ok_and(|other| other.member.id == record.member.id) {
+            return Err(FetchError::Servers {
+                one: newest.key.holder.node.clone(),
+                other: rival.key.holder.node.clone(),
+            });
+        }
+    }
+    if let Some((other, is_other_history)) = beside
+        && let Ok(others) = read(other)
+        && (is_other_history || is_other_cluster(&record, &others))
+    {
+        found.possible = vec![(found.best.clone(), record), (Copy::clone(other), others)];
+        found.are_beside = true;
+        return Ok(Some(found));
+    }
+    let at_work = rivals.into_iter().filter(|rival| {
+        // What ended before this one began is told apart below.
+        began.as_ref().is_some_and(|began| rival.made > *began)
+    });
+    for rival in at_work {
+        if let Ok(other) = read(rival)
+            && is_other_cluster(&record, &other)
+        {
+            found.possible = vec![(found.best.clone(), record), (Copy::clone(rival), other)];
+            found.are_beside = true;
+            return Ok(Some(found));
+        }
+    }
+    // A backup that was made without a quorum shows it at once.
+    let without_behind = || {
+        let since = began.as_ref().filter(|_| !record.linearized)?;
+        let (ahead, others) = without_behind(copies, since, record.cluster.is_some())?;
+        let ahead = read(ahead).ok()?;
+        // A compaction can lower the revision in the name, too.
+        let is_restored =
+            ahead.linearized && ahead.snapshot.revision >= ahead.snapshot.compact_revision;
+        let has_more = ahead.snapshot.revision > record.snapshot.revision;
+        (!is_other_cluster(&record, &ahead) && (is_restored || has_more)).then_some(others)
+    };
+    if let Some(others) = without_cut_off(copies).or_else(without_behind) {
+        return latest(store, &others, identities, signer);
+    }
+    let mut known = vec![(*newest, record)];
+    // Its record can name a life that began before the state of its node was set back.
+    let first = first_of_life(copies);
+    let began_at = first.map_or(0, |first| first.revision);
+    let first = first.filter(|first| *first != *newest);
+    let first = first.and_then(|first| Some((first, read(first).ok()?)));
+    // A restore that raises the revision does not show in the names.
+    known.extend(first.filter(|(_, first)| began.is_none() || first.life == began));
+    let seems_settled = is_settled(&candidates(&known));
+    let can_be_meant = |end: &&Copy| {
+        let apart = time_of_name(&newest.made).zip(time_of_name(&end.made));
+        let is_old = apart.is_some_and(|(newest, end)| newest.duration_since(end) > KNOWN);
+        end != newest && !(seems_settled && is_old)
+    };
+    let mut of_ends = Vec::new();
+    for end in ends.into_iter().filter(can_be_meant).take(MOST) {
+        let is_earlier = |copy: &&&Copy| {
+            let (one, other) = (&copy.key.holder, &end.key.holder);
+            // The last backup of a former cluster is in a lineage of its own, too.
+            let is_of_life = one == other
+                || end.key.is_last_of_former()
+                    && (one.cluster, &one.node) == (other.cluster, &other.node);
+            is_of_life && copy.made <= end.made && copy.key != end.key
+        };
+        let mut earlier = copies.iter().filter(is_earlier).take(MOST_DAMAGED);
+        match read(end) {
+            Ok(record) => of_ends.push((end, record)),
+            Err(FetchError::Store(error))
+                if !seems_settled && !matches!(error, StoreError::Missing { .. }) =>
+            {
+                return Err(error.into());
+            }
+            Err(error) => {
+                of_ends.extend(earlier.find_map(|copy| Some((*copy, read(copy).ok()?))));
+                // What is just for an old key is nothing that a person misses.
+                if !seems_settled || end.revision > began_at {
+                    found.left_out.push(error);
+                }
+            }
+        }
+    }
+    let is_of_its_own = |end: &&(&Copy, Record)| !is_superseded(end, known.iter().chain(&of_ends));
+    let of_their_own: Vec<_> = of_ends.iter().filter(is_of_its_own).cloned().collect();
+    known.extend(of_their_own);
+    let candidates = candidates(&known);
+    let is_settled = is_settled(&candidates);
+    let named = |wanted: &Candidate| {
+        let mut known = known.iter();
+        let (copy, record) = known.find(|(copy, _)| copy.key.short() == wanted.name)?;
+        Some((Copy::clone(copy), record.clone()))
+    };
+    let latest = selection::latest(&candidates, |one| one.cluster_uid.clone());
+    let Some(latest) = latest else {
+        return Ok(Some(found));
+    };
+    // Only a few copies were read. Among them, one that a node sent before it was set back can have the highest revision.
+    let best = match is_settled {
+        true => known
+            .first()
+            .map(|(copy, record)| (Copy::clone(copy), record.clone())),
+        false => named(latest.best),
+    };
+    if let Some(best) = best {
+        found.best = best.0.clone();
+        let others = latest.others.into_iter().filter_map(named);
+        found.possible = std::iter::once(best).chain(others).collect();
+        if found.possible.len() < 2 {
+            found.possible.clear();
+        }
+    }
+    Ok(Some(found))
+}
+
+/// The newest copy of another server that copies side by side with that of the newest one, under the same names. Also returns whether the revisions show that both
+/// have histories of their own.
+fn beside<'c>(newest: &Copy, copies: &[&'c Copy]) -> Option<(&'c Copy, bool)> {
+    let of_node = copies.iter().filter(|copy| {
+        copy.key.holder.node == newest.key.holder.node && !copy.key.is_last_of_former()
+    });
+    let is_own = |copy: &Copy| copy.key.holder == newest.key.holder;
+    let of_node = of_node.filter(|copy| copy.key.holder.cluster == newest.key.holder.cluster);
+    let first = of_node.clone().rfind(|copy| is_own(copy))?;
+    let now = time_of_name(&newest.made)?;
+    let other = of_node.clone().find(|copy| {
+        let is_known =
+            time_of_name(&copy.made).is_some_and(|made| now.duration_since(made) <= KNOWN);
+        !is_own(copy) && is_known && copy.made > first.made
+    })?;
+    let has_fallen = |newer: &Copy, older: &Copy| {
+        let apart = time_of_name(&newer.made).zip(time_of_name(&older.made));
+        // Two runs can overtake each other.
+        let is_later = apart.is_some_and(|(newer, older)| newer.duration_since(older) > TOGETHER);
+        is_later && newer.revision < older.revision
+    };
+    let others = of_node.clone();
+    let others = others.filter(|copy| copy.key.holder == other.key.holder);
+    let mut own = of_node.filter(|copy| is_own(copy)).take(MOST_COMPARED);
+    let has_other_history = own.any(|own| {
+        let mut others = others.clone().take(MOST_COMPARED);
+        others.any(|other| has_fallen(own, other) || has_fallen(other, own))
+    });
+    Some((other, has_other_history))
+}
+
+/// The newest copy of each other node that copies now.
+fn newest_of_other_nodes<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
+    let newest = copies.first().and_then(|newest| time_of_name(&newest.made));
+    let mut seen: BTreeSet<_> = copies
+        .first()
+        .map(|one| &one.key.holder.node)
+        .into_iter()
+        .collect();
+    let others = copies.iter().filter(|copy| {
+        let apart = newest.zip(time_of_name(&copy.made));
+        let is_now = apart.is_some_and(|(newest, own)| newest.duration_since(own).abs() <= AT_WORK);
+        is_now && seen.insert(&copy.key.holder.node)
+    });
+    others.take(MOST).copied().collect()
+}
+
+/// Of each node, the newest copy of each life that there can be by the names: the revision fell, or another lineage or cluster began. Newest first.
+fn ends_of_lives<'c>(copies: &[&'c Copy]) -> Vec<&'c Copy> {
+    let mut later: BTreeMap<&str, &Copy> = BTreeMap::new();
+    let mut seen = BTreeSet::new();
+    let mut ends = Vec::new();
+    for copy in copies {
+        let node = copy.key.holder.node.as_str();
+        let is_end = later.insert(node, copy).is_none_or(|later| {
+            later.revision < copy.revision || later.key.holder != copy.key.holder
+        });
+        // A backup can have several copies.
+        if is_end && seen.insert((node, copy.backup.as_str())) {
+            ends.push(*copy);
+        }
+    }
+    let nodes: BTreeSet<_> = ends.iter().map(|end| &end.key.holder.node).collect();
+    let highest = ends.iter().map(|end| end.revision).max();
+    // Each node has one, and the newest one has everything: then there is nothing to tell apart. Otherwise one node can have another name now.
+    if ends.len() == nodes.len() && ends.first().map(|end| end.revision) == highest {
+        ends.truncate(1);
+    }
+    ends
+}
+
+/// The first copy of the life that the newest one is of, by the names.
+fn first_of_life<'c>(copies: &[&'c Copy]) -> Option<&'c Copy> {
+    let newest = copies.first()?;
+    let own = copies
+        .iter()
+        .filter(|copy| copy.key.holder == newest.key.holder);
+    let mut first = *newest;
+    for copy in own {
+        if copy.revision > first.revision {
+            break;
+        }
+        first = copy;
+    }
+    Some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::Key;
+
+    /// Newest first: node, lineage, backup and revision.
+    fn copies(all: &[(&str, u64, &str, i64)]) -> Vec<Copy> {
+        let copy = |(node, lineage, backup, revision): &(&str, u64, &str, i64)| {
+            let name = format!(
+                "h/manifest/0000000000000001/{node}-{lineage:016x}/20270102T150405Z/{backup}-r{revision}.age"
+            );
+            Copy {
+                key: Key::parse_short(&name).unwrap(),
+                backup: (*backup).into(),
+                revision: *revision,
+                made: (*backup).into(),
+                bytes: 1,
+                is_marked: false,
+                arrived_at: None,
+                member: None,
+                cluster: None,
+            }
+        };
+        all.iter().map(copy).collect()
+    }
+
+    fn ends(all: &[(&str, u64, &str, i64)]) -> Vec<String> {
+        let copies = copies(all);
+        let copies: Vec<_> = copies.iter().collect();
+        let ends = ends_of_lives(&copies).into_iter();
+        ends.map(|end| end.backup.clone()).collect()
+    }
+
+    #[test]
+    fn manifests_are_only_read_if_the_names_can_be_of_several_lives() {
+        let running = [("a", 1, "9", 30), ("b", 2, "8", 20), ("a", 1, "7", 10)];
+        assert_eq!(ends(&running), ["9"]);
+        // For other keys, the same backup was copied again.
+        assert_eq!(ends(&[("a", 1, "9", 30), ("a", 2, "9", 30)]), ["9"]);
+        let fallen = [("a", 1, "9", 3), ("a", 1, "8", 2), ("a", 1, "7", 10)];
+        assert_eq!(ends(&fallen), ["9", "7"]);
+        let lost_state = [("a", 2, "9", 30), ("b", 3, "8", 20), ("a", 1, "7", 10)];
+        assert_eq!(ends(&lost_state), ["9", "8", "7"]);
+        let renamed = [("new", 2, "9", 3), ("old", 1, "7", 10)];
+        assert_eq!(ends(&renamed), ["9", "7"]);
+    }
+
+    #[test]
+    fn a_life_begins_after_the_last_copy_with_a_higher_revision() {
+        let copies = copies(&[
+            ("a", 1, "9", 4),
+            ("b", 2, "8", 3),
+            ("a", 1, "7", 2),
+            ("a", 1, "6", 10),
+        ]);
+        let copies: Vec<_> = copies.iter().collect();
+        assert_eq!(first_of_life(&copies).unwrap().backup, "7");
+    }
+}

@@ -1,0 +1,287 @@
+//! Nodes whose copies have older data than those of the others: one that died early, and one whose member is cut off. That one goes on to back up and copy
+//! what it had. All copies come newest first.
+
+use crate::download::backup::Copy;
+use jiff::SignedDuration;
+use repository::directory::time_of_name;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The copies of all nodes are about as old, if each node makes one an hour.
+const BEHIND: SignedDuration = SignedDuration::from_hours(2);
+
+fn node(copy: &Copy) -> &str {
+    &copy.key.holder.node
+}
+
+/// The first copy with the data of this one, which is the newest of its node, and the copy before that.
+fn unchanged_since<'c>(newest: &'c Copy, copies: &[&'c Copy]) -> (&'c Copy, Option<&'c Copy>) {
+    let data = |copy: &Copy| (copy.key.holder.cluster, copy.revision);
+    let mut first = newest;
+    for copy in copies.iter().filter(|copy| node(copy) == node(newest)) {
+        if data(copy) != data(newest) {
+            return (first, Some(copy));
+        }
+        first = copy;
+    }
+    (first, None)
+}
+
+/// If the member of the newest copy has stood still while others went on: all copies, except those that it made meanwhile.
+pub(crate) fn without_cut_off<'c>(copies: &[&'c Copy]) -> Option<Vec<&'c Copy>> {
+    let newest = copies.first()?;
+    let (first, before) = unchanged_since(newest, copies);
+    // Then it was restored or built again, and the one with the higher revision was left behind.
+    let has_fallen = before.is_some_and(|before| before.revision > first.revision);
+    let meanwhile = || copies.iter().take_while(|copy| copy.made > first.made);
+    let mut revisions = BTreeMap::new();
+    let have_gone_on = meanwhile().any(|other| {
+        let later = revisions.insert(&other.key.holder, other.revision);
+        let is_ahead = other.revision > newest.revision && !has_fallen;
+        other.key.holder.cluster == newest.key.holder.cluster
+            && (is_ahead || later.is_some_and(|later| later > other.revision))
+    });
+    let is_news = |copy: &&Copy| node(copy) != node(newest) || copy.made <= first.made;
+    have_gone_on.then(|| copies.iter().copied().filter(is_news).collect())
+}
+
+/// For a newest copy that was made without a quorum: a copy of another member since a time that shows that it is behind, and all copies except those that its node
+/// has made since. That member has a higher revision, or a lower one than this node had before, as after a restore.
+pub(crate) fn without_behind<'c>(
+    copies: &[&'c Copy],
+    since: &str,
+    has_uid: bool,
+) -> Option<(&'c Copy, Vec<&'c Copy>)> {
+    let newest = copies.first()?;
+    let is_own = |copy: &Copy| node(copy) == node(newest);
+    let recent = copies.iter().take_while(|copy| *copy.made > *since);
+    let mut others = recent
+        .filter(|other| !is_own(other) && other.key.holder.cluster == newest.key.holder.cluster);
+    let was_left = others.clone().next().filter(|other| {
+        let before = copies
+            .iter()
+            .find(|own| is_own(own) && own.made < other.made);
+        let mut earlier = others.clone().filter(|copy| node(copy) == node(other));
+        // Only the uid of Kubernetes tells that from a cluster that was built again.
+        let has_fallen = has_uid && earlier.any(|copy| copy.revision > other.revision);
+        // Without one of both, two runs can just have overtaken each other.
+        before.is_some_and(|before| {
+            before.revision > other.revision && (has_fallen || before.revision == newest.revision)
+        })
+    });
+    let ahead = was_left.or_else(|| others.find(|other| other.revision > newest.revision))?;
+    let counts = |copy: &&Copy| !is_own(copy) || copy.made < ahead.made;
+    Some((ahead, copies.iter().copied().filter(counts).collect()))
+}
+
+/// The copy of another node that has more than one that was made without a quorum, and is nearest to it in time. Those from before `since` are of a former cluster.
+#[must_use]
+pub fn with_more<'c>(than: &Copy, copies: &'c [Copy], since: &str) -> Option<&'c Copy> {
+    let made = time_of_name(&than.made)?;
+    let more = copies.iter().filter(|copy| {
+        copy.key.holder.cluster == than.key.holder.cluster
+            && node(copy) != node(than)
+            && copy.revision > than.revision
+            && *copy.made > *since
+    });
+    let apart = |copy: &Copy| Some(time_of_name(&copy.made)?.duration_since(made).abs());
+    let timed = more.filter_map(|copy| Some((apart(copy)?, copy)));
+    Some(timed.min_by_key(|(apart, _)| *apart)?.1)
+}
+
+/// Puts the copies with the most data first, back to where the revision of a node has fallen. Before that was another life of the cluster.
+pub fn most_data_first(copies: &mut [Copy]) {
+    let mut later = BTreeMap::new();
+    let of_life = copies.iter().take_while(|copy| {
+        let later = later.insert(node(copy), copy.revision);
+        later.is_none_or(|later| later >= copy.revision)
+    });
+    let of_life = of_life.count();
+    let of_life = copies.get_mut(..of_life).unwrap_or_default();
+    of_life.sort_by_key(|copy| std::cmp::Reverse(copy.revision));
+}
+
+/// A copy of another node that has much newer data.
+pub struct Newer<'c> {
+    pub copy: &'c Copy,
+    /// The first copy with the data of the one that was chosen.
+    pub unchanged_since: &'c Copy,
+}
+
+/// What another node has that is newer than the newest copy of one. After a restore, its cluster has another ID.
+#[must_use]
+pub fn newer_than<'c>(chosen: &Copy, copies: &[&'c Copy]) -> Option<Newer<'c>> {
+    let cluster = chosen.key.holder.cluster;
+    let is_own = |copy: &Copy, id| node(copy) == node(chosen) && copy.key.holder.cluster == id;
+    let from = copies.iter().position(|copy| is_own(copy, cluster))?;
+    let older = copies.get(from..)?;
+    // Who takes an older one has a reason.
+    let own = older.first().filter(|own| own.backup == chosen.backup)?;
+    let (unchanged_since, _) = unchanged_since(own, older);
+    let since = time_of_name(&unchanged_since.made)?;
+    let copy = *copies.iter().find(|copy| node(copy) != node(chosen))?;
+    let of_its_node = copies.iter().filter(|other| node(other) == node(copy));
+    let clusters = of_its_node.map(|other| other.key.holder.cluster);
+    let earlier: BTreeSet<_> = clusters
+        .skip_while(|id| *id == copy.key.holder.cluster)
+        .collect();
+    let has_more = match copy.key.holder.cluster == cluster {
+        true => copy.revision > chosen.revision,
+        // Then this node has gone on with it, too.
+        false
+            if copies
+                .iter()
+                .any(|own| is_own(own, copy.key.holder.cluster)) =>
+        {
+            false
+        }
+        // Two clusters that have a node of this name take turns.
+        false => earlier.contains(&cluster) && !earlier.contains(&copy.key.holder.cluster),
+    };
+    let is_later = time_of_name(&copy.made)?.duration_since(since) > BEHIND;
+    (has_more && is_later).then_some(Newer {
+        copy,
+        unchanged_since,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::select::succession::tests::copies;
+
+    /// The node whose copy is the newest one that counts.
+    fn newest(all: &[(&str, u64, u32, i64)]) -> String {
+        let all = copies(all);
+        let mut all: Vec<_> = all.iter().collect();
+        while let Some(others) = without_cut_off(&all) {
+            all = others;
+        }
+        node(all[0]).into()
+    }
+
+    #[test]
+    fn a_member_that_is_cut_off_does_not_have_the_latest_copy_though_it_copied_last() {
+        let cut_off = [("c", 1, 9, 50), ("a", 1, 8, 900), ("c", 1, 2, 50)];
+        assert_eq!(newest(&cut_off), "a");
+        // Left behind when the others were restored with older data.
+        let restored = [
+            ("c", 1, 9, 50),
+            ("a", 1, 8, 9),
+            ("a", 1, 7, 8),
+            ("c", 1, 2, 50),
+        ];
+        assert_eq!(newest(&restored), "a");
+        // Without a quorum, all stand still.
+        let all = [
+            ("c", 1, 9, 50),
+            ("b", 1, 8, 51),
+            ("a", 1, 7, 52),
+            ("c", 1, 3, 50),
+            ("b", 1, 2, 51),
+        ];
+        assert_eq!(newest(&all), "a");
+    }
+
+    #[test]
+    fn a_member_that_a_restore_has_left_behind_does_not_hide_the_running_cluster() {
+        let instead = |all: &[(&str, u64, u32, i64)]| {
+            let all = copies(all);
+            let all: Vec<_> = all.iter().collect();
+            without_behind(&all, "", true).map(|(_, others)| others[0].revision)
+        };
+        let left = [("c", 1, 9, 203), ("a", 1, 8, 108), ("c", 1, 2, 203)];
+        assert_eq!(instead(&left), Some(108));
+        let busy = [
+            ("c", 1, 9, 203),
+            ("a", 1, 8, 108),
+            ("c", 1, 2, 200),
+            ("a", 1, 1, 199),
+        ];
+        assert_eq!(instead(&busy), Some(108));
+        // It has only just lost its quorum.
+        let last = [("c", 1, 9, 203), ("a", 1, 8, 200), ("c", 1, 2, 100)];
+        assert_eq!(instead(&last), None);
+        // Two runs have overtaken each other, long before.
+        let overtaken = [("c", 1, 9, 9000), ("a", 1, 3, 1000), ("c", 1, 2, 1005)];
+        assert_eq!(instead(&overtaken), None);
+    }
+
+    #[test]
+    fn nobody_is_sent_to_a_former_cluster_for_more_data() {
+        let all = copies(&[("c", 1, 9, 50), ("a", 1, 8, 50), ("a", 1, 2, 9000)]);
+        assert!(with_more(&all[0], &all, "2027-01-01_050000").is_none());
+        assert!(with_more(&all[0], &all, "2027-01-01_010000").is_some());
+    }
+
+    #[test]
+    fn in_place_of_a_broken_copy_comes_none_of_a_member_that_is_cut_off_or_of_a_former_cluster() {
+        let mut all = copies(&[
+            ("c", 1, 9, 102),
+            ("a", 1, 8, 123),
+            ("a", 1, 7, 5),
+            ("a", 1, 2, 130),
+        ]);
+        most_data_first(&mut all);
+        let revisions: Vec<_> = all.iter().map(|copy| copy.revision).collect();
+        assert_eq!(revisions, [123, 102, 5, 130]);
+    }
+
+    #[test]
+    fn a_cluster_that_nobody_writes_to_is_not_cut_off() {
+        assert_eq!(
+            newest(&[("c", 1, 9, 50), ("a", 1, 8, 50), ("c", 1, 2, 50)]),
+            "c"
+        );
+        let restored = [
+            ("c", 1, 9, 7),
+            ("a", 1, 8, 50),
+            ("c", 1, 2, 7),
+            ("c", 1, 1, 50),
+        ];
+        assert_eq!(newest(&restored), "c");
+    }
+
+    #[test]
+    fn who_wants_the_copy_of_a_node_that_is_behind_learns_of_a_newer_one() {
+        let newer = |chosen: usize, all: &[(&str, u64, u32, i64)]| {
+            let all = copies(all);
+            let listed: Vec<_> = all.iter().collect();
+            newer_than(&all[chosen], &listed).map(|newer| node(newer.copy).to_string())
+        };
+        let a = Some("a".to_string());
+        assert_eq!(newer(1, &[("a", 1, 9, 90), ("c", 1, 2, 50)]), a);
+        assert_eq!(newer(1, &[("a", 1, 9, 90), ("c", 1, 8, 50)]), None);
+        let left_behind = [
+            ("c", 1, 9, 50),
+            ("a", 2, 8, 7),
+            ("c", 1, 2, 50),
+            ("a", 1, 1, 50),
+        ];
+        assert_eq!(newer(0, &left_behind), a);
+        let twice = [
+            ("a", 3, 9, 7),
+            ("a", 2, 8, 7),
+            ("c", 1, 2, 50),
+            ("a", 1, 1, 50),
+        ];
+        assert_eq!(newer(2, &twice), a);
+        // It has lost its disk, and runs alone.
+        let alone = [("c", 2, 9, 2), ("a", 1, 8, 90), ("c", 1, 2, 50)];
+        assert_eq!(newer(2, &alone), a);
+        // The copy from before the cluster was built again was chosen on purpose.
+        let built_again = [
+            ("a", 2, 9, 7),
+            ("c", 2, 8, 7),
+            ("c", 1, 2, 50),
+            ("a", 1, 1, 50),
+        ];
+        assert_eq!(newer(2, &built_again), None);
+        let beside = [
+            ("a", 2, 9, 7),
+            ("a", 1, 3, 50),
+            ("c", 1, 2, 50),
+            ("a", 2, 1, 5),
+        ];
+        assert_eq!(newer(2, &beside), None);
+    }
+}

@@ -1,0 +1,77 @@
+//! Whether clusters were on the same nodes one after another. A restore gives a cluster another ID, and its nodes keep their names.
+
+use crate::download::backup::Copy;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Whether all these copies, which come in the order of their times, are of one cluster, as it was restored and built again.
+#[must_use]
+pub fn is_one_line<'c>(oldest_first: impl Iterator<Item = &'c Copy>) -> bool {
+    let mut of_node = BTreeMap::new();
+    let mut of_any = None;
+    let (mut changes, mut changes_of_nodes) = (BTreeSet::new(), BTreeSet::new());
+    for copy in oldest_first {
+        let cluster = copy.key.holder.cluster;
+        let change = |before: Option<u64>| Some((before.filter(|id| *id != cluster)?, cluster));
+        changes_of_nodes.extend(change(of_node.insert(&copy.key.holder.node, cluster)));
+        // An ID can come back, because etcd makes it from addresses. But a restore never makes the same one twice, so these two are side by side.
+        if change(of_any.replace(cluster)).is_some_and(|change| !changes.insert(change)) {
+            return false;
+        }
+    }
+    // If no node has gone from one cluster to the next, they are different ones, or a node was left behind.
+    changes.is_subset(&changes_of_nodes)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::format::Key;
+
+    /// Of each: its node, its cluster, its hour and its revision.
+    pub(crate) fn copies(all: &[(&str, u64, u32, i64)]) -> Vec<Copy> {
+        let copy = |(node, cluster, hour, revision): &(&str, u64, u32, i64)| {
+            let backup = format!("2027-01-01_{hour:02}0000");
+            let name = format!(
+                "h/manifest/{cluster:016x}/{node}-0000000000000001/20270102T150405Z/{backup}-r{revision}.age"
+            );
+            Copy {
+                key: Key::parse_short(&name).unwrap(),
+                made: backup.clone(),
+                backup,
+                revision: *revision,
+                bytes: 1,
+                is_marked: false,
+                arrived_at: None,
+                member: None,
+                cluster: None,
+            }
+        };
+        all.iter().map(copy).collect()
+    }
+
+    /// Each word is a node and its cluster, oldest first.
+    fn is_one(words: &str) -> bool {
+        let words = words.split(' ').map(|word| word.split_at(1));
+        let all: Vec<_> = words
+            .map(|(node, id)| (node, id.parse().unwrap(), 0, 1))
+            .collect();
+        is_one_line(copies(&all).iter())
+    }
+
+    #[test]
+    fn a_cluster_stays_the_same_one_when_it_is_restored_or_built_again() {
+        for line in ["a1 b1", "a1 b1 b2 a2 a3", "a1 a2 a1 a3 a1", "a1 b1 c2 a2"] {
+            assert!(is_one(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn clusters_that_are_side_by_side_are_not_taken_for_one() {
+        assert!(!is_one("a1 b2"));
+        assert!(!is_one("a1 a2 a1 a2"));
+        // One was left behind by a restore.
+        assert!(!is_one("a1 c1 a2 c1"));
+        // A machine has moved from one cluster to the other.
+        assert!(!is_one("a1 m1 b2 m2 a1"));
+    }
+}

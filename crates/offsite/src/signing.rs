@@ -1,0 +1,91 @@
+//! The key with which a node signs its copies. `age` says nothing about who has encrypted something.
+
+use crate::upload_state::random_id;
+use disk::durable_file;
+use disk::regular_file::read_small;
+use ring::rand::SystemRandom;
+use ring::signature::{Ed25519KeyPair, KeyPair};
+use std::io;
+use std::path::Path;
+use text::hex::hex;
+
+const FILE: &str = "signing-key";
+const MAX_BYTES: u64 = 4096;
+
+pub struct Signer(Ed25519KeyPair);
+
+impl Signer {
+    /// The key of a node. It is made at the first time.
+    ///
+    /// # Errors
+    /// It cannot be read or written.
+    pub fn of_node(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(FILE);
+        let pkcs8 = match read_small(&path, MAX_BYTES) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                make(&path)?;
+                read_small(&path, MAX_BYTES)?
+            }
+            read => read?,
+        };
+        let damaged = |error| {
+            let path = path.display();
+            io::Error::other(format!(
+                "{path} is corrupt ({error}). Delete it, and a new signing key will be generated. \
+                 If you use --signer, specify the new public key for backups uploaded after that"
+            ))
+        };
+        Ok(Signer(Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(damaged)?))
+    }
+
+    /// The public part, as hex digits.
+    #[must_use]
+    pub fn public(&self) -> String {
+        hex(self.0.public_key().as_ref())
+    }
+
+    pub(crate) fn pair(&self) -> &Ed25519KeyPair {
+        &self.0
+    }
+}
+
+/// Makes a key. Of several processes that do so at the same time, the first one wins.
+fn make(path: &Path) -> io::Result<()> {
+    let random = SystemRandom::new();
+    let pkcs8 = Ed25519KeyPair::generate_pkcs8(&random)
+        .map_err(|_| io::Error::other("cannot get random numbers from the kernel"))?;
+    let new = path.with_extension(format!("{:016x}", random_id()?));
+    durable_file::write(&new, pkcs8.as_ref())?;
+    match durable_file::publish(&new, path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            durable_file::remove_file(&new)
+        }
+        made => made,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_keeps_its_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = Signer::of_node(dir.path()).unwrap().public();
+        assert_eq!(Signer::of_node(dir.path()).unwrap().public(), first);
+        let (path, at_once) = (dir.path().join("new"), 8);
+        std::fs::create_dir(&path).unwrap();
+        let made = std::thread::scope(|scope| {
+            let all: Vec<_> = (0..at_once)
+                .map(|_| scope.spawn(|| Signer::of_node(&path).unwrap().public()))
+                .collect();
+            let all = all.into_iter().map(|one| one.join().unwrap());
+            all.collect::<std::collections::BTreeSet<_>>()
+        });
+        assert_eq!(made.len(), 1);
+        assert_eq!(path.read_dir().unwrap().count(), 1);
+        std::fs::write(dir.path().join(FILE), "x").unwrap();
+        let error = Signer::of_node(dir.path()).err().unwrap();
+        assert!(error.to_string().contains("Delete it"), "{error}");
+    }
+}

@@ -1,0 +1,596 @@
+//! Copies a proven backup to a place outside of the node. Nothing of it can disturb the backups on the node.
+
+use crate::encryption::{Recipients, Sealing};
+use crate::format::{
+    Beside, Extents, File, Head, Keep, Key, Kind, Lifetime, LineageId, Manifest, Marks, Pack,
+    UNIT_BYTES, rows, sum_of,
+};
+use crate::lifecycle::EarlyRule;
+use crate::mount_check;
+use crate::pack_state::StoredPack;
+use crate::signing::Signer;
+use crate::store::{Put, Store};
+use crate::upload::health::Health;
+use crate::upload::reconcile::{Resumed, is_built_again, resume};
+use crate::upload::source_check::Proof;
+use crate::upload_error::CopyError;
+use crate::upload_state::{
+    Entry, HashKey, Known, LastCopy, Noting, Sent, State, UNUSED, Writing, random_id, units_of,
+};
+use bytes::Bytes;
+use disk::direct_read::DeviceFile;
+use disk::progress::Monitor;
+use etcd_file::Part;
+use etcd_file::bolt::{Bolt, unused_blocks_with_few_reads};
+use etcd_file::snapshot_file::Trailer;
+use jiff::Timestamp;
+use repository::directory::{Backup, Repository};
+use ring::digest::{SHA256, digest};
+use std::collections::{BTreeMap, HashMap};
+use std::io::{self, Read};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use text::hex::hex;
+
+/// A pack is sent when it has this size. It is in memory until then.
+const PACK_BYTES: usize = 4 << 20;
+/// Units that are packed together: that takes a quarter less than each alone.
+const FRAME_UNITS: usize = 64;
+const FRAME_BYTES: usize = FRAME_UNITS * UNIT_BYTES;
+
+/// How copies are made.
+pub struct Settings<'s> {
+    /// For whom they are encrypted. `None` for a directory whose readers may see everything.
+    pub recipients: Option<&'s Recipients>,
+    pub keep: Keep,
+    pub signer: &'s Signer,
+    /// The logbook of the node. Empty if there is none.
+    pub logbook: String,
+    /// Whether a copy is only made if the store has lost a part of the last one.
+    pub only_if_lost: bool,
+}
+
+/// What was copied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Copied {
+    pub copy: LastCopy,
+    pub expires: Timestamp,
+    /// Bytes of new objects.
+    pub sent_bytes: u64,
+    pub sent_objects: u64,
+    /// Whether this backup had been copied before.
+    pub existed: bool,
+    pub health: Health,
+    /// Since when copies are for other keys than before.
+    pub key_since: Option<Timestamp>,
+}
+
+/// Copies a backup. `states` is the directory with the states of all places.
+///
+/// # Errors
+/// Why there is no copy. The next call goes on where this one ended.
+pub fn copy(
+    backup: &Backup,
+    store: &dyn Store,
+    states: &Path,
+    settings: &Settings<'_>,
+    now: Timestamp,
+    monitor: &dyn Monitor,
+) -> Result<Copied, CopyError> {
+    let dir = state_dir(states, &store.name());
+    copy_in(&dir, None, backup, store, settings, now, monitor)
+}
+
+/// The same with the state in `dir`. `former` is the lineage of the last copy of a former life of the cluster, which stays longer.
+pub(crate) fn copy_in(
+    dir: &Path,
+    former: Option<LineageId>,
+    backup: &Backup,
+    store: &dyn Store,
+    settings: &Settings<'_>,
+    now: Timestamp,
+    monitor: &dyn Monitor,
+) -> Result<Copied, CopyError> {
+    // Two processes with one state would both be right, and cost twice.
+    let _lock = Repository::create(dir)?.lock()?;
+    mount_check::check(store, dir)?;
+    let mut shipment = Shipment::begin(backup, store, dir, settings, now, former, monitor)?;
+    if let Some(copied) = shipment.done_before() {
+        return Ok(copied);
+    }
+    shipment.send_files(monitor)?;
+    shipment.finish()
+}
+
+/// The last copy in a place, as the node remembers it, and what it knows of all.
+#[must_use]
+pub(crate) fn last_in(states: &Path, place: &str) -> Option<(LastCopy, Health)> {
+    let state = State::read(&state_dir(states, place))?;
+    let health = Health::of(&state);
+    Some((state.last?, health))
+}
+
+pub(crate) fn state_dir(states: &Path, place: &str) -> PathBuf {
+    let name = blake3::hash(place.as_bytes()).to_hex();
+    states.join(name.as_str().get(..16).unwrap_or_default())
+}
+
+struct Shipment<'s> {
+    backup: &'s Backup,
+    store: &'s dyn Store,
+    dir: &'s Path,
+    settings: &'s Settings<'s>,
+    state: State,
+    hash_key: HashKey,
+    lifetime: Lifetime,
+    /// The marks when the copy exists.
+    marks: Marks,
+    now: Timestamp,
+    /// Whether the store still has everything of the last copy.
+    is_last_whole: bool,
+    /// The packs that the manifest refers to, by their index in it.
+    used: Vec<u32>,
+    index_of: HashMap<u32, u32>,
+    open: Option<OpenPack>,
+    map: Vec<u8>,
+    files: Vec<File>,
+    sent_bytes: u64,
+    sent_objects: u64,
+}
+
+/// A pack that is being filled.
+struct OpenPack {
+    number: u32,
+    sealing: Sealing,
+    frame: Vec<u8>,
+    units: u64,
+}
+
+impl<'s> Shipment<'s> {
+    fn begin(
+        backup: &'s Backup,
+        store: &'s dyn Store,
+        dir: &'s Path,
+        settings: &'s Settings<'s>,
+        now: Timestamp,
+        former: Option<LineageId>,
+        monitor: &dyn Monitor,
+    ) -> Result<Self, CopyError> {
+        let record = &backup.record;
+        let cluster = cluster_of(backup)?;
+        let state_error = |source| CopyError::State {
+            dir: dir.into(),
+            source,
+        };
+        let recipients = settings.recipients.map_or("", Recipients::fingerprint);
+        let earlier = State::read(dir);
+        let key_since = earlier.as_ref().and_then(|earlier| {
+            let is_same = earlier.recipients == recipients;
+            if is_same {
+                earlier.key_since
+            } else {
+                Some(now)
+            }
+        });
+        let fresh = || {
+            let state = State::new(cluster, &record.node, recipients, former);
+            let mut state = state.map_err(state_error)?;
+            state.key_since = key_since;
+            Ok(state)
+        };
+        let kept = earlier.filter(|state| {
+            let is_right = former.is_none_or(|lineage| state.holder().lineage == lineage);
+            is_right
+                && state.is_of(cluster, &record.node, recipients)
+                && !is_built_again(state, backup)
+        });
+        let state = match kept {
+            Some(state) => state,
+            None => fresh()?,
+        };
+        let Resumed {
+            mut state,
+            is_last_whole,
+        } = resume(state, fresh, store, dir, now, monitor)?;
+        let hash_key = state.hash_key().ok_or_else(|| {
+            state_error(io::Error::other(
+                "the stored hash key is invalid; remove the directory",
+            ))
+        })?;
+        state.begin_lock(store.lock());
+        let mut marks = state.marks.clone();
+        let lifetime = match former {
+            Some(_) => Lifetime::of_former(now),
+            None => settings.keep.lifetime(now, &mut marks),
+        };
+        Ok(Shipment {
+            backup,
+            store,
+            dir,
+            settings,
+            state,
+            hash_key,
+            lifetime,
+            marks,
+            now,
+            is_last_whole,
+            used: Vec::new(),
+            index_of: HashMap::new(),
+            open: None,
+            map: Vec::new(),
+            files: Vec::new(),
+            sent_bytes: 0,
+            sent_objects: 0,
+        })
+    }
+
+    fn done_before(&self) -> Option<Copied> {
+        let copy = self.state.last.clone()?;
+        let key = Key::parse_short(&copy.manifest)?;
+        let is_enough = self.settings.only_if_lost || copy.backup == self.backup.name();
+        (is_enough && self.is_last_whole).then_some(Copied {
+            copy,
+            expires: key.expires,
+            sent_bytes: 0,
+            sent_objects: 0,
+            existed: true,
+            health: Health::of(&self.state),
+            key_since: self.state.key_since,
+        })
+    }
+
+    fn state_error(&self) -> impl Fn(io::Error) -> CopyError + use<> {
+        let dir = self.dir.to_path_buf();
+        move |source| CopyError::State {
+            dir: dir.clone(),
+            source,
+        }
+    }
+
+    fn send_files(&mut self, monitor: &dyn Monitor) -> Result<(), CopyError> {
+        let backup = self.backup;
+        // Retention can remove the backup during a long copy. Files that are open stay.
+        let mut files = Vec::new();
+        for name in backup.record.sha256.keys() {
+            // The block hashes are made again when a copy comes back.
+            if name != repository::directory::block_hashes::FILE {
+                files.push((name, DeviceFile::open(&backup.path(name))?));
+            }
+        }
+        for (name, file) in files {
+            let mut unused = Vec::new();
+            let mut bytes = file.size_bytes;
+            if backup.path(name) == backup.snapshot() {
+                (unused, bytes) = self.unused_of(&file)?;
+            }
+            monitor.step("uploading", bytes);
+            self.send_file(name, file, bytes, &unused, monitor)?;
+        }
+        if let Some(open) = self.open.take() {
+            self.send_pack(open, &BTreeMap::new())?;
+        }
+        Ok(())
+    }
+
+    /// The places of a database that nothing uses, and its length without the SHA-256 at its end.
+    fn unused_of(&self, file: &DeviceFile) -> Result<(Vec<Range<u64>>, u64), CopyError> {
+        let problem = |problem: String| CopyError::Backup {
+            name: self.backup.name().into(),
+            problem: format!("the database is corrupt or unreadable: {problem}"),
+        };
+        let data_bytes = match Trailer::of(file.size_bytes) {
+            Trailer::Present { data_bytes } => data_bytes,
+            _ => file.size_bytes,
+        };
+        let data = Part::first(file, data_bytes);
+        let bolt = Bolt::open(&data).map_err(|error| problem(error.to_string()))?;
+        let unused = unused_blocks_with_few_reads(&bolt, UNIT_BYTES as u64);
+        Ok((
+            unused.map_err(|error| problem(error.to_string()))?,
+            data_bytes,
+        ))
+    }
+
+    fn send_file(
+        &mut self,
+        name: &str,
+        file: DeviceFile,
+        bytes: u64,
+        unused: &[Range<u64>],
+        monitor: &dyn Monitor,
+    ) -> Result<(), CopyError> {
+        let file_bytes = file.size_bytes;
+        let read_error = |error: io::Error| CopyError::Backup {
+            name: self.backup.name().into(),
+            problem: format!("{name}: {error}"),
+        };
+        let state_error = self.state_error();
+        let role = name.replace(self.backup.name(), "");
+        let (expires, lock) = (self.lifetime.manifest_expires, self.store.lock());
+        let lasting = self.state.lasting(expires, lock, self.settings.keep);
+        let mut known = Known::of(&self.state, self.dir, &role);
+        let mut noting = Noting::new(self.dir).map_err(&state_error)?;
+        let mut reader = file.into_reader();
+        let mut unused = unused.iter().peekable();
+        let mut extents = Extents::default();
+        let mut hashes = blake3::Hasher::new();
+        let mut proof = Proof::of(self.backup, name);
+        let mut unit = [0; UNIT_BYTES];
+        for index in 0..units_of(bytes) {
+            let start = index * UNIT_BYTES as u64;
+            let length = (bytes - start).min(UNIT_BYTES as u64) as usize;
+            let unit = unit.get_mut(..length).unwrap_or_default();
+            reader.read_exact(unit).map_err(&read_error)?;
+            proof.update(unit);
+            let known = known.next();
+            while unused.next_if(|range| range.end <= start).is_some() {}
+            let is_unused = unused.peek().is_some_and(|range| range.start <= start);
+            let entry = if is_unused {
+                Entry::UNUSED
+            } else {
+                let hash = self.hash_key.hash(unit);
+                let stored = known
+                    .into_iter()
+                    .flatten()
+                    .find(|entry| entry.hash == hash && lasting.contains(&entry.pack));
+                let entry = match stored {
+                    Some(entry) => entry,
+                    None => self.add(unit, hash)?,
+                };
+                let pack = self.index_of(entry.pack);
+                extents.push(index, pack, entry.place.into());
+                entry
+            };
+            hashes.update(&entry.hash);
+            noting.add(entry).map_err(&state_error)?;
+            if self.is_pack_full()
+                && let Some(open) = self.open.take()
+            {
+                let begun = noting.save().map_err(&state_error)?;
+                self.send_pack(open, &BTreeMap::from([(role.clone(), begun)]))?;
+            }
+            if monitor.advance(length as u64).is_break() {
+                return Err(CopyError::Stopped);
+            }
+        }
+        let mut trailer = Vec::new();
+        reader.read_to_end(&mut trailer).map_err(&read_error)?;
+        proof.update(&trailer);
+        // What the disk has damaged since the backup was proven must not become a copy.
+        if !proof.holds(self.backup, name) {
+            return Err(CopyError::Backup {
+                name: self.backup.name().into(),
+                problem: format!("{name} is corrupt: it has changed since it was verified"),
+            });
+        }
+        // The SHA-256 at the end of a snapshot is not stored.
+        for _ in units_of(bytes)..units_of(file_bytes) {
+            hashes.update(&UNUSED);
+        }
+        let (map, count) = extents.finish();
+        self.map.extend_from_slice(&map);
+        self.files.push(File {
+            name: name.into(),
+            bytes: file_bytes,
+            extents: count,
+            hash: hashes.finalize().to_hex().to_string(),
+        });
+        let noted = noting.save().map_err(&state_error)?;
+        self.state.begun.insert(role, noted);
+        Ok(())
+    }
+
+    /// The index of a pack in the manifest.
+    fn index_of(&mut self, pack: u32) -> u32 {
+        let next = u32::try_from(self.used.len()).unwrap_or(u32::MAX);
+        *self.index_of.entry(pack).or_insert_with(|| {
+            self.used.push(pack);
+            next
+        })
+    }
+
+    /// Puts a unit into the open pack.
+    fn add(&mut self, unit: &[u8], hash: [u8; 16]) -> Result<Entry, CopyError> {
+        debug_assert_ne!(hash, UNUSED);
+        let open = match &mut self.open {
+            Some(open) => open,
+            none => none.insert(OpenPack {
+                number: self.state.next_pack(),
+                sealing: Sealing::new(self.settings.recipients).map_err(CopyError::Seal)?,
+                frame: Vec::with_capacity(FRAME_BYTES),
+                units: 0,
+            }),
+        };
+        let place = u32::try_from(open.units).unwrap_or(u32::MAX);
+        open.frame.extend_from_slice(unit);
+        open.units += 1;
+        // Only the last unit of a file can be shorter, and so the places of those after it in a pack would not fit.
+        open.frame
+            .resize(open.frame.len().next_multiple_of(UNIT_BYTES), 0);
+        if open.frame.len() >= FRAME_BYTES {
+            open.sealing.add(&open.frame).map_err(CopyError::Seal)?;
+            open.frame.clear();
+        }
+        Ok(Entry {
+            hash,
+            pack: open.number,
+            place,
+        })
+    }
+
+    fn is_pack_full(&self) -> bool {
+        let open = self.open.as_ref();
+        open.is_some_and(|open| open.sealing.packed_bytes >= PACK_BYTES)
+    }
+
+    /// Sends a pack, and notes it together with what is known of the units so far.
+    fn send_pack(
+        &mut self,
+        mut open: OpenPack,
+        begun: &BTreeMap<String, crate::upload_state::UnitsFile>,
+    ) -> Result<(), CopyError> {
+        if !open.frame.is_empty() {
+            open.sealing.add(&open.frame).map_err(CopyError::Seal)?;
+        }
+        let object: Bytes = open.sealing.finish().map_err(CopyError::Seal)?.into();
+        let sha256 = hex(digest(&SHA256, &object).as_ref());
+        let mut key = self.random_key()?;
+        // If the answer to a try was lost, the library has repeated it. A node may have no right to read what is there.
+        if self.store.put(&key.to_string(), object.clone())? == Put::Exists {
+            key = self.random_key()?;
+            self.put(&key, object.clone())?;
+        } else {
+            self.count(&object);
+        }
+        let pack = StoredPack {
+            key: key.short(),
+            bytes: object.len() as u64,
+            sha256,
+            units: open.units,
+            seen_at: Some(self.now),
+            sent_at: Some(self.now),
+            lock: self.store.lock(),
+            ..StoredPack::default()
+        };
+        self.state.add_pack(open.number, pack);
+        let mut noted = self.state.clone();
+        noted.begun.extend(begun.clone());
+        noted.write(self.dir).map_err(self.state_error())
+    }
+
+    fn random_key(&self) -> Result<Key, CopyError> {
+        let id = random_id().map_err(self.state_error())?;
+        Ok(self.key(Kind::Pack { id }, self.lifetime.packs_expire))
+    }
+
+    fn count(&mut self, object: &Bytes) {
+        self.sent_bytes += object.len() as u64;
+        self.sent_objects += 1;
+    }
+
+    fn key(&self, kind: Kind, expires: Timestamp) -> Key {
+        Key {
+            class: self.lifetime.class,
+            holder: self.state.holder(),
+            expires,
+            kind,
+            encrypted: self.settings.recipients.is_some(),
+        }
+    }
+
+    fn put(&mut self, key: &Key, object: Bytes) -> Result<(), CopyError> {
+        let name = key.to_string();
+        let bytes = object.len() as u64;
+        if self.store.put(&name, object.clone())? == Put::Exists {
+            // The answer to an earlier try was lost, or somebody has put something else there.
+            if self.store.get(&name, bytes)? != object {
+                return Err(CopyError::Taken {
+                    store: self.store.name(),
+                    name,
+                });
+            }
+        }
+        self.count(&object);
+        Ok(())
+    }
+
+    /// Writes the manifest, with which the copy exists.
+    fn finish(mut self) -> Result<Copied, CopyError> {
+        let record = &self.backup.record;
+        let kind = Kind::Manifest {
+            backup: self.backup.name().into(),
+            revision: record.snapshot.revision,
+        };
+        let key = self.key(kind, self.lifetime.manifest_expires);
+        let packs = self.used.iter().filter_map(|number| {
+            let pack = self.state.packs.get(number)?;
+            Some(Pack {
+                key: pack.key.clone(),
+                bytes: pack.bytes,
+                sha256: pack.sha256.clone(),
+                units: pack.units,
+            })
+        });
+        let record = record.to_json().map_err(io::Error::other);
+        let record = record.map_err(CopyError::Seal)?;
+        let head = Head {
+            version: 0,
+            key: key.short(),
+            record: String::from_utf8_lossy(&record).into_owned(),
+            signer: String::new(),
+            hash_key: self.state.hash_key_digits().into(),
+            packs: packs.collect(),
+            files: std::mem::take(&mut self.files),
+            logbook: self.settings.logbook.clone(),
+        };
+        let manifest = Manifest::write(head, &self.map, self.settings.signer.pair());
+        let manifest = manifest.map_err(|error| CopyError::Seal(error.into()))?;
+        let mut sealing = Sealing::new(self.settings.recipients).map_err(CopyError::Seal)?;
+        sealing.add(&manifest).map_err(CopyError::Seal)?;
+        let object: Bytes = sealing.finish().map_err(CopyError::Seal)?.into();
+        let copy = LastCopy {
+            backup: self.backup.name().into(),
+            revision: self.backup.record.snapshot.revision,
+            copied_at: self.now,
+            manifest: key.short(),
+        };
+        self.used.sort_unstable();
+        let writing = Writing {
+            copy: copy.clone(),
+            marks: self.marks.clone(),
+            packs: rows(self.used.iter().copied()),
+            object: Some(Sent {
+                bytes: object.len() as u64,
+                sha256: hex(digest(&SHA256, &object).as_ref()),
+            }),
+        };
+        self.put_needs(&key, &writing)?;
+        self.state.writing = Some(writing.clone());
+        self.state.write(self.dir).map_err(self.state_error())?;
+        self.put(&key, object)?;
+        let (known, expiration) = (self.state.early_rule, self.store.last_expiration());
+        let kept = (key.class, self.settings.keep);
+        self.state.early_rule = EarlyRule::after_copy(known, expiration, kept, self.now);
+        self.state.writing = None;
+        self.state.life.clone_from(&self.backup.record.life);
+        self.state.copied(writing);
+        self.state.write(self.dir).map_err(self.state_error())?;
+        self.state.sweep(self.dir).map_err(self.state_error())?;
+        Ok(Copied {
+            copy,
+            expires: key.expires,
+            sent_bytes: self.sent_bytes,
+            sent_objects: self.sent_objects,
+            existed: false,
+            health: Health::of(&self.state),
+            key_since: self.state.key_since,
+        })
+    }
+
+    /// Writes beside a manifest what all copies need. Without it, only the private key shows which ones can come back.
+    fn put_needs(&mut self, key: &Key, writing: &Writing) -> Result<(), CopyError> {
+        let mut needs = self.state.needs(writing);
+        needs.member = Some(self.backup.record.member.id.clone());
+        let cluster = self.backup.record.cluster.as_ref();
+        needs.cluster = cluster.map(|cluster| sum_of(cluster.uid.as_bytes()));
+        let needs = serde_json::to_vec(&needs);
+        let needs = needs.map_err(|error| CopyError::Seal(error.into()))?;
+        let mut packed = Sealing::new(None).map_err(CopyError::Seal)?;
+        packed.add(&needs).map_err(CopyError::Seal)?;
+        let packed: Bytes = packed.finish().map_err(CopyError::Seal)?.into();
+        let name = Beside::Needs.name(&key.to_string());
+        if self.store.put(&name, packed.clone())? == Put::Created {
+            self.count(&packed);
+        }
+        Ok(())
+    }
+}
+
+/// The ID of the cluster that a backup is of.
+pub(crate) fn cluster_of(backup: &Backup) -> Result<u64, CopyError> {
+    let cluster = u64::from_str_radix(&backup.record.member.cluster_id, 16);
+    cluster.map_err(|_| CopyError::Backup {
+        name: backup.name().into(),
+        problem: "the metadata has no valid cluster ID".into(),
+    })
+}

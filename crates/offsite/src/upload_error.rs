@@ -1,0 +1,42 @@
+//! Why there is no copy of a backup.
+
+use crate::store::StoreError;
+use disk::regular_file::OpenError;
+use jiff::SignedDuration;
+use repository::directory::RepositoryError;
+use std::io;
+use std::path::PathBuf;
+
+/// Why there is no copy of a backup.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CopyError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Locked(#[from] RepositoryError),
+    #[error("cannot read backup {name}: {problem}")]
+    Backup { name: String, problem: String },
+    #[error("cannot write the upload state in {dir}: {source}")]
+    State { dir: PathBuf, source: io::Error },
+    #[error("cannot compress or encrypt the backup: {0}")]
+    Seal(io::Error),
+    #[error("cannot upload to {store}: this node's clock differs from the destination's by {}s. \
+        The backup would expire at the wrong time. Synchronize the node's clock", .skew.as_secs().abs())]
+    Clock { store: String, skew: SignedDuration },
+    #[error(
+        "cannot upload to {store}: {} is no longer mounted; remount it. To store off-site \
+         backups on the underlying disk instead, delete the state file {}", .mount.display(), .file.display()
+    )]
+    NotMounted {
+        store: String,
+        mount: PathBuf,
+        file: PathBuf,
+    },
+    #[error("a different object named {name} already exists in {store}")]
+    Taken { store: String, name: String },
+    #[error("the upload was interrupted and will resume on the next attempt")]
+    Stopped,
+}

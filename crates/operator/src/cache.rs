@@ -1,0 +1,396 @@
+//! A cache of the cluster's objects, with one watch per resource. Controllers read the cache first. They ask the API server for objects
+//! without a watch, and before they delete something.
+
+use crate::state::SharedState;
+use cluster_api::api_group::Group;
+use cluster_api::resources::{Backup, EtcdBackup, NodeBackup};
+use cluster_client::lenient::Lenient;
+use cluster_client::names::ROLES;
+use cluster_client::names::{CRON_APP, JOB_APP, SERVER_APP, VOLUME_APP};
+use cluster_client::watch::backoff::WatchErrorLog;
+use cluster_client::watch::stream::watch_objects;
+use futures::{Stream, StreamExt};
+use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use kube::api::Api;
+use kube::core::PartialObjectMeta;
+use kube::runtime::WatchStreamExt;
+use kube::runtime::reflector::{self, ObjectRef, Store};
+use kube::runtime::watcher;
+use kube::{Client, Resource, ResourceExt};
+use platform::rancher;
+use serde::de::DeserializeOwned;
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// How long to wait until a write is in the cache.
+const CACHE_TIMEOUT: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// The annotation in which RKE2 has the flags of a node.
+const RKE2_FLAGS: &str = "rke2.io/node-args";
+
+pub(crate) struct Cache {
+    pub(crate) backups: Store<Backup>,
+    pub(crate) requests: Store<EtcdBackup>,
+    /// Jobs that request backups, and Jobs that make them.
+    pub(crate) jobs: Store<Job>,
+    /// Pods of backup servers, of Jobs that make backups, and of the nodes' volumes.
+    pub(crate) pods: Store<Pod>,
+    /// The metadata of all nodes.
+    pub(crate) nodes: Store<PartialObjectMeta<Node>>,
+    pub(crate) node_backups: Store<NodeBackup>,
+    /// The DaemonSets of backup servers.
+    pub(crate) daemon_sets: Store<DaemonSet>,
+    /// The StatefulSets of the nodes' volumes.
+    pub(crate) volume_sets: Store<StatefulSet>,
+    pub(crate) cron_jobs: Store<CronJob>,
+    pub(crate) pvcs: Store<PersistentVolumeClaim>,
+    changes: watch::Sender<u64>,
+    configuration_is_ready: watch::Sender<bool>,
+    is_ready: watch::Sender<bool>,
+}
+
+impl Cache {
+    /// Starts the watches as tasks.
+    pub(crate) fn start(
+        client: &Client,
+        namespace: &str,
+        group: Group,
+        state: &Arc<SharedState>,
+        tasks: &mut JoinSet<()>,
+    ) -> Arc<Cache> {
+        let changes = watch::Sender::new(0);
+        let apps = |apps: &[&str]| {
+            watcher::Config::default().labels(&format!("app in ({})", apps.join(",")))
+        };
+        let all = watcher::Config::default;
+        let mut starter = WatchStarter {
+            changes: &changes,
+            state,
+            tasks,
+        };
+        let of_cluster = (
+            Api::<Lenient<PartialObjectMeta<Node>>>::all(client.clone()),
+            Api::<Lenient<NodeBackup>>::all(client.clone()),
+        );
+        let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
+        let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), namespace);
+        let nodes = starter.watch_nodes(watch_objects(of_cluster.0, all()));
+        // With managed fields: they have the time of the node's last write, by the API server's clock.
+        let node_backups = starter.start_watch(watch_objects(of_cluster.1, all()), always);
+        let daemon_sets =
+            starter.watch_without_managed_fields(watch_objects(sets, apps(&[SERVER_APP])));
+        let pods = starter.watch_without_managed_fields(watch_objects(
+            pods,
+            apps(&[SERVER_APP, JOB_APP, VOLUME_APP]),
+        ));
+        let backups: Api<Lenient<Backup>> = Api::all_with(client.clone(), &group);
+        let requests: Api<Lenient<EtcdBackup>> = Api::all_with(client.clone(), &group);
+        let jobs: Api<Lenient<Job>> = Api::namespaced(client.clone(), namespace);
+        let cron_jobs: Api<Lenient<CronJob>> = Api::namespaced(client.clone(), namespace);
+        let pvcs: Api<Lenient<PersistentVolumeClaim>> = Api::namespaced(client.clone(), namespace);
+        let volume_sets: Api<Lenient<StatefulSet>> = Api::namespaced(client.clone(), namespace);
+        let backups = starter.watch_without_managed_fields(watch_objects(backups, all()));
+        let requests = starter.watch_without_managed_fields(watch_objects(requests, all()));
+        let jobs =
+            starter.watch_without_managed_fields(watch_objects(jobs, apps(&[CRON_APP, JOB_APP])));
+        let cron_jobs =
+            starter.watch_without_managed_fields(watch_objects(cron_jobs, apps(&[CRON_APP])));
+        let pvcs = starter.watch_without_managed_fields(watch_objects(pvcs, all()));
+        let volume_sets =
+            starter.watch_without_managed_fields(watch_objects(volume_sets, apps(&[VOLUME_APP])));
+        let cache = Arc::new(Cache {
+            backups,
+            requests,
+            jobs,
+            pods,
+            nodes,
+            node_backups,
+            daemon_sets,
+            cron_jobs,
+            pvcs,
+            volume_sets,
+            changes,
+            configuration_is_ready: watch::Sender::new(false),
+            is_ready: watch::Sender::new(false),
+        });
+        let waiting = cache.clone();
+        tasks.spawn(async move { waiting.wait_for_all_stores().await });
+        cache
+    }
+
+    /// Waits until every watch has listed its objects once.
+    pub(crate) async fn ready(&self) {
+        wait_for(&self.is_ready).await;
+    }
+
+    /// Waits only for the watches that decide which objects are applied, so that backups begin even if another watch fails.
+    pub(crate) async fn configuration_ready(&self) {
+        wait_for(&self.configuration_is_ready).await;
+    }
+
+    /// Sets the flags for all waiting tasks: the library wakes only one task that waits for a store.
+    async fn wait_for_all_stores(&self) {
+        // An error means that a watch has ended, which happens only when the operator ends.
+        let _ = self.nodes.wait_until_ready().await;
+        let _ = self.daemon_sets.wait_until_ready().await;
+        let _ = self.backups.wait_until_ready().await;
+        let _ = self.cron_jobs.wait_until_ready().await;
+        let _ = self.pvcs.wait_until_ready().await;
+        self.configuration_is_ready.send_replace(true);
+        let _ = self.requests.wait_until_ready().await;
+        let _ = self.jobs.wait_until_ready().await;
+        let _ = self.volume_sets.wait_until_ready().await;
+        let _ = self.pods.wait_until_ready().await;
+        let _ = self.node_backups.wait_until_ready().await;
+        self.is_ready.send_replace(true);
+    }
+
+    /// The nodes with one of the role labels.
+    pub(crate) fn control_plane(&self) -> Vec<Arc<PartialObjectMeta<Node>>> {
+        let has_role = |node: &Arc<PartialObjectMeta<Node>>| {
+            ROLES.iter().any(|role| node.labels().contains_key(*role))
+        };
+        self.nodes.state().into_iter().filter(has_role).collect()
+    }
+
+    /// Whether a node of RKE2 runs etcd as a user of its own. That can change when the node is started again.
+    pub(crate) fn has_hardened_node(&self) -> bool {
+        let nodes = self.nodes.state();
+        let mut flags = nodes
+            .iter()
+            .filter_map(|node| node.annotations().get(RKE2_FLAGS));
+        flags.any(|flags| rancher::has_profile(flags))
+    }
+
+    /// Receives a message for every change.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// Waits until a write is in the cache, so that no decision uses the old object.
+    pub(crate) async fn wait_until_cached<K>(&self, store: &Store<K>, written: &K)
+    where
+        K: Resource + Clone + 'static,
+        K::DynamicType: Eq + Hash + Clone + Default,
+    {
+        let version = |object: &K| object.resource_version()?.parse::<u64>().ok();
+        let reference = ObjectRef::from_obj(written);
+        let arrival = async {
+            while store
+                .get(&reference)
+                .is_none_or(|cached| version(&cached) < version(written))
+            {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        // Continue after the timeout, because the object may have been deleted already.
+        let _ = tokio::time::timeout(CACHE_TIMEOUT, arrival).await;
+    }
+}
+
+async fn wait_for(flag: &watch::Sender<bool>) {
+    let mut flag = flag.subscribe();
+    // This cannot fail, because the cache keeps the sender.
+    let _ = flag.wait_for(|is_set| *is_set).await;
+}
+
+/// An object type that can be watched.
+trait Watched:
+    Resource<DynamicType: Eq + Hash + Clone + Default + Debug + Send + Sync>
+    + Clone
+    + Debug
+    + DeserializeOwned
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<K> Watched for K where
+    K: Resource<DynamicType: Eq + Hash + Clone + Default + Debug + Send + Sync>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Send
+        + Sync
+        + 'static
+{
+}
+
+trait Events<K>: Stream<Item = Result<watcher::Event<K>, watcher::Error>> + Send + 'static {}
+
+impl<K, S> Events<K> for S where
+    S: Stream<Item = Result<watcher::Event<K>, watcher::Error>> + Send + 'static
+{
+}
+
+/// Removes unreadable objects from an event, and reports them.
+fn readable<K: Watched>(
+    event: watcher::Event<Lenient<K>>,
+    state: &SharedState,
+) -> Option<watcher::Event<K>> {
+    let read_object = |object: Lenient<K>| {
+        state.set_readable(
+            &K::kind(&K::DynamicType::default()),
+            &object.name_any(),
+            object.problem(),
+        );
+        object.object.ok()
+    };
+    Some(match event {
+        watcher::Event::Init => watcher::Event::Init,
+        watcher::Event::InitApply(object) => watcher::Event::InitApply(read_object(object)?),
+        watcher::Event::InitDone => watcher::Event::InitDone,
+        watcher::Event::Apply(object) => watcher::Event::Apply(read_object(object)?),
+        watcher::Event::Delete(object) => {
+            let of = K::DynamicType::default();
+            state.set_readable(&K::kind(&of), &object.name_any(), None);
+            watcher::Event::Delete(object.object.ok()?)
+        }
+    })
+}
+
+struct WatchStarter<'k> {
+    changes: &'k watch::Sender<u64>,
+    state: &'k Arc<SharedState>,
+    tasks: &'k mut JoinSet<()>,
+}
+
+/// Each event of an object counts as a change.
+fn always<K>(_: &K, _: &K) -> bool {
+    true
+}
+
+impl WatchStarter<'_> {
+    /// Caches the objects of a watch. `is_change` compares an object with the cached one, and decides whether controllers are woken.
+    fn start_watch<K: Watched>(
+        &mut self,
+        stream: impl Events<Lenient<K>>,
+        is_change: fn(&K, &K) -> bool,
+    ) -> Store<K> {
+        let (store, mut writer) = reflector::store();
+        let cached = store.clone();
+        let changes = self.changes.clone();
+        let errors = WatchErrorLog::default();
+        let state = self.state.clone();
+        self.tasks.spawn(async move {
+            let readable = stream.filter_map(move |event| {
+                let event = event.map(|event| readable(event, &state)).transpose();
+                std::future::ready(event)
+            });
+            let mut events = readable.boxed();
+            while let Some(event) = events.next().await {
+                let event = match event {
+                    Ok(event) => event,
+                    Err(error) => {
+                        errors.report(&error);
+                        continue;
+                    }
+                };
+                let is_listing =
+                    matches!(event, watcher::Event::Init | watcher::Event::InitApply(_));
+                let is_unchanged = match &event {
+                    watcher::Event::Apply(now) => {
+                        let before = cached.get(&ObjectRef::from_obj(now));
+                        before.is_some_and(|before| !is_change(&before, now))
+                    }
+                    _ => false,
+                };
+                writer.apply_watcher_event(&event);
+                if is_listing {
+                    continue;
+                }
+                errors.reset();
+                if !is_unchanged {
+                    changes.send_modify(|count| *count += 1);
+                }
+            }
+        });
+        store
+    }
+
+    /// Each kubelet writes the status of its node all the time. So only what controllers read of a node is cached, and only its changes count.
+    fn watch_nodes(
+        &mut self,
+        stream: impl Events<Lenient<PartialObjectMeta<Node>>>,
+    ) -> Store<PartialObjectMeta<Node>> {
+        let reduced = stream.modify(|node| {
+            let metadata = node.meta_mut();
+            metadata.managed_fields = None;
+            metadata.resource_version = None;
+            if let Some(annotations) = &mut metadata.annotations {
+                annotations.retain(|name, _| name == RKE2_FLAGS);
+            }
+        });
+        self.start_watch(reduced, |before, now| before.metadata != now.metadata)
+    }
+
+    /// Caches objects without `managedFields`, which would take half of the memory.
+    fn watch_without_managed_fields<K: Watched>(
+        &mut self,
+        stream: impl Events<Lenient<K>>,
+    ) -> Store<K> {
+        let reduced = stream.modify(|object| object.managed_fields_mut().clear());
+        self.start_watch(reduced, always)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::stream;
+    use serde_json::{Value, json};
+
+    fn node(version: u32, labels: &Value, annotations: &Value) -> Lenient<PartialObjectMeta<Node>> {
+        let metadata = json!({
+            "name": "a",
+            "resourceVersion": version.to_string(),
+            "labels": labels,
+            "annotations": annotations,
+            "managedFields": [{"manager": "kubelet", "time": "2026-11-22T03:00:05Z", "operation": "Update"}],
+        });
+        serde_json::from_value(json!({"metadata": metadata})).unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_a_node_that_changes_what_controllers_read_wakes_them() {
+        let changes_after = async |events: Vec<Lenient<PartialObjectMeta<Node>>>| {
+            let changes = watch::Sender::new(0);
+            let state = Arc::default();
+            let mut tasks = JoinSet::new();
+            let mut starter = WatchStarter {
+                changes: &changes,
+                state: &state,
+                tasks: &mut tasks,
+            };
+            let events = events.into_iter().map(watcher::Event::Apply);
+            let listed = [watcher::Event::Init, watcher::Event::InitDone];
+            let events = listed.into_iter().chain(events).map(Ok);
+            let store = starter.watch_nodes(stream::iter(events));
+            tasks.join_next().await.unwrap().unwrap();
+            assert_eq!(store.state().len(), 1);
+            *changes.borrow()
+        };
+        let (role, none) = (
+            json!({"node-role.kubernetes.io/control-plane": ""}),
+            json!({}),
+        );
+        let reports =
+            (0..100).map(|version| node(version, &role, &json!({"seen": version.to_string()})));
+        // The list, and the first of them.
+        assert_eq!(changes_after(reports.collect()).await, 2);
+        let hardened = json!({RKE2_FLAGS: "[\"server\"]"});
+        let others = [
+            node(1, &none, &none),
+            node(2, &role, &none),
+            node(3, &role, &hardened),
+        ];
+        assert_eq!(changes_after(others.into()).await, 4);
+    }
+}

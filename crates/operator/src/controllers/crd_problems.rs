@@ -1,0 +1,99 @@
+//! Reports CRDs of another owner that lack what this operator writes: once as an event and in the log, and as a condition of
+//! `Backup/default` while it exists.
+
+use crate::cache::Cache;
+use crate::context::{Context, OtherFields};
+use cluster_api::conditions::{ConditionType, StatusReason};
+use cluster_api::resources::{Backup, DEFAULT_BACKUP, EtcdBackup};
+use cluster_client::api_error_message;
+use cluster_client::status::conditions::{ConditionUpdate, find_condition};
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::runtime::reflector::ObjectRef;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The field manager of this condition.
+const MANAGER: &str = "etcd-lifeboat-operator-api";
+const CONDITION: ConditionType = ConditionType::ApiNotSupported;
+const TRY_AGAIN: Duration = Duration::from_secs(10);
+
+/// Reports once, and again for each `Backup/default`. A changed CRD ends the operator, so the problems stay the same here.
+pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
+    let problems = &context.cluster.api_problems;
+    context
+        .state
+        .update(|state| state.api_problems = problems.iter().count());
+    if let Some(problem) = &problems.etcd_backup {
+        let note = message(problem);
+        tracing::warn!("{note}");
+        let crd = reference(&context.cluster.group.crd_name::<EtcdBackup>());
+        let reason = StatusReason::ApiNotSupported;
+        context.events.warning(&crd, reason, &note).await;
+    }
+    cache.configuration_ready().await;
+    let mut changes = cache.changes();
+    loop {
+        let wait = match write_condition(&context, &cache).await {
+            Ok(()) => Duration::MAX,
+            Err(error) => {
+                tracing::warn!(
+                    "cannot update the {} condition of Backup/{DEFAULT_BACKUP}: {}",
+                    CONDITION.name(),
+                    api_error_message(&error)
+                );
+                TRY_AGAIN
+            }
+        };
+        if matches!(
+            tokio::time::timeout(wait, changes.changed()).await,
+            Ok(Err(_))
+        ) {
+            return;
+        }
+    }
+}
+
+fn message(problem: &str) -> String {
+    format!(
+        "{problem}. The operator will process only Backup/{DEFAULT_BACKUP} and ignore all \
+         other Backup and EtcdBackup resources. Backup servers are not affected, and \
+         `kubectl lifeboat backup` will create Jobs directly"
+    )
+}
+
+fn reference(crd: &str) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("apiextensions.k8s.io/v1".into()),
+        kind: Some("CustomResourceDefinition".into()),
+        name: Some(crd.into()),
+        ..ObjectReference::default()
+    }
+}
+
+async fn write_condition(context: &Context, cache: &Cache) -> Result<(), kube::Error> {
+    let Some(backup) = cache.backups.get(&ObjectRef::<Backup>::new(DEFAULT_BACKUP)) else {
+        return Ok(());
+    };
+    let conditions = backup.status.iter().flat_map(|status| &status.conditions);
+    let was_reported = find_condition(conditions, CONDITION.name()).is_some();
+    let problem = context.cluster.api_problems.etcd_backup.as_ref();
+    // Where all is well, the condition exists only if it was different before.
+    if problem.is_none() && !was_reported {
+        return Ok(());
+    }
+    let update = ConditionUpdate {
+        type_: CONDITION,
+        is_true: problem.is_some(),
+        reason: match problem {
+            Some(_) => StatusReason::ApiNotSupported,
+            None => StatusReason::AsExpected,
+        },
+        message: problem.map_or_else(
+            || "the CRDs have all required fields".into(),
+            |problem| message(problem),
+        ),
+    };
+    context
+        .write_condition(&backup, MANAGER, &update, OtherFields::default())
+        .await
+}

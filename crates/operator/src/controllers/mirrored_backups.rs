@@ -1,0 +1,91 @@
+//! Copies the settings of OpenShift's own `Backup`s into those of ours that follow them.
+//!
+//! OpenShift's objects are only read. If one is missing or invalid, or its CRD is gone or has other
+//! fields, ours keeps its settings.
+
+use super::on_change::{self, Answer};
+use crate::cache::Cache;
+use crate::context::Context;
+use cluster_api::api_group::Group;
+use cluster_api::resources::Backup;
+use cluster_api::settings::{FOLLOW_OPENSHIFT, Settings, follows, is_follow_only};
+use cluster_client::crd_schema::has_backup_fields;
+use cluster_client::lenient;
+use cluster_client::lenient::Lenient;
+use futures::FutureExt;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::ResourceExt;
+use kube::api::{Api, PostParams};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+const NAME: &str = "followed-backups";
+/// OpenShift's `Backup`s are polled, because a watch would fail for as long as their CRD is missing.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
+    let polled = Answer::default();
+    let act = || {
+        let mut followers = cache.backups.state();
+        followers.retain(|backup| backup.annotations().contains_key(FOLLOW_OPENSHIFT));
+        let names: BTreeSet<_> = followers.iter().map(|backup| backup.name_any()).collect();
+        let following = follow(&context, followers);
+        polled.get(names, |()| POLL_INTERVAL, following).boxed()
+    };
+    on_change::run(&context, &cache, NAME, act).await;
+}
+
+async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), kube::Error> {
+    if followers.is_empty() {
+        return Ok(());
+    }
+    let crds: Api<CustomResourceDefinition> = Api::all(context.client.clone());
+    let crd = crds.get_opt(&Group::OpenShift.crd_name::<Backup>()).await?;
+    let is_usable = crd.as_ref().is_some_and(has_backup_fields);
+    let originals: Api<Lenient<Backup>> = Api::all_with(context.client.clone(), &Group::OpenShift);
+    let own: Api<Backup> = Api::all_with(context.client.clone(), &Group::Lifeboat);
+    for follower in followers {
+        let name = follower.name_any();
+        let original = if is_usable {
+            lenient::get(&originals, &name).await?
+        } else {
+            None
+        };
+        let original = original.filter(|original| {
+            follows(follower.annotations(), &original.uid().unwrap_or_default())
+        });
+        let mut updated = (*follower).clone();
+        match original.as_ref().map(Settings::from_backup) {
+            // Annotations that only ours has are kept.
+            Some(settings) if settings.is_valid(&name) => {
+                updated.spec = settings.spec;
+                updated.annotations_mut().extend(settings.annotations);
+            }
+            Some(_) => {
+                tracing::warn!(
+                    "cannot sync settings from OpenShift's Backup/{name} because they are \
+                     invalid; keeping the current settings"
+                );
+                context.state.count_error(NAME);
+            }
+            None => updated
+                .annotations_mut()
+                .retain(|key, value| key != FOLLOW_OPENSHIFT || !is_follow_only(value)),
+        }
+        if updated == *follower {
+            continue;
+        }
+        updated.metadata.managed_fields = None;
+        let params = PostParams::default();
+        match context.write(own.replace(&name, &params, &updated)).await {
+            Ok(_) => {
+                tracing::info!("synced Backup/{name} with its OpenShift counterpart")
+            }
+            // It was changed or deleted meanwhile. The next poll sees that.
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,71 @@
+//! An in-process stand-in for the API server, for unit tests of the controllers.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::{Method, Request, Response};
+use kube::client::Body;
+use kube::{Client, Error};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use tower_service::Service;
+
+/// Answers reads and writes of a status by their path, and any other write with what was written. A watch sees nothing.
+#[derive(Clone)]
+pub(crate) struct FakeApiServer {
+    answer: fn(&str) -> Option<serde_json::Value>,
+    asked: Arc<Mutex<Vec<String>>>,
+}
+
+impl FakeApiServer {
+    pub(crate) fn new(answer: fn(&str) -> Option<serde_json::Value>) -> Self {
+        let asked = Arc::default();
+        FakeApiServer { answer, asked }
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        Client::new(self.clone(), "default")
+    }
+
+    /// Methods and paths of all requests so far.
+    pub(crate) fn asked(&self) -> Vec<String> {
+        self.asked.lock().unwrap().clone()
+    }
+}
+
+impl Service<Request<Body>> for FakeApiServer {
+    type Response = Response<Body>;
+    type Error = Error;
+    type Future = BoxFuture<'static, Result<Response<Body>, Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let (method, path) = (request.method().clone(), request.uri().path().to_string());
+        let is_watch = request
+            .uri()
+            .query()
+            .unwrap_or_default()
+            .contains("watch=true");
+        self.asked.lock().unwrap().push(format!("{method} {path}"));
+        let answer = (self.answer)(&path);
+        let is_read = method == Method::GET || path.ends_with("/status");
+        async move {
+            if is_watch {
+                std::future::pending::<()>().await;
+            }
+            let (code, body) = match (is_read, answer) {
+                (true, Some(found)) => (200, Body::from(found.to_string().into_bytes())),
+                (true, None) => {
+                    let status =
+                        r#"{"status":"Failure","message":"","reason":"NotFound","code":404}"#;
+                    (404, Body::from(status.as_bytes().to_vec()))
+                }
+                (false, _) => (200, request.into_body()),
+            };
+            Ok(Response::builder().status(code).body(body).unwrap())
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,215 @@
+//! Admission policies that restrict our service accounts and the cluster's tenants, where RBAC is not precise enough.
+
+use crate::install::pod_policy::{self, PodPolicy};
+use crate::objects::pod::READ_CAPABILITY;
+use cluster_api::resources::BACKUP_ANNOTATION;
+use cluster_client::names::{
+    AGENT_ACCOUNT, OPERATOR_ACCOUNT, REQUEST_ACCOUNT, REQUEST_GROUPS, SIDECAR_ACCOUNT,
+};
+use platform::NodeLayout;
+use serde_json::{Value, json};
+
+const API_VERSION: &str = "admissionregistration.k8s.io/v1";
+
+/// All policies and their bindings. `earlier` is the namespace where an earlier installation may still be at work.
+pub(crate) fn all(
+    home: &str,
+    earlier: Option<&str>,
+    image: &str,
+    node_directories: &[String],
+    secure_metrics: bool,
+) -> Vec<Value> {
+    let mut all = Vec::new();
+    all.extend(own_node_only(home));
+    all.extend(own_token_only(home));
+    all.extend(asked_by_a_backup(home, earlier));
+    all.extend(no_conversion(home));
+    let pods = PodPolicy {
+        image,
+        node_directories,
+        secure_metrics,
+    };
+    all.extend(own_pods_only(home, &pods));
+    all
+}
+
+fn user(home: &str, account: &str) -> String {
+    format!("request.userInfo.username == 'system:serviceaccount:{home}:{account}'")
+}
+
+fn validation(expression: &str, message: &str) -> Value {
+    json!({"expression": expression, "message": message})
+}
+
+fn policy(name: &str, spec: Value) -> [Value; 2] {
+    [
+        json!({
+            "apiVersion": API_VERSION,
+            "kind": "ValidatingAdmissionPolicy",
+            "metadata": {"name": name},
+            "spec": spec,
+        }),
+        json!({
+            "apiVersion": API_VERSION,
+            "kind": "ValidatingAdmissionPolicyBinding",
+            "metadata": {"name": name},
+            "spec": {"policyName": name, "validationActions": ["Deny"]},
+        }),
+    ]
+}
+
+/// A backup server can write only the `NodeBackup` of the node that its token names.
+fn own_node_only(home: &str) -> [Value; 2] {
+    let expression = of_own_node("object.metadata.name");
+    policy(
+        "etcd-lifeboat-own-node-only",
+        json!({
+            "failurePolicy": "Fail",
+            "matchConstraints": {"resourceRules": [{
+                "apiGroups": ["lifeboat.etcd.io"],
+                "apiVersions": ["*"],
+                "operations": ["CREATE", "UPDATE"],
+                "resources": ["nodebackups", "nodebackups/status"],
+            }]},
+            "matchConditions": [{
+                "name": "backup-servers",
+                "expression": format!("{} || {}", user(home, AGENT_ACCOUNT), user(home, SIDECAR_ACCOUNT)),
+            }],
+            "validations": [validation(
+                &expression,
+                "a backup server may only modify the NodeBackup for its own node",
+            )],
+        }),
+    )
+}
+
+/// A backup server in a static pod can renew its token only for the node that its token names. A token without a node would be valid on
+/// every machine.
+fn own_token_only(home: &str) -> [Value; 2] {
+    let node = of_own_node("object.spec.boundObjectRef.name");
+    policy(
+        "etcd-lifeboat-own-token-only",
+        json!({
+            "failurePolicy": "Fail",
+            "matchConstraints": {"resourceRules": [{
+                "apiGroups": [""],
+                "apiVersions": ["*"],
+                "operations": ["CREATE"],
+                "resources": ["serviceaccounts/token"],
+            }]},
+            "matchConditions": [{"name": "sidecars", "expression": user(home, SIDECAR_ACCOUNT)}],
+            "validations": [validation(
+                &format!(
+                    "has(object.spec.boundObjectRef) && object.spec.boundObjectRef.kind == 'Node' && {node}"
+                ),
+                "a backup server sidecar may only request tokens bound to its own node",
+            )],
+        }),
+    )
+}
+
+/// Whether the token of the request is bound to this node.
+fn of_own_node(name: &str) -> String {
+    let node = "request.userInfo.extra['authentication.kubernetes.io/node-name']";
+    format!(
+        "has(request.userInfo.extra) && 'authentication.kubernetes.io/node-name' in request.userInfo.extra && {node}[0] == {name}"
+    )
+}
+
+/// The `Backup` that an `EtcdBackup` names decides which older backups are removed. So only the service account of the CronJobs can
+/// set this annotation. Owner references can be forged, accounts cannot.
+fn asked_by_a_backup(home: &str, earlier: Option<&str>) -> [Value; 2] {
+    let annotation = |object: &str| {
+        format!(
+            "has({object}.metadata.annotations) && '{BACKUP_ANNOTATION}' in {object}.metadata.annotations ? {object}.metadata.annotations['{BACKUP_ANNOTATION}'] : ''"
+        )
+    };
+    let before = format!("oldObject == null ? '' : ({})", annotation("oldObject"));
+    let requesters = std::iter::once(home).chain(earlier);
+    let requesters: Vec<_> = requesters.map(|home| user(home, REQUEST_ACCOUNT)).collect();
+    policy(
+        "etcd-lifeboat-asked-by-a-backup",
+        json!({
+            "failurePolicy": "Fail",
+            "matchConstraints": {"resourceRules": [{
+                "apiGroups": REQUEST_GROUPS,
+                "apiVersions": ["*"],
+                "operations": ["CREATE", "UPDATE"],
+                "resources": ["etcdbackups"],
+            }]},
+            "matchConditions": [{
+                "name": "everybody-else",
+                "expression": format!("!({})", requesters.join(" || ")),
+            }],
+            "variables": [
+                {"name": "before", "expression": before},
+                {"name": "now", "expression": annotation("object")},
+            ],
+            "validations": [validation(
+                "variables.now == variables.before",
+                &format!("the annotation {BACKUP_ANNOTATION} is reserved for scheduled backups and \
+                 cannot be set manually; remove it"),
+            )],
+        }),
+    )
+}
+
+/// The operator updates the CRD of `OffsiteTarget`. A conversion webhook there could rewrite the
+/// destination and the recipients of off-site backups.
+fn no_conversion(home: &str) -> [Value; 2] {
+    policy(
+        "etcd-lifeboat-no-conversion",
+        json!({
+            "failurePolicy": "Fail",
+            "matchConstraints": {"resourceRules": [{
+                "apiGroups": ["apiextensions.k8s.io"],
+                "apiVersions": ["*"],
+                "operations": ["CREATE", "UPDATE"],
+                "resources": ["customresourcedefinitions"],
+            }]},
+            "matchConditions": [{"name": "the-operator", "expression": user(home, OPERATOR_ACCOUNT)}],
+            "validations": [validation(
+                "!has(object.spec.conversion) || object.spec.conversion.strategy == 'None'",
+                "the etcd-lifeboat operator is not allowed to configure a CRD conversion webhook",
+            )],
+        }),
+    )
+}
+
+/// With the operator's token, an attacker could otherwise create pods that control the node.
+fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
+    let [mut policy, binding] = policy(
+        "etcd-lifeboat-own-pods-only",
+        json!({
+            "failurePolicy": "Fail",
+            "matchConstraints": {"resourceRules": [
+                {
+                    "apiGroups": ["apps"],
+                    "apiVersions": ["*"],
+                    "operations": ["CREATE", "UPDATE"],
+                    "resources": ["daemonsets", "statefulsets"],
+                },
+                {
+                    "apiGroups": ["batch"],
+                    "apiVersions": ["*"],
+                    "operations": ["CREATE", "UPDATE"],
+                    "resources": ["cronjobs", "jobs"],
+                },
+            ]},
+            "matchConditions": [{"name": "the-operator", "expression": user(home, OPERATOR_ACCOUNT)}],
+            "variables": pod_policy::variables(),
+            "validations": pods.rules(),
+        }),
+    );
+    // For whoever reads the manifests before they are applied.
+    let capabilities = format!(
+        "Backup server pods run with no capabilities, except for {READ_CAPABILITY} on platforms \
+         where it is needed to read etcd files owned by a non-root user: {}.",
+        NodeLayout::read_capability_for()
+    );
+    if let Some(metadata) = policy.get_mut("metadata").and_then(Value::as_object_mut) {
+        let description = json!({"kubernetes.io/description": capabilities});
+        metadata.insert("annotations".into(), description);
+    }
+    [policy, binding]
+}

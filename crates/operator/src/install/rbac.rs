@@ -1,0 +1,244 @@
+//! What each service account is allowed to do, as roles and their bindings.
+
+use cluster_api::offsite_target::DEFAULT_TARGET;
+use cluster_api::resources::DEFAULT_BACKUP;
+use cluster_client::names::{
+    BACKUP_GROUPS, OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE, REQUEST_GROUPS,
+};
+use serde_json::{Value, json};
+
+pub(crate) fn rule(group: &str, resources: &[&str], verbs: &[&str]) -> Value {
+    rule_in(&[group], resources, verbs)
+}
+
+fn rule_in(groups: &[&str], resources: &[&str], verbs: &[&str]) -> Value {
+    json!({"apiGroups": groups, "resources": resources, "verbs": verbs})
+}
+
+pub(crate) fn named(group: &str, resource: &str, names: &[&str], verbs: &[&str]) -> Value {
+    json!({
+        "apiGroups": [group],
+        "resources": [resource],
+        "resourceNames": names,
+        "verbs": verbs,
+    })
+}
+
+/// Permissions of the operator in the whole cluster.
+pub(crate) fn operator_rules(openshift: bool) -> Value {
+    let mut rules = operator_rules_anywhere(openshift);
+    if let Some(rules) = rules.as_array_mut().filter(|_| openshift) {
+        // To find another operator, in the other namespace.
+        let binding = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE}");
+        let group = "rbac.authorization.k8s.io";
+        rules.extend([
+            named(group, "clusterrolebindings", &[&binding], &["get"]),
+            named("apps", "deployments", &[OPERATOR_APP], &["get"]),
+        ]);
+        // To copy the settings of OpenShift's own Backups into ours.
+        rules.push(rule("lifeboat.etcd.io", &["backups"], &["update"]));
+    }
+    rules
+}
+
+fn operator_rules_anywhere(openshift: bool) -> Value {
+    let watch = ["list", "watch"];
+    // The CRDs that the operator reads and updates. On OpenShift, the last two belong to OpenShift.
+    let (own, read) = (
+        [
+            "nodebackups.lifeboat.etcd.io",
+            "offsitetargets.lifeboat.etcd.io",
+        ],
+        [
+            "backups.lifeboat.etcd.io",
+            "etcdbackups.lifeboat.etcd.io",
+            "backups.config.openshift.io",
+            "etcdbackups.operator.openshift.io",
+        ],
+    );
+    let updated = if openshift { &read[..2] } else { &read };
+    let updated = [&own, updated].concat();
+    json!([
+        rule(
+            "apiextensions.k8s.io",
+            &["customresourcedefinitions"],
+            &["create"]
+        ),
+        named(
+            "apiextensions.k8s.io",
+            "customresourcedefinitions",
+            &read,
+            &["get", "list", "watch"]
+        ),
+        named(
+            "apiextensions.k8s.io",
+            "customresourcedefinitions",
+            &updated,
+            &["patch"]
+        ),
+        rule_in(
+            &BACKUP_GROUPS,
+            &["backups"],
+            &["get", "list", "watch", "create"]
+        ),
+        rule_in(&BACKUP_GROUPS, &["backups/status"], &["patch"]),
+        // Needed to name a Backup as the owner of the objects that are created for it.
+        rule_in(&BACKUP_GROUPS, &["backups/finalizers"], &["update"]),
+        rule_in(
+            &REQUEST_GROUPS,
+            &["etcdbackups"],
+            &["list", "watch", "delete"]
+        ),
+        rule_in(&REQUEST_GROUPS, &["etcdbackups/status"], &["patch"]),
+        rule_in(&REQUEST_GROUPS, &["etcdbackups/finalizers"], &["update"]),
+        rule(
+            "lifeboat.etcd.io",
+            &["nodebackups"],
+            &["list", "watch", "delete"]
+        ),
+        rule("", &["nodes"], &["get", watch[0], watch[1]]),
+        rule("storage.k8s.io", &["storageclasses"], &["get", "list"]),
+        rule("storage.k8s.io", &["csidrivers"], &["get"]),
+        rule("", &["namespaces"], &["create"]),
+        named(
+            "config.openshift.io",
+            "clusterversions",
+            &["version"],
+            &["get"]
+        ),
+        named(
+            "config.openshift.io",
+            "infrastructures",
+            &["cluster"],
+            &["get"]
+        ),
+        rule(
+            "config.openshift.io",
+            &["featuregates"],
+            &["get", "list", "watch"]
+        ),
+    ])
+}
+
+/// Permissions of the operator in its namespace.
+pub(crate) fn operator_rules_in_namespace() -> Value {
+    json!([
+        rule("coordination.k8s.io", &["leases"], &["create"]),
+        named(
+            "coordination.k8s.io",
+            "leases",
+            &["etcd-lifeboat-operator"],
+            &["get", "update"]
+        ),
+        rule("", &["configmaps"], &["create"]),
+        named(
+            "",
+            "configmaps",
+            &["etcd-lifeboat-default-backup"],
+            &["get", "patch"]
+        ),
+        // OpenShift's admission requires the permission to delete an object from an account that sets its owner.
+        rule(
+            "apps",
+            &["daemonsets", "statefulsets"],
+            &["list", "watch", "create", "patch", "delete"]
+        ),
+        rule(
+            "batch",
+            &["cronjobs"],
+            &["list", "watch", "create", "patch", "delete"]
+        ),
+        rule(
+            "batch",
+            &["jobs"],
+            &["get", "list", "watch", "create", "delete"]
+        ),
+        rule("", &["pods"], &["list", "watch"]),
+        rule("", &["persistentvolumeclaims"], &["get", "list", "watch"]),
+    ])
+}
+
+/// To find out in which API group the cluster has its `Backup`s.
+fn find_the_group() -> Value {
+    let names = ["backups.lifeboat.etcd.io", "backups.config.openshift.io"];
+    named(
+        "apiextensions.k8s.io",
+        "customresourcedefinitions",
+        &names,
+        &["get"],
+    )
+}
+
+/// Permissions of a backup server: read `Backup/default`, and write `NodeBackup`s. An admission policy restricts this to its own node.
+pub(crate) fn agent_rules() -> Value {
+    json!([
+        json!({
+            "apiGroups": BACKUP_GROUPS,
+            "resources": ["backups"],
+            "resourceNames": [DEFAULT_BACKUP],
+            "verbs": ["list", "watch"],
+        }),
+        named(
+            "lifeboat.etcd.io",
+            "offsitetargets",
+            &[DEFAULT_TARGET],
+            &["list", "watch"]
+        ),
+        rule("lifeboat.etcd.io", &["nodebackups"], &["create", "patch"]),
+        rule("lifeboat.etcd.io", &["nodebackups/status"], &["patch"]),
+        find_the_group(),
+    ])
+}
+
+/// Permissions of `request-backup`.
+pub(crate) fn request_rules() -> Value {
+    json!([
+        rule_in(
+            &REQUEST_GROUPS,
+            &["etcdbackups"],
+            &["create", "list", "watch", "delete"]
+        ),
+        find_the_group(),
+    ])
+}
+
+/// A role and its binding, in a namespace or in the cluster. Both have the name of the account.
+pub(crate) fn granted(
+    home: &str,
+    namespace: Option<&str>,
+    account: &str,
+    rules: &Value,
+) -> [Value; 2] {
+    bound(home, namespace, account, &[account], rules)
+}
+
+/// A role that several accounts have, and its binding.
+pub(crate) fn bound(
+    home: &str,
+    namespace: Option<&str>,
+    name: &str,
+    accounts: &[&str],
+    rules: &Value,
+) -> [Value; 2] {
+    let (role, binding) = match namespace {
+        Some(_) => ("Role", "RoleBinding"),
+        None => ("ClusterRole", "ClusterRoleBinding"),
+    };
+    let metadata = match namespace {
+        Some(namespace) => json!({"name": name, "namespace": namespace}),
+        None => json!({"name": name}),
+    };
+    let subject = |name| json!({"kind": "ServiceAccount", "name": name, "namespace": home});
+    let subjects: Value = accounts.iter().map(subject).collect();
+    let api_version = "rbac.authorization.k8s.io/v1";
+    [
+        json!({"apiVersion": api_version, "kind": role, "metadata": metadata, "rules": rules}),
+        json!({
+            "apiVersion": api_version,
+            "kind": binding,
+            "metadata": metadata,
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": role, "name": name},
+            "subjects": subjects,
+        }),
+    ]
+}

@@ -1,0 +1,296 @@
+//! The SecurityContextConstraints (SCC) of our pods, for OpenShift and MicroShift.
+
+use cluster_client::names::{AGENT_ACCOUNT, OPERATOR_ACCOUNT, REQUEST_ACCOUNT};
+use serde_json::{Value, json};
+
+/// One for pods that see the node, and one for all others. OpenShift's own ones do not fit the others: those without root want a user
+/// from the range of the namespace.
+pub(crate) fn constraints(home: &str) -> [Value; 2] {
+    let users = |accounts: &[&str]| -> Value {
+        let user = |account| format!("system:serviceaccount:{home}:{account}");
+        accounts.iter().map(user).collect()
+    };
+    let any = json!({"type": "RunAsAny"});
+    let see_the_node = json!({
+        "apiVersion": "security.openshift.io/v1",
+        "kind": "SecurityContextConstraints",
+        "metadata": {"name": "etcd-lifeboat"},
+        "allowHostDirVolumePlugin": true,
+        "allowHostNetwork": true,
+        "allowHostPorts": true,
+        "allowHostIPC": false,
+        "allowHostPID": false,
+        "allowPrivilegedContainer": false,
+        "allowPrivilegeEscalation": false,
+        "allowedCapabilities": null,
+        "requiredDropCapabilities": null,
+        "readOnlyRootFilesystem": true,
+        "runAsUser": any,
+        "fsGroup": any,
+        "supplementalGroups": any,
+        // The pods ask for the type spc_t. MustRunAs would also want the level of the namespace, which they cannot know.
+        "seLinuxContext": any,
+        "seccompProfiles": ["runtime/default"],
+        "volumes": ["hostPath", "persistentVolumeClaim", "projected"],
+        "users": users(&[AGENT_ACCOUNT]),
+    });
+    let see_nothing = json!({
+        "apiVersion": "security.openshift.io/v1",
+        "kind": "SecurityContextConstraints",
+        "metadata": {"name": "etcd-lifeboat-nonroot"},
+        "allowHostDirVolumePlugin": false,
+        // Pods of request-backup work without a pod network.
+        "allowHostNetwork": true,
+        "allowHostPorts": false,
+        "allowHostIPC": false,
+        "allowHostPID": false,
+        "allowPrivilegedContainer": false,
+        "allowPrivilegeEscalation": false,
+        "allowedCapabilities": null,
+        "requiredDropCapabilities": ["ALL"],
+        "readOnlyRootFilesystem": true,
+        "runAsUser": {"type": "MustRunAsNonRoot"},
+        "fsGroup": any,
+        "supplementalGroups": any,
+        "seLinuxContext": {"type": "MustRunAs"},
+        "seccompProfiles": ["runtime/default"],
+        "volumes": ["projected"],
+        "users": users(&[OPERATOR_ACCOUNT, REQUEST_ACCOUNT]),
+    });
+    [see_the_node, see_nothing]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::install::manifests::{InstallOptions, Target, all};
+    use crate::objects::cron_job::cron_job;
+    use crate::objects::daemon_set::daemon_set;
+    use crate::objects::job::{JobOptions, job, on_demand_job};
+    use crate::objects::volume_set::{VolumeClass, volume_set};
+    use crate::options::{Controllers, Options};
+    use cluster_api::annotations::placement::Storage;
+    use cluster_api::api_group::Group;
+    use cluster_api::resources::{EtcdBackup, EtcdBackupSpec};
+    use cluster_api::validation::ValidBackup;
+    use cluster_client::cluster_info::ClusterInfo;
+    use cluster_client::node_layout::Access;
+    use platform::NodeLayout;
+    use platform::Platform;
+    use policy::retention::rules::Policy;
+    use policy::retention::tiers::History;
+
+    /// The level that the cluster gives to a namespace, and its range of users.
+    const LEVEL: &str = "s0:c26,c5";
+    const USERS: std::ops::Range<i64> = 1_000_650_000..1_000_660_000;
+
+    /// Why a constraint refuses a pod, by the rules of openshift/apiserver-library-go, pkg/securitycontextconstraints (sccmatching,
+    /// capabilities, seccomp, selinux, user). What a pod leaves open, OpenShift fills in.
+    fn refusals(scc: &Value, pod: &Value) -> Vec<String> {
+        let mut why = Vec::new();
+        let mut check = |allowed: bool, what: &str| {
+            if !allowed {
+                why.push(what.to_string());
+            }
+        };
+        let has = |list: &Value, item: &str| {
+            let mut items = list.as_array().into_iter().flatten();
+            items.any(|one| one == item)
+        };
+        for (field, allowed) in [
+            ("hostNetwork", "allowHostNetwork"),
+            ("hostPID", "allowHostPID"),
+            ("hostIPC", "allowHostIPC"),
+        ] {
+            check(pod[field] != true || scc[allowed] == true, field);
+        }
+        // The token is a volume, too.
+        let token = (pod["automountServiceAccountToken"] != false).then(|| json!({"projected": 1}));
+        let volumes = pod["volumes"].as_array().into_iter().flatten();
+        for volume in volumes.chain(&token) {
+            let fields = volume.as_object().into_iter().flatten();
+            for (kind, _) in fields.filter(|(kind, _)| *kind != "name") {
+                check(has(&scc["volumes"], kind), kind);
+                let on_host = kind != "hostPath" || scc["allowHostDirVolumePlugin"] == true;
+                check(on_host, "allowHostDirVolumePlugin");
+            }
+        }
+        for container in pod["containers"].as_array().into_iter().flatten() {
+            let (own, of_pod) = (&container["securityContext"], &pod["securityContext"]);
+            let effective = |field: &str| match &own[field] {
+                Value::Null => &of_pod[field],
+                own => own,
+            };
+            check(own["privileged"] != true, "privileged");
+            check(own["readOnlyRootFilesystem"] != false, "root filesystem");
+            check(own["allowPrivilegeEscalation"] != true, "escalation");
+            let user = effective("runAsUser").as_i64();
+            check(
+                match scc["runAsUser"]["type"].as_str() {
+                    Some("RunAsAny") => true,
+                    Some("MustRunAsNonRoot") => {
+                        user != Some(0) && (user.is_some() || effective("runAsNonRoot") == true)
+                    }
+                    Some("MustRunAsRange") => user.is_none_or(|user| USERS.contains(&user)),
+                    _ => false,
+                },
+                "user",
+            );
+            let linux = effective("seLinuxOptions");
+            if scc["seLinuxContext"]["type"] != "RunAsAny" && !linux.is_null() {
+                let wanted = &scc["seLinuxContext"]["seLinuxOptions"];
+                for field in ["type", "role", "user"] {
+                    check(linux[field] == wanted[field], field);
+                }
+                let level = wanted["level"].as_str().unwrap_or(LEVEL);
+                check(linux["level"] == level, "level");
+            }
+            let seccomp = match effective("seccompProfile")["type"].as_str() {
+                None => None,
+                Some("RuntimeDefault") => Some("runtime/default"),
+                Some(_) => Some("another"),
+            };
+            let allowed = seccomp.is_none_or(|profile| has(&scc["seccompProfiles"], profile));
+            check(allowed, "seccomp");
+            for added in own["capabilities"]["add"].as_array().into_iter().flatten() {
+                let name = added.as_str().unwrap_or_default();
+                check(has(&scc["allowedCapabilities"], name), name);
+            }
+            let dropped = scc["requiredDropCapabilities"].as_array();
+            for name in dropped.into_iter().flatten().filter_map(Value::as_str) {
+                check(has(&own["capabilities"]["drop"], name), "capabilities");
+            }
+            // On the host's network, each port is one of the host.
+            for port in container["ports"].as_array().into_iter().flatten() {
+                let on_host = !port["hostPort"].is_null() || pod["hostNetwork"] == true;
+                check(!on_host || scc["allowHostPorts"] == true, "host port");
+            }
+        }
+        why
+    }
+
+    /// Every pod that there can be, by the name of its object.
+    fn pods(platform: Platform, layout: NodeLayout, target: Target) -> Vec<(&'static str, Value)> {
+        let options = Options {
+            image: "image:1".into(),
+            automated_backup: true,
+            identity: "a".into(),
+            controllers: Controllers::all(),
+            layout: None,
+            node_directories: vec!["/etc/audit".into()],
+            storage: Storage::Auto,
+            secure_metrics: true,
+            volume_flags: Vec::new(),
+            server_flags: Vec::new(),
+            backup_flags: Vec::new(),
+        };
+        let cluster = ClusterInfo {
+            platform,
+            layout,
+            etcd_has_a_user: false,
+            namespace: "etcd-lifeboat".into(),
+            external: false,
+            api_problems: cluster_client::crd_schema::ApiProblems::default(),
+            group: Group::default(),
+        };
+        let valid = ValidBackup::of_servers();
+        let access = Access::new(layout, false, false);
+        let set = daemon_set(&cluster, access, &options, &valid, History::DEFAULT, None);
+        let request = |pvc_name: &str| {
+            let spec = EtcdBackupSpec {
+                pvc_name: pvc_name.into(),
+            };
+            let of = JobOptions {
+                namespace: "etcd-lifeboat",
+                access,
+                node: pvc_name.is_empty().then_some("node-1"),
+                origin: "default",
+                policy: Policy::Number(3),
+                group: Group::default(),
+            };
+            json!(job(
+                &options,
+                &EtcdBackup::new(Group::default(), "once", spec),
+                &of
+            ))
+        };
+        let class = VolumeClass {
+            class: "fast".into(),
+            size: "1Gi".into(),
+            for_one_pod: true,
+        };
+        let policy = Policy::Number(3);
+        let volume = volume_set(&options, "etcd-lifeboat", "node-1", &class, policy, None);
+        let cron_job = cron_job(&cluster, &options, "weekly", &valid, None);
+        let installed = all(&InstallOptions {
+            image: "image:1".into(),
+            namespace: "etcd-lifeboat".into(),
+            target,
+            crds: true,
+            monitoring: true,
+            node_directories: Vec::new(),
+            image_pull_secrets: Vec::new(),
+            docs_url: None,
+        });
+        let operator = installed
+            .into_iter()
+            .find(|one| one["kind"] == "Deployment");
+        let of = |object: &Value| object["spec"]["template"]["spec"].clone();
+        vec![
+            (
+                "a Job of a person",
+                of(&json!(on_demand_job(&set, "node-1"))),
+            ),
+            ("DaemonSet", of(&json!(set))),
+            ("a Job of a node", of(&request(""))),
+            ("a Job with a PVC", of(&request("pvc"))),
+            ("StatefulSet", of(&json!(volume))),
+            ("CronJob", of(&json!(cron_job)["spec"]["jobTemplate"])),
+            ("the operator", of(&operator.unwrap_or_default())),
+        ]
+    }
+
+    #[test]
+    fn outside_of_openshifts_own_namespaces_each_pod_is_accepted_by_the_constraint_of_its_account()
+    {
+        let constraints = constraints("etcd-lifeboat");
+        for (platform, layout, target) in [
+            (
+                Platform::OpenShift,
+                NodeLayout::OpenShift,
+                Target::OpenShift,
+            ),
+            (
+                Platform::MicroShift,
+                NodeLayout::MicroShift,
+                Target::MicroShift,
+            ),
+        ] {
+            for (what, pod) in pods(platform, layout, target) {
+                let account = pod["serviceAccountName"].as_str().unwrap_or_default();
+                let user = json!(format!("system:serviceaccount:etcd-lifeboat:{account}"));
+                let own = constraints.iter().find(|scc| {
+                    let users = scc["users"].as_array();
+                    users.is_some_and(|users| users.contains(&user))
+                });
+                assert_eq!(refusals(own.unwrap(), &pod), [""; 0], "{what}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_pod_that_asks_for_more_is_refused() {
+        let constraints = constraints("etcd-lifeboat");
+        let all = pods(
+            Platform::OpenShift,
+            NodeLayout::OpenShift,
+            Target::OpenShift,
+        );
+        let (_, server) = all.iter().find(|(what, _)| *what == "DaemonSet").unwrap();
+        let refused = refusals(&constraints[1], server);
+        assert_eq!(refused[0], "hostPath");
+        let mut other = server.clone();
+        other["containers"][0]["securityContext"]["privileged"] = true.into();
+        assert_eq!(refusals(&constraints[0], &other), ["privileged"]);
+    }
+}

@@ -1,0 +1,262 @@
+//! Creates an `EtcdBackup` and waits for its result. If it is skipped, creates it again.
+
+use crate::requests::jobs;
+use cluster_api::api_group::Group;
+use cluster_api::resources::{BACKUP_ANNOTATION, EtcdBackup, EtcdBackupSpec};
+use cluster_client::api_error_message;
+use cluster_client::api_group::read_group;
+use cluster_client::cluster_info;
+use cluster_client::cluster_info::ClusterInfo;
+use cluster_client::crd_schema::ApiProblems;
+use cluster_client::names::NODE_ANNOTATION;
+pub use cluster_client::request_result::RequestResult;
+use cluster_client::status::outcome::{Outcome, outcome};
+use cluster_client::watch::backoff::watch_error_message;
+use cluster_client::watch::stream::watch_objects;
+use futures::StreamExt;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::{Api, DeleteParams, PostParams};
+use kube::runtime::watcher;
+use kube::{Client, ResourceExt};
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+/// Delay before the first retry of a skipped request. Each further delay is twice as long.
+const FIRST_RETRY: Duration = Duration::from_secs(5);
+/// After this time without a status, the command reports that the operator does not react.
+const OPERATOR_REACTS_WITHIN: Duration = Duration::from_secs(20);
+const LONGEST_RETRY: Duration = Duration::from_secs(60);
+
+/// The Job that owns the request.
+#[derive(Debug, Clone)]
+pub struct Owner {
+    /// Name of the Job, which is in the operator's namespace.
+    pub name: String,
+    /// Uid of the Job. When no Job has it any more, the operator deletes the `EtcdBackup`.
+    pub uid: String,
+}
+
+#[derive(Debug, Clone)]
+pub struct RequestOptions {
+    /// Name of the `EtcdBackup`. If `None`, the API server generates one.
+    pub name: Option<String>,
+    /// Name of the `Backup` that the request belongs to, or `None` for a backup on demand.
+    pub backup: Option<String>,
+    /// The only node to back up, or `None` for all.
+    pub node: Option<String>,
+    /// The PersistentVolumeClaim. Empty for the disks of the nodes.
+    pub pvc_name: String,
+    /// The Job that owns the request, if any.
+    pub owner: Option<Owner>,
+    /// How long to wait for the result, with all retries.
+    pub timeout: Duration,
+}
+
+/// Creates the `EtcdBackup` and waits for its result.
+pub async fn run(
+    client: Client,
+    options: &RequestOptions,
+    report: &dyn Fn(&str),
+) -> Result<RequestResult, kube::Error> {
+    // A CronJob exists only if this operator owns the CRDs.
+    if options.owner.is_none() {
+        match handled_by(&client).await {
+            Handler::ThisOperator => {}
+            Handler::Nobody { problem, .. } if !options.pvc_name.is_empty() => {
+                let message = format!(
+                    "cannot back up to a PersistentVolumeClaim: {problem}; omit --pvc-name \
+                     to back up to the nodes' local disks"
+                );
+                return Ok(RequestResult::NotCreated { message });
+            }
+            Handler::Nobody { problem, namespace } => {
+                report(&format!("{problem}; creating backup Jobs directly instead"));
+                let only = options.node.as_deref();
+                return jobs::run(&client, &namespace, only, options.timeout, report).await;
+            }
+        }
+    }
+    let mut group = read_group(&client).await?;
+    // A timeout that no clock can hold never ends.
+    let deadline = Instant::now().checked_add(options.timeout);
+    let mut delay = FIRST_RETRY;
+    let mut number = 0u32;
+    loop {
+        number = number.saturating_add(1);
+        let requests: Api<EtcdBackup> = Api::all_with(client.clone(), &group);
+        let created = requests
+            .create(&PostParams::default(), &request(group, options, number))
+            .await?;
+        let name = created.name_any();
+        report(&format!("created EtcdBackup {name}"));
+        let left = deadline.map_or(Duration::MAX, |deadline| {
+            deadline.saturating_duration_since(Instant::now())
+        });
+        let Ok(ended) =
+            tokio::time::timeout(left, wait_for_end(&client, &mut group, &name, report)).await
+        else {
+            let message = format!("timed out after {}s", options.timeout.as_secs());
+            return Ok(RequestResult::Failed { name, message });
+        };
+        match ended {
+            Some((Outcome::Completed, message)) => {
+                return Ok(RequestResult::Completed { name, message });
+            }
+            Some((Outcome::Skipped, message))
+                if deadline.is_none_or(|at| Instant::now() + delay < at) =>
+            {
+                report(&format!(
+                    "EtcdBackup {name}: {message}; retrying in {}s",
+                    delay.as_secs()
+                ));
+                let requests: Api<EtcdBackup> = Api::all_with(client.clone(), &group);
+                // If the user is not allowed to delete it, it stays. It has ended, so it does no harm.
+                if let Err(error) = requests.delete(&name, &DeleteParams::default()).await {
+                    report(&format!(
+                        "cannot delete EtcdBackup {name}: {}",
+                        api_error_message(&error)
+                    ));
+                }
+                tokio::time::sleep(delay).await;
+                delay = (delay * 2).min(LONGEST_RETRY);
+            }
+            Some((_, message)) => return Ok(RequestResult::Failed { name, message }),
+            None => {
+                let message = "the EtcdBackup was deleted before it finished".into();
+                return Ok(RequestResult::Failed { name, message });
+            }
+        }
+    }
+}
+
+/// Who acts on an `EtcdBackup`.
+enum Handler {
+    /// Also if the user is not allowed to read who does.
+    ThisOperator,
+    /// The CRD has not the fields that are written.
+    Nobody { problem: String, namespace: String },
+}
+
+async fn handled_by(client: &Client) -> Handler {
+    match cluster_info::read_cluster_info(client).await {
+        Ok(ClusterInfo {
+            api_problems: ApiProblems {
+                etcd_backup: Some(problem),
+            },
+            namespace,
+            ..
+        }) => Handler::Nobody { problem, namespace },
+        _ => Handler::ThisOperator,
+    }
+}
+
+fn request(group: Group, options: &RequestOptions, number: u32) -> EtcdBackup {
+    let spec = EtcdBackupSpec {
+        pvc_name: options.pvc_name.clone(),
+    };
+    let mut request = EtcdBackup::new(group, "", spec);
+    let metadata = &mut request.metadata;
+    metadata.name = options.name.as_ref().map(|name| match number {
+        1 => name.clone(),
+        number => format!("{name}-{number}"),
+    });
+    if metadata.name.is_none() {
+        metadata.generate_name = Some("on-demand-".into());
+    }
+    let backup = options.backup.iter().map(|name| (BACKUP_ANNOTATION, name));
+    let node = options.node.iter().map(|name| (NODE_ANNOTATION, name));
+    let annotations: BTreeMap<_, _> = backup
+        .chain(node)
+        .map(|(key, name)| (key.to_string(), name.clone()))
+        .collect();
+    metadata.annotations = Some(annotations).filter(|all| !all.is_empty());
+    metadata.owner_references = options.owner.as_ref().map(|owner| {
+        vec![OwnerReference {
+            api_version: "batch/v1".into(),
+            kind: "Job".into(),
+            name: owner.name.clone(),
+            uid: owner.uid.clone(),
+            ..OwnerReference::default()
+        }]
+    });
+    request
+}
+
+/// Waits for the result of a request, also if it is moved to another API group. Returns `None` if it was deleted.
+async fn wait_for_end(
+    client: &Client,
+    group: &mut Group,
+    name: &str,
+    report: &dyn Fn(&str),
+) -> Option<(Outcome, String)> {
+    loop {
+        let requests = Api::all_with(client.clone(), &*group);
+        let ended = wait_for_outcome(&requests, name, report).await;
+        let now = read_group(client).await.unwrap_or(*group);
+        if ended.is_some() || now == *group {
+            return ended;
+        }
+        *group = now;
+    }
+}
+
+async fn wait_for_outcome(
+    requests: &Api<EtcdBackup>,
+    name: &str,
+    report: &dyn Fn(&str),
+) -> Option<(Outcome, String)> {
+    let named = watcher::Config::default().fields(&format!("metadata.name={name}"));
+    let mut events = watch_objects(requests.clone(), named).boxed();
+    let mut listed = false;
+    let mut reported = String::new();
+    let mut reaction_timeout = pin!(tokio::time::sleep(OPERATOR_REACTS_WITHIN));
+    loop {
+        let event = tokio::select! {
+            event = events.next() => event?,
+            () = &mut reaction_timeout, if !reaction_timeout.is_elapsed() => {
+                if reported.is_empty() {
+                    report("the operator has not picked up the EtcdBackup yet; run `kubectl \
+                     lifeboat status` to check that the operator is running");
+                }
+                continue;
+            }
+        };
+        let request = match event {
+            Ok(watcher::Event::Init) => {
+                listed = false;
+                continue;
+            }
+            Ok(watcher::Event::InitApply(request)) => {
+                listed = true;
+                request
+            }
+            Ok(watcher::Event::Apply(request)) => request,
+            Ok(watcher::Event::Delete(_)) => return None,
+            Ok(watcher::Event::InitDone) if !listed => return None,
+            Ok(watcher::Event::InitDone) => continue,
+            // The API server does not serve the resource any more.
+            Err(
+                watcher::Error::InitialListFailed(kube::Error::Api(status))
+                | watcher::Error::WatchStartFailed(kube::Error::Api(status)),
+            ) if status.code == 404 => return None,
+            Err(error) => {
+                if let Some(problem) =
+                    watch_error_message(&error).filter(|problem| *problem != reported)
+                {
+                    report(&format!("cannot watch EtcdBackup {name}: {problem}"));
+                    reported = problem;
+                }
+                continue;
+            }
+        };
+        match outcome(&request) {
+            Some((Outcome::Pending, condition)) if condition.message != reported => {
+                report(&condition.message);
+                reported = condition.message;
+            }
+            Some((Outcome::Pending, _)) | None => {}
+            Some((outcome, condition)) => return Some((outcome, condition.message)),
+        }
+    }
+}

@@ -1,0 +1,485 @@
+//! The control plane of a node: what starts each of its parts, and what its own etcd is.
+//!
+//! A part is a static pod, or a service of systemd. The kubelet runs what is in every file of its folder whose name does not begin with a
+//! dot (kubernetes/kubernetes: `pkg/kubelet/config/file.go`), so all of them are read. A service is found by the name of its unit.
+
+use super::microshift;
+use super::node_files::NodeFiles;
+use super::static_pod::StaticPod;
+use super::systemd::Service;
+use crate::etcd_settings::Settings;
+use crate::etcd_version::EtcdVersion;
+use crate::located_etcd::{Platform, PlatformError, read};
+use crate::platforms::RestoredBy;
+use serde::{Deserialize, Serialize};
+
+/// The folder of the manifests, where kubeadm has it.
+pub const MANIFESTS: &str = "/etc/kubernetes/manifests";
+
+/// A part of the control plane that is stopped during a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Component {
+    Etcd,
+    /// The API server.
+    KubeApiserver,
+    KubeControllerManager,
+    KubeScheduler,
+}
+
+impl Component {
+    /// All of them, in the order in which they start.
+    pub const ALL: [Component; 4] = [
+        Component::Etcd,
+        Component::KubeApiserver,
+        Component::KubeControllerManager,
+        Component::KubeScheduler,
+    ];
+
+    /// The name of its container, and of its unit.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Component::Etcd => "etcd",
+            Component::KubeApiserver => "kube-apiserver",
+            Component::KubeControllerManager => "kube-controller-manager",
+            Component::KubeScheduler => "kube-scheduler",
+        }
+    }
+}
+
+/// What starts a part of the control plane.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StartedBy {
+    /// The kubelet, because of the manifest with this name in its folder.
+    #[serde(rename = "file")]
+    Manifest(String),
+    /// systemd, as the service with this name, without `.service`.
+    #[serde(rename = "unit")]
+    Unit(String),
+}
+
+/// A part of the control plane of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Part {
+    /// What it runs.
+    pub component: Component,
+    pub started_by: StartedBy,
+    /// Its command line.
+    pub command: Vec<String>,
+    /// The image of its container.
+    pub image: Option<String>,
+    pub image_tag: Option<String>,
+}
+
+/// The control plane of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ControlPlane {
+    /// What is there, in the order in which it starts.
+    pub parts: Vec<Part>,
+    /// The node's own member of etcd.
+    pub member: OwnMember,
+    /// The API server on this node, if there is one.
+    pub api_server: Option<OwnApiServer>,
+}
+
+/// The node's own member, as its manifest or its service has it. All paths are on the node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnMember {
+    pub name: String,
+    /// The URLs for other members, with commas between them.
+    pub peer_urls: String,
+    pub data_dir: String,
+    /// The directory of the log, if it is not in the data directory.
+    pub wal_dir: Option<String>,
+    /// The version of etcd, if the tag of the image says it.
+    pub version: Option<EtcdVersion>,
+    /// The members with which it was started first, as the flag has them.
+    pub initial_cluster: Option<String>,
+    /// The quota of its database, as the flag has it.
+    pub quota_backend_bytes: Option<String>,
+    /// Its certificate for clients, and the authority that signed it.
+    pub certificate: Option<OwnCertificate>,
+    /// Its certificate for other members, and the authority that signed it.
+    pub peer_certificate: Option<OwnCertificate>,
+}
+
+/// The API server of a node. All paths are on the node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnApiServer {
+    pub url: String,
+    /// Its own certificate, and the authority of the cluster.
+    pub certificate: Option<OwnCertificate>,
+    /// The authority of the cluster.
+    pub ca_file: Option<String>,
+    /// A certificate of a client, and its key: that for kubelets. Its user can see whether the API server is ready.
+    pub client: Option<(String, String)>,
+    /// The key by which it checks tokens of service accounts.
+    pub service_account_key_file: Option<String>,
+    /// How all its keys in etcd begin.
+    pub etcd_prefix: String,
+}
+
+/// A certificate of a server, on the node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnCertificate {
+    pub file: String,
+    /// The authority that signed it.
+    pub ca_file: String,
+}
+
+impl ControlPlane {
+    /// That of a node of this platform. `None` if it has no etcd, or if tools of the platform restore it.
+    pub fn of(platform: Platform, files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
+        match platform.restored_by() {
+            Some(RestoredBy::Parts) => ControlPlane::read(files),
+            Some(RestoredBy::OneService) => ControlPlane::of_microshift(files),
+            Some(RestoredBy::ItsTools) | None => Ok(None),
+        }
+    }
+
+    /// Reads the manifests and the services of a node. `None` if it has no etcd.
+    pub fn read(files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
+        let (mut parts, mut member, mut api_server) = (Vec::new(), None, None);
+        for file in files.names(MANIFESTS) {
+            if file.starts_with('.') {
+                continue;
+            }
+            let path = format!("{MANIFESTS}/{file}");
+            let incomplete = PlatformError::incomplete(&path);
+            let Some(text) = read(files, &path)? else {
+                continue;
+            };
+            for component in Component::ALL {
+                // What is no such pod is none of ours, as for the kubelet.
+                let Ok(pod) = StaticPod::read(&text, component.name()) else {
+                    continue;
+                };
+                is_new(&parts, component, &path).map_err(&incomplete)?;
+                let settings = pod.settings();
+                let on_node = |path: &str| pod.on_node(path);
+                match component {
+                    Component::Etcd => {
+                        let has_all = ["data-dir", "name", "initial-advertise-peer-urls"];
+                        if let Some(name) = has_all.iter().find(|name| settings.get(name).is_none())
+                        {
+                            return Err(incomplete(format!("etcd's --{name} flag is not set")));
+                        }
+                        member = OwnMember::of_settings(&settings, &on_node);
+                    }
+                    Component::KubeApiserver => {
+                        api_server = Some(OwnApiServer::of_settings(&settings, &on_node));
+                    }
+                    _ => {}
+                }
+                parts.push(Part {
+                    component,
+                    started_by: StartedBy::Manifest(file.clone()),
+                    command: pod.words(),
+                    image: pod.image().map(ToString::to_string),
+                    image_tag: pod.image_tag().map(ToString::to_string),
+                });
+            }
+        }
+        for component in Component::ALL {
+            let has_manifest = parts.iter().any(|part| part.component == component);
+            // A package can bring a unit that nobody uses.
+            if has_manifest && !is_enabled(files, component.name()) {
+                continue;
+            }
+            let Some(service) = Service::of_unit(files, component.name())? else {
+                continue;
+            };
+            let path = service.found_in.first().map_or("", String::as_str);
+            let incomplete = PlatformError::incomplete(path);
+            is_new(&parts, component, path).map_err(&incomplete)?;
+            let on_node = |path: &str| path.to_string();
+            match component {
+                Component::Etcd => {
+                    let found = OwnMember::of_settings(&service.settings, &on_node);
+                    let found = found
+                        .ok_or_else(|| incomplete("etcd's --data-dir flag is not set".into()))?;
+                    let dirs = [Some(&found.data_dir), found.wal_dir.as_ref()];
+                    // What systemd makes of such a path is not known here.
+                    let unclear =
+                        |dir: &&&String| !dir.starts_with('/') || dir.contains(['%', '$']);
+                    if let Some(dir) = dirs.iter().flatten().find(unclear) {
+                        return Err(incomplete(format!(
+                            "the etcd directory {dir:?} must be an absolute path without \
+                             variables or systemd specifiers"
+                        )));
+                    }
+                    member = Some(found);
+                }
+                Component::KubeApiserver => {
+                    api_server = Some(OwnApiServer::of_settings(&service.settings, &on_node));
+                }
+                _ => {}
+            }
+            parts.push(Part {
+                component,
+                started_by: StartedBy::Unit(component.name().into()),
+                command: service.command,
+                image: None,
+                image_tag: None,
+            });
+        }
+        parts.sort_by_key(|part| part.component);
+        let Some(mut member) = member else {
+            return Ok(None);
+        };
+        let etcd = parts.iter().find(|part| part.component == Component::Etcd);
+        member.version = etcd.and_then(|etcd| version_of_tag(etcd.image_tag.as_deref()?));
+        Ok(Some(ControlPlane {
+            parts,
+            member,
+            api_server,
+        }))
+    }
+
+    /// That of `MicroShift`, which is one service. `None` if it has no etcd.
+    fn of_microshift(files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
+        let Some(etcd) = microshift::etcd(files)? else {
+            return Ok(None);
+        };
+        let part = Part {
+            component: Component::Etcd,
+            started_by: StartedBy::Unit(etcd.unit.into()),
+            // Its process is not etcd itself.
+            command: Vec::new(),
+            image: None,
+            image_tag: None,
+        };
+        Ok(Some(ControlPlane {
+            parts: vec![part],
+            member: OwnMember::of_microshift(etcd),
+            api_server: None,
+        }))
+    }
+
+    /// The part that runs a component.
+    #[must_use]
+    pub fn part(&self, component: Component) -> Option<&Part> {
+        let mut all = self.parts.iter();
+        all.find(|part| part.component == component)
+    }
+}
+
+impl StartedBy {
+    /// For messages.
+    #[must_use]
+    pub fn name(&self) -> String {
+        match self {
+            StartedBy::Manifest(file) => format!("{MANIFESTS}/{file}"),
+            StartedBy::Unit(unit) => format!("{unit}.service"),
+        }
+    }
+}
+
+/// Whether systemd starts this service with the machine.
+fn is_enabled(files: &dyn NodeFiles, unit: &str) -> bool {
+    files.exists(&format!(
+        "/etc/systemd/system/multi-user.target.wants/{unit}.service"
+    ))
+}
+
+/// Whether none of the parts runs the component that is also in this file.
+fn is_new(parts: &[Part], component: Component, path: &str) -> Result<(), String> {
+    let Some(twice) = parts.iter().find(|part| part.component == component) else {
+        return Ok(());
+    };
+    let name = component.name();
+    let other = twice.started_by.name();
+    Err(match (&twice.started_by, path.starts_with(MANIFESTS)) {
+        (StartedBy::Manifest(_), true) => format!(
+            "{name} is also defined in {other}, and the kubelet reads both manifests. Keep \
+             the correct one and move the other out of the manifests directory"
+        ),
+        _ => format!(
+            "{name} is also defined in {other}, so it would be started twice; remove the \
+             definition that this node does not use"
+        ),
+    })
+}
+
+impl OwnMember {
+    fn of_microshift(etcd: microshift::Etcd) -> Self {
+        OwnMember {
+            name: etcd.name,
+            peer_urls: etcd.peer_url.into(),
+            data_dir: etcd.data_dir,
+            wal_dir: None,
+            version: None,
+            initial_cluster: None,
+            // Nobody can change it (openshift/microshift: `pkg/config/config.go`).
+            quota_backend_bytes: Some("8589934592".into()),
+            certificate: None,
+            peer_certificate: None,
+        }
+    }
+
+    /// With etcd's own defaults. `None` without a data directory: the default one depends on where etcd is started.
+    fn of_settings(settings: &Settings, on_node: &dyn Fn(&str) -> String) -> Option<Self> {
+        let path = |name: &str| settings.get(name).map(|path| on_node(path));
+        let or = |name: &str, default: &str| {
+            let value = settings.get(name);
+            value.map_or_else(|| default.to_string(), Clone::clone)
+        };
+        let certificate = |prefix: &str| {
+            Some(OwnCertificate {
+                file: path(&format!("{prefix}cert-file"))?,
+                ca_file: path(&format!("{prefix}trusted-ca-file"))?,
+            })
+        };
+        let data_dir = path("data-dir")?;
+        let default_wal_dir = format!("{}/member/wal", data_dir.trim_end_matches('/'));
+        Some(OwnMember {
+            name: or("name", "default"),
+            peer_urls: or("initial-advertise-peer-urls", "http://localhost:2380"),
+            wal_dir: path("wal-dir").filter(|dir| *dir != default_wal_dir),
+            data_dir,
+            version: None,
+            initial_cluster: settings.get("initial-cluster").cloned(),
+            quota_backend_bytes: settings.get("quota-backend-bytes").cloned(),
+            certificate: certificate(""),
+            peer_certificate: certificate("peer-"),
+        })
+    }
+}
+
+impl OwnApiServer {
+    /// Reads the static pod that kubeadm writes. `None` if the node has no readable one.
+    #[must_use]
+    pub fn from_manifest(files: &dyn NodeFiles) -> Option<Self> {
+        let text = files.read(super::kubeadm::API_SERVER_MANIFEST).ok()??;
+        let pod = StaticPod::read(&text, Component::KubeApiserver.name()).ok()?;
+        let on_node = |path: &str| pod.on_node(path);
+        Some(Self::of_settings(&pod.settings(), &on_node))
+    }
+
+    fn of_settings(settings: &Settings, on_node: &dyn Fn(&str) -> String) -> Self {
+        let path = |name: &str| settings.get(name).map(|path| on_node(path));
+        let or = |name: &str, default: &str| {
+            let value = settings.get(name);
+            value.map_or_else(|| default.to_string(), Clone::clone)
+        };
+        // Its certificate is for the address that it tells others.
+        let bound = settings.get("bind-address");
+        let bound = bound.filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
+        let advertised = settings.get("advertise-address");
+        let host = advertised.or(bound).cloned();
+        let mut host = host.unwrap_or_else(|| "127.0.0.1".into());
+        if host.contains(':') {
+            host = format!("[{host}]");
+        }
+        let ca_file = path("client-ca-file");
+        OwnApiServer {
+            url: format!("https://{host}:{}", or("secure-port", "6443")),
+            // At an address that it does not tell others, its certificate need not be valid.
+            certificate: path("tls-cert-file")
+                .zip(ca_file.clone())
+                .filter(|_| advertised.is_some())
+                .map(|(file, ca_file)| OwnCertificate { file, ca_file }),
+            ca_file,
+            client: path("kubelet-client-certificate").zip(path("kubelet-client-key")),
+            service_account_key_file: path("service-account-key-file"),
+            etcd_prefix: or("etcd-prefix", "/registry"),
+        }
+    }
+}
+
+/// The version in a tag such as `3.6.6-0`.
+fn version_of_tag(tag: &str) -> Option<EtcdVersion> {
+    let version = tag.split_once('-').map_or(tag, |(version, _)| version);
+    version.parse().ok()
+}
+
+/// The tag of a component's image in its manifest.
+#[must_use]
+pub fn image_tag(manifest: &str, component: Component) -> Option<String> {
+    let pod = StaticPod::read(manifest, component.name()).ok()?;
+    pod.image_tag().map(ToString::to_string)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+    use std::io;
+
+    const ETCD: &str = "apiVersion: v1\nkind: Pod\nspec:\n  containers:\n  - command:\n    - etcd\n    - --data-dir=/var/lib/etcd\n    - --initial-advertise-peer-urls=https://10.0.0.1:2380\n    - --initial-cluster=node1=https://10.0.0.1:2380\n    - --name=node1\n    image: registry.example:5000/etcd:3.6.6-0\n    name: etcd\n    volumeMounts:\n    - mountPath: /var/lib/etcd\n      name: data\n  volumes:\n  - hostPath: {path: /disk/etcd}\n    name: data\n";
+    const API_SERVER: &str = "apiVersion: v1\nkind: Pod\nspec:\n  containers:\n  - command: [kube-apiserver, --secure-port=7443, '--advertise-address=fd00::1']\n    image: registry.example/kube-apiserver@sha256:00\n    name: kube-apiserver\n";
+
+    struct Folder(BTreeMap<&'static str, &'static str>);
+
+    impl NodeFiles for Folder {
+        fn read(&self, path: &str) -> io::Result<Option<String>> {
+            let name = path
+                .strip_prefix(MANIFESTS)
+                .and_then(|name| name.strip_prefix('/'));
+            Ok(name
+                .and_then(|name| self.0.get(name))
+                .map(ToString::to_string))
+        }
+
+        fn exists(&self, _: &str) -> bool {
+            false
+        }
+
+        fn real_file(&self, _: &str) -> Option<String> {
+            None
+        }
+
+        fn names(&self, path: &str) -> Vec<String> {
+            let names = self.0.keys().map(ToString::to_string);
+            names.filter(|_| path == MANIFESTS).collect()
+        }
+    }
+
+    fn read_all(
+        files: &[(&'static str, &'static str)],
+    ) -> Result<Option<ControlPlane>, PlatformError> {
+        ControlPlane::read(&Folder(files.iter().copied().collect()))
+    }
+
+    #[test]
+    fn the_manifests_of_a_node_say_what_its_control_plane_is() {
+        let found = read_all(&[
+            ("kube-apiserver.yaml", API_SERVER),
+            ("etcd.yaml", ETCD),
+            (".etcd.yaml.swp", ETCD),
+            ("notes", "no: pod"),
+        ]);
+        let found = found.unwrap().unwrap();
+        let components: Vec<_> = found.parts.iter().map(|all| all.component).collect();
+        assert_eq!(components, [Component::Etcd, Component::KubeApiserver]);
+        let member = &found.member;
+        assert_eq!(
+            (member.name.as_str(), member.data_dir.as_str()),
+            ("node1", "/disk/etcd")
+        );
+        assert_eq!(member.version.unwrap().to_string(), "3.6");
+        assert_eq!(
+            (
+                member.wal_dir.as_deref(),
+                found.api_server.as_ref().map(|all| all.url.as_str())
+            ),
+            (None, Some("https://[fd00::1]:7443"))
+        );
+        let api_server = found.part(Component::KubeApiserver).unwrap();
+        assert_eq!(api_server.image_tag, None);
+        assert_eq!(
+            read_all(&[("kube-apiserver.yaml", API_SERVER)]).unwrap(),
+            None
+        );
+    }
+
+    #[test]
+    fn a_second_manifest_of_etcd_is_refused_because_the_kubelet_reads_it_too() {
+        let error = read_all(&[("etcd.yaml", ETCD), ("etcd.yaml.bak", ETCD)]).unwrap_err();
+        assert!(
+            error.to_string().contains("the kubelet reads both"),
+            "{error}"
+        );
+    }
+}

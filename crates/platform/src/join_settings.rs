@@ -1,0 +1,330 @@
+//! What the files of a node must say before an empty member of etcd starts: all members, and a cluster that exists. With what they say
+//! after an installation, an empty member would begin a cluster of its own.
+
+use super::control_plane::Component;
+use super::node_files::NodeFiles;
+use super::static_pod::StaticPod;
+use super::systemd::Service;
+use crate::etcd_settings::Settings;
+use crate::located_etcd::{PlatformError, read};
+
+const CLUSTER: &str = "initial-cluster";
+const STATE: &str = "initial-cluster-state";
+const EXISTING: &str = "existing";
+
+/// A file of the node, and its new text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangedFile {
+    pub path: String,
+    /// What it must say.
+    pub text: String,
+}
+
+/// The manifest of etcd, changed so that it joins a cluster.
+pub fn manifest_that_joins(manifest: &str, initial_cluster: &str) -> Result<String, String> {
+    let joined = with_lines(manifest, "- --", "=", initial_cluster);
+    // Whatever form the text had: only the result counts.
+    let words =
+        |text: &str| Ok::<_, String>(StaticPod::read(text, Component::Etcd.name())?.words());
+    let (before, after) = (words(manifest)?, words(&joined)?);
+    let is_same = without_cluster(&before) == without_cluster(&after);
+    if joins(&Settings::from_words(&after), initial_cluster) && is_same {
+        Ok(joined)
+    } else {
+        Err(format!(
+            "the etcd command has no `- --{CLUSTER}=…` line that can be edited automatically"
+        ))
+    }
+}
+
+/// The file that says which members the service of etcd begins with, changed so that it joins a cluster: an environment file, the
+/// configuration file, or the unit.
+pub fn service_that_joins(
+    files: &dyn NodeFiles,
+    initial_cluster: &str,
+) -> Result<ChangedFile, PlatformError> {
+    let unit = Component::Etcd.name();
+    let none = || PlatformError::CannotJoin {
+        path: format!("{unit}.service"),
+        problem: format!(
+            "cannot configure etcd to rejoin the cluster: no unit, environment or configuration \
+             file sets {CLUSTER} in a supported format"
+        ),
+    };
+    let service = Service::of_unit(files, unit)?.ok_or_else(none)?;
+    // The last one wins.
+    for path in service.found_in.iter().rev() {
+        let Some(text) = read(files, path)? else {
+            continue;
+        };
+        for joined in forms(&text, initial_cluster) {
+            let changed = WithChange {
+                files,
+                path,
+                text: &joined,
+            };
+            let after = Service::of_unit(&changed, unit)?.ok_or_else(none)?;
+            if joins(&after.settings, initial_cluster) && is_otherwise_same(&service, &after) {
+                let (path, text) = (path.clone(), joined);
+                return Ok(ChangedFile { path, text });
+            }
+        }
+    }
+    Err(none())
+}
+
+/// The text, changed as each of the forms that a setting has. What is not of this form stays as it is.
+fn forms(text: &str, initial_cluster: &str) -> [String; 4] {
+    [
+        // An environment file, such as kubespray's.
+        with_lines(text, "ETCD_", "=", initial_cluster),
+        // etcd's configuration file.
+        with_lines(text, "", ": ", initial_cluster),
+        // A unit with a flag on each line.
+        with_lines(text, "--", "=", initial_cluster),
+        with_lines(text, "--", " ", initial_cluster),
+    ]
+}
+
+/// Sets both settings in lines of the form `PREFIX NAME SEPARATOR VALUE`. The second one is added after the first one if it is missing.
+fn with_lines(text: &str, prefix: &str, separator: &str, initial_cluster: &str) -> String {
+    let spelled = |name: &str| match prefix {
+        "ETCD_" => name.to_uppercase().replace('-', "_"),
+        _ => name.to_string(),
+    };
+    let names = [CLUSTER, STATE].map(|name| format!("{prefix}{}{separator}", spelled(name)));
+    let values = [initial_cluster, EXISTING];
+    let place = |line: &str| {
+        let start = line.trim_start();
+        names.iter().position(|name| start.starts_with(name))
+    };
+    let has_state = text.lines().any(|line| place(line) == Some(1));
+    let mut changed = String::with_capacity(text.len() + initial_cluster.len());
+    for line in text.lines() {
+        let Some(place) = place(line) else {
+            changed += &format!("{line}\n");
+            continue;
+        };
+        let indent: String = line.chars().take_while(|char| *char == ' ').collect();
+        let goes_on = if line.trim_end().ends_with('\\') {
+            " \\"
+        } else {
+            ""
+        };
+        let set = |place: usize| {
+            let (name, value) = (names.get(place), values.get(place));
+            let name = name.map_or("", String::as_str);
+            format!("{indent}{name}{}", value.unwrap_or(&""))
+        };
+        // One that ends a command stays at its end.
+        match (place, has_state) {
+            (0, false) if goes_on.is_empty() && prefix == "--" => {
+                changed += &format!("{} \\\n{}\n", set(1), set(0));
+            }
+            (0, false) => changed += &format!("{}{goes_on}\n{}{goes_on}\n", set(0), set(1)),
+            _ => changed += &format!("{}{goes_on}\n", set(place)),
+        }
+    }
+    changed
+}
+
+/// The words of a command line without both settings and their values.
+fn without_cluster(words: &[String]) -> Vec<&String> {
+    let mut others = Vec::new();
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
+        let flag = word.trim_start_matches('-');
+        let is_flag = |name: &str| word.starts_with('-') && flag == name;
+        let has_value = |name: &str| word.starts_with('-') && flag.starts_with(&format!("{name}="));
+        if is_flag(CLUSTER) || is_flag(STATE) {
+            words.next();
+        } else if !has_value(CLUSTER) && !has_value(STATE) {
+            others.push(word);
+        }
+    }
+    others
+}
+
+/// Whether two services differ only in both settings: a line may have more on it than one of them.
+fn is_otherwise_same(one: &Service, other: &Service) -> bool {
+    let settings = |service: &Service| service.settings.clone().without(&[CLUSTER, STATE]);
+    let variables = |service: &Service| {
+        let names =
+            [CLUSTER, STATE].map(|name| format!("ETCD_{}", name.to_uppercase().replace('-', "_")));
+        let mut all = service.variables.clone();
+        all.retain(|(name, _)| !names.contains(name));
+        all
+    };
+    settings(one) == settings(other)
+        && variables(one) == variables(other)
+        && without_cluster(&one.command) == without_cluster(&other.command)
+}
+
+fn joins(settings: &Settings, initial_cluster: &str) -> bool {
+    let has = |name: &str, value: &str| settings.get(name).is_some_and(|own| own == value);
+    has(CLUSTER, initial_cluster) && has(STATE, EXISTING)
+}
+
+/// The files of a node, one of them with another text.
+struct WithChange<'f> {
+    files: &'f dyn NodeFiles,
+    path: &'f str,
+    text: &'f str,
+}
+
+impl NodeFiles for WithChange<'_> {
+    fn read(&self, path: &str) -> std::io::Result<Option<String>> {
+        if path == self.path {
+            Ok(Some(self.text.into()))
+        } else {
+            self.files.read(path)
+        }
+    }
+
+    fn exists(&self, path: &str) -> bool {
+        self.files.exists(path)
+    }
+
+    fn real_file(&self, path: &str) -> Option<String> {
+        self.files.real_file(path)
+    }
+
+    fn names(&self, path: &str) -> Vec<String> {
+        self.files.names(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+    use std::io;
+
+    const ETCD: &str = "apiVersion: v1\nkind: Pod\nspec:\n  containers:\n  - command:\n    - etcd\n    - --initial-cluster=node1=https://10.0.0.1:2380\n    - --name=node1\n    name: etcd\n";
+
+    struct Files(BTreeMap<&'static str, &'static str>);
+
+    impl NodeFiles for Files {
+        fn read(&self, path: &str) -> io::Result<Option<String>> {
+            Ok(self.0.get(path).map(ToString::to_string))
+        }
+
+        fn exists(&self, path: &str) -> bool {
+            self.0.contains_key(path)
+        }
+
+        fn real_file(&self, path: &str) -> Option<String> {
+            self.exists(path).then(|| path.to_string())
+        }
+
+        fn names(&self, _: &str) -> Vec<String> {
+            Vec::new()
+        }
+    }
+
+    #[test]
+    fn a_manifest_that_joins_has_all_members_and_an_existing_cluster() {
+        let all = "node1=https://10.0.0.1:2380,node2=https://10.0.0.2:2380";
+        let joined = manifest_that_joins(ETCD, all).unwrap();
+        assert!(joined.contains(&format!(
+            "    - --initial-cluster={all}\n    - --initial-cluster-state=existing\n"
+        )));
+        // Again, and with other members.
+        let again = manifest_that_joins(&joined, "node1=https://10.0.0.1:2380").unwrap();
+        assert_eq!(again.matches("--initial-cluster-state=existing").count(), 1);
+        assert!(!again.contains("node2"));
+        let error = manifest_that_joins("spec: {containers: []}", all).unwrap_err();
+        assert!(error.contains("no container named etcd"), "{error}");
+        let other = ETCD.replace(
+            "    - --initial-cluster=",
+            "    - \"--initial-cluster\"\n    - ",
+        );
+        assert!(
+            manifest_that_joins(&other, all)
+                .unwrap_err()
+                .contains("has no `- --initial-cluster=…` line")
+        );
+    }
+
+    #[test]
+    fn a_service_that_joins_has_all_members_wherever_its_settings_are() {
+        const UNIT: &str = "/etc/systemd/system/etcd.service";
+        let all = "m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380";
+        let changed = |files: &[(&'static str, &'static str)]| {
+            service_that_joins(&Files(files.iter().copied().collect()), all)
+        };
+        let in_environment = [
+            (
+                UNIT,
+                "[Service]\nEnvironmentFile=/etc/etcd.env\nExecStart=/usr/local/bin/etcd\n",
+            ),
+            (
+                "/etc/etcd.env",
+                "ETCD_INITIAL_CLUSTER_STATE=new\nETCD_INITIAL_CLUSTER_TOKEN=k8s_etcd\nETCD_INITIAL_CLUSTER=m1=https://10.0.0.1:2380\n",
+            ),
+        ];
+        let joined = changed(&in_environment).unwrap();
+        assert_eq!(joined.path, "/etc/etcd.env");
+        assert_eq!(
+            joined.text,
+            format!(
+                "ETCD_INITIAL_CLUSTER_STATE=existing\nETCD_INITIAL_CLUSTER_TOKEN=k8s_etcd\nETCD_INITIAL_CLUSTER={all}\n"
+            )
+        );
+        let in_config = [
+            (
+                UNIT,
+                "[Service]\nExecStart=/usr/bin/etcd --config-file /etc/etcd/etcd.yml\n",
+            ),
+            (
+                "/etc/etcd/etcd.yml",
+                "name: m1\ninitial-cluster: m1=https://10.0.0.1:2380\n",
+            ),
+        ];
+        let joined = changed(&in_config).unwrap();
+        assert_eq!(
+            joined.text,
+            format!("name: m1\ninitial-cluster: {all}\ninitial-cluster-state: existing\n")
+        );
+        for separator in ["=", " "] {
+            let unit = format!(
+                "[Service]\nExecStart=/usr/local/bin/etcd \\\n  --initial-cluster-state{separator}new \\\n  --initial-cluster{separator}m1=https://10.0.0.1:2380\n"
+            );
+            let unit: &'static str = unit.leak();
+            let joined = changed(&[(UNIT, unit)]).unwrap();
+            assert!(
+                joined.text.contains(&format!("--initial-cluster-state{separator}existing \\\n  --initial-cluster{separator}{all}\n")),
+                "{joined:?}"
+            );
+        }
+        let last = "[Service]\nExecStart=/usr/local/bin/etcd \\\n  --initial-cluster m1=https://10.0.0.1:2380\nRestart=always\n";
+        let joined = changed(&[(UNIT, last)]).unwrap();
+        assert!(joined.text.ends_with("Restart=always\n"), "{joined:?}");
+        // Other flags on the same line would be lost.
+        let two = "[Service]\nExecStart=/usr/local/bin/etcd \\\n  --initial-cluster m1=https://10.0.0.1:2380 --client-cert-auth \\\n  --name m1\n";
+        assert!(changed(&[(UNIT, two)]).is_err());
+        let quoted = [
+            (
+                UNIT,
+                "[Service]\nEnvironmentFile=/etc/default/etcd\nExecStart=/usr/bin/etcd $DAEMON_ARGS\n",
+            ),
+            (
+                "/etc/default/etcd",
+                "DAEMON_ARGS=\"--name m1 \\\n--initial-cluster m1=https://10.0.0.1:2380\"\nOTHER=1\n",
+            ),
+        ];
+        assert!(changed(&quoted).is_err());
+        // Nothing that only looks like it.
+        let one_line = "[Service]\nExecStart=/usr/bin/etcd --initial-cluster m1=https://10.0.0.1:2380 --name m1\n";
+        let error = changed(&[(UNIT, one_line)]).unwrap_err().to_string();
+        assert!(
+            error.contains("cannot configure etcd to rejoin the cluster"),
+            "{error}"
+        );
+        let error =
+            service_that_joins(&Files(BTreeMap::new()), "m1=x\nETCD_DATA_DIR=/").unwrap_err();
+        assert!(error.to_string().contains("etcd.service"));
+        let injected = service_that_joins(&Files(in_environment.into()), "m1=x\nETCD_DATA_DIR=/");
+        assert!(injected.is_err(), "{injected:?}");
+    }
+}

@@ -1,0 +1,43 @@
+//! k0s, whose paths follow from its data directory, which a flag can change (k0sproject/k0s: `pkg/component/controller/etcd.go`, `certificates.go`).
+//!
+//! etcd's flags are only on the command line of its process, and it listens on loopback. The archive has what `k0s backup` has, except
+//! etcd's data.
+
+use super::api_server::ApiServer;
+use super::node_files::NodeFiles;
+use super::systemd_unit::{Unit, words};
+use crate::etcd_settings::Settings;
+use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError};
+
+const DATA_DIR: &str = "/var/lib/k0s";
+const ENDPOINT: &str = "https://127.0.0.1:2379";
+
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+    // `k0s install controller` writes its flags into the unit.
+    let unit = Unit::read(files, "k0scontroller")?;
+    let flags = Settings::from_words(&words(&unit.command, &[]));
+    let root = flags.get("data-dir").map_or(DATA_DIR, String::as_str);
+    let pki = format!("{root}/pki");
+    if !files.exists(&pki) {
+        return Ok(None);
+    }
+    let data_dir = format!("{root}/etcd");
+    if !files.exists(&format!("{data_dir}/member")) {
+        return Err(PlatformError::NoEtcd(format!(
+            "k0s stores its data in a different datastore ({data_dir}/member does not exist)"
+        )));
+    }
+    let client = format!("{pki}/apiserver-etcd-client");
+    let member = FoundMember {
+        platform: Platform::K0s,
+        found_in: vec![data_dir.clone()],
+        endpoint: ENDPOINT.into(),
+        ca: Some(format!("{pki}/etcd/ca.crt")),
+        clients: vec![(format!("{client}.crt"), format!("{client}.key"))],
+        data_dir: Some(data_dir),
+        resources: vec![pki, format!("{root}/manifests")],
+        api_server: ApiServer::default(),
+        files,
+    };
+    member.complete().map(Some)
+}

@@ -1,0 +1,44 @@
+//! kOps, whose `etcd-manager` runs an etcd for everything and one for events (kubernetes/kops:
+//! `nodeup/pkg/model/kube_apiserver.go`, `docs/operations/etcd_administration.md`).
+//!
+//! Only the flags of the API server say where they are. Where `etcd-manager` has the data differs by cloud, so the data directory is
+//! unknown.
+
+use super::api_server::ApiServer;
+use super::node_files::NodeFiles;
+use super::static_pod::StaticPod;
+use crate::additional_etcds::servers_of;
+use crate::etcd_settings::local_url;
+use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
+
+const MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.manifest";
+/// The last one is that of Google's `ContainerOS` (`nodeup/pkg/model/context.go`).
+const RESOURCES: [&str; 3] = ["/etc/kubernetes", "/srv/kubernetes", "/etc/srv/kubernetes"];
+
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+    let Some(manifest) = read(files, MANIFEST)? else {
+        return Ok(None);
+    };
+    let incomplete = PlatformError::incomplete(MANIFEST);
+    let pod = StaticPod::read(&manifest, "kube-apiserver").map_err(&incomplete)?;
+    let flags = pod.settings();
+    let servers = flags.get("etcd-servers").map_or("", String::as_str);
+    let endpoint = local_url(&servers_of(servers, ',').join(","))
+        .ok_or_else(|| incomplete("kube-apiserver's --etcd-servers flag is not set".into()))?;
+    let file = |name: &str| flags.get(name).map(|path| pod.on_node(path));
+    let member = FoundMember {
+        platform: Platform::Kops,
+        found_in: vec![MANIFEST.into()],
+        endpoint,
+        ca: file("etcd-cafile"),
+        clients: file("etcd-certfile")
+            .zip(file("etcd-keyfile"))
+            .into_iter()
+            .collect(),
+        data_dir: None,
+        resources: RESOURCES.map(String::from).into(),
+        api_server: ApiServer::in_pod(files, MANIFEST),
+        files,
+    };
+    member.complete().map(Some)
+}

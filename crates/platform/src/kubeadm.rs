@@ -1,0 +1,154 @@
+//! The static pod that kubeadm writes (kubernetes/kubernetes: `cmd/kubeadm/app/phases/etcd/local.go`), also
+//! if kubespray uses kubeadm, which then has its certificates in another directory.
+
+use super::api_server::ApiServer;
+use super::node_files::{NodeFiles, parent};
+use super::static_pod::StaticPod;
+use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
+pub(super) const API_SERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
+/// The kubelet's configuration, flags and certificates.
+pub(super) const KUBELET: [&str; 4] = [
+    "/var/lib/kubelet/config.yaml",
+    // Names the container runtime. Without it, `kubeadm upgrade` can fall back to containerd
+    // (`cmd/kubeadm/app/phases/upgrade/postupgrade.go`).
+    "/var/lib/kubelet/instance-config.yaml",
+    "/var/lib/kubelet/kubeadm-flags.env",
+    "/var/lib/kubelet/pki",
+];
+const CONFIG_DIR: &str = "/etc/kubernetes";
+const CA: &str = "/etc/kubernetes/pki/etcd/ca.crt";
+/// Where kubespray has the certificates. It gives the data directory to the user `etcd` (kubernetes-sigs/kubespray:
+/// `roles/kubernetes/control-plane/tasks/kubeadm-etcd.yml`).
+const KUBESPRAY_PKI: &str = "/etc/kubernetes/ssl";
+/// kubeadm's feature gate that gives each part of the control plane a user of its own.
+const ROOTLESS: &str = "RootlessControlPlane";
+
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+    let Some(manifest) = read(files, MANIFEST)? else {
+        return Ok(None);
+    };
+    let incomplete = PlatformError::incomplete(MANIFEST);
+    let pod = StaticPod::read(&manifest, "etcd").map_err(&incomplete)?;
+    let settings = pod.settings();
+    let endpoint = settings
+        .endpoint()
+        .ok_or_else(|| incomplete("etcd's --listen-client-urls flag is not set".into()))?;
+    let on_node = |name: &str| settings.get(name).map(|path| pod.on_node(path));
+    let ca = on_node("trusted-ca-file").unwrap_or_else(|| CA.into());
+    let etcd_pki = parent(&ca);
+    let pki = parent(etcd_pki);
+    // The certificate of the API server is preferred. etcd's own certificate also works as a client certificate.
+    let mut clients: Vec<_> = [
+        format!("{pki}/apiserver-etcd-client"),
+        format!("{etcd_pki}/healthcheck-client"),
+    ]
+    .map(|name| (format!("{name}.crt"), format!("{name}.key")))
+    .into();
+    clients.extend(on_node("cert-file").zip(on_node("key-file")));
+    // With `certificatesDir` they are elsewhere, with the authority of the cluster.
+    let is_elsewhere = !format!("{pki}/").starts_with(&format!("{CONFIG_DIR}/"))
+        && ca == format!("{pki}/etcd/ca.crt")
+        && files.exists(&format!("{pki}/ca.crt"));
+    let elsewhere = is_elsewhere.then(|| pki.to_string());
+    let member = FoundMember {
+        platform: Platform::Kubeadm,
+        found_in: vec![MANIFEST.into()],
+        endpoint,
+        clients,
+        data_dir: on_node("data-dir"),
+        ca: Some(ca),
+        resources: [CONFIG_DIR]
+            .iter()
+            .chain(&KUBELET)
+            .map(ToString::to_string)
+            .chain(elsewhere)
+            .collect(),
+        api_server: ApiServer::in_pod(files, API_SERVER_MANIFEST),
+        files,
+    };
+    let mut found = member.complete()?;
+    found.metrics_urls = settings.metrics_urls();
+    found.not_archived.extend(kubelet_missing(files));
+    Ok(Some(found))
+}
+
+/// What kubeadm wrote into its `ClusterConfiguration`, as far as it says where etcd is and whose its files are.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterConfiguration {
+    /// Where the certificate authority of etcd is, if kubeadm did not set up etcd itself.
+    pub etcd_ca_file: Option<String>,
+    /// Whether etcd's data belongs to a user of its own.
+    pub etcd_has_a_user: bool,
+}
+
+impl ClusterConfiguration {
+    /// Reads it, as it is in the cluster. What cannot be read says nothing.
+    #[must_use]
+    pub fn read(text: &str) -> Self {
+        #[derive(Default, Deserialize)]
+        #[serde(rename_all = "camelCase", default)]
+        struct Text {
+            certificates_dir: String,
+            etcd: Etcd,
+            feature_gates: BTreeMap<String, bool>,
+        }
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Etcd {
+            external: External,
+        }
+        #[derive(Default, Deserialize)]
+        #[serde(rename_all = "camelCase", default)]
+        struct External {
+            ca_file: Option<String>,
+        }
+        let read: Text = serde_saphyr::from_str(text).unwrap_or_default();
+        let is_rootless = read.feature_gates.get(ROOTLESS) == Some(&true);
+        ClusterConfiguration {
+            etcd_ca_file: read.etcd.external.ca_file,
+            etcd_has_a_user: is_rootless || read.certificates_dir == KUBESPRAY_PKI,
+        }
+    }
+}
+
+/// kubeadm always writes the kubelet's configuration. If it is not there, this process does not see it.
+fn kubelet_missing(files: &dyn NodeFiles) -> Option<String> {
+    let [config, ..] = KUBELET;
+    let problem = "the file does not exist or is not visible to this process, so the backup does \
+     not include the kubelet's configuration and certificates";
+    (!files.exists(config)).then(|| format!("{config}: {problem}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_configuration_of_the_cluster_says_where_etcd_is_and_whose_its_files_are() {
+        let read = |text: &str| {
+            let ClusterConfiguration {
+                etcd_ca_file,
+                etcd_has_a_user,
+            } = ClusterConfiguration::read(text);
+            (etcd_ca_file, etcd_has_a_user)
+        };
+        let kubespray = "kind: ClusterConfiguration\ncertificatesDir: /etc/kubernetes/ssl\n\
+            etcd:\n  external:\n    caFile: /etc/ssl/etcd/ssl/ca.pem\n    endpoints: [https://10.0.0.5:2379]\n";
+        assert_eq!(
+            read(kubespray),
+            (Some("/etc/ssl/etcd/ssl/ca.pem".into()), true)
+        );
+        let plain =
+            "certificatesDir: /etc/kubernetes/pki\netcd:\n  local:\n    dataDir: /var/lib/etcd\n";
+        assert_eq!(read(plain), (None, false));
+        assert_eq!(
+            read("featureGates: {RootlessControlPlane: true}"),
+            (None, true)
+        );
+        assert_eq!(read("]"), (None, false));
+    }
+}

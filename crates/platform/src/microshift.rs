@@ -1,0 +1,113 @@
+//! MicroShift, whose paths cannot be configured (openshift/microshift: `pkg/config/files.go`,
+//! `pkg/util/cryptomaterial/certinfo.go`, `pkg/controllers/etcd.go`).
+//!
+//! The archive contains what MicroShift's own backup contains, except etcd's data, and also its configuration.
+
+use super::api_server::ApiServer;
+use super::node_files::NodeFiles;
+use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
+use serde::Deserialize;
+
+const CONFIG_DIR: &str = "/etc/microshift";
+const DATA_DIR: &str = "/var/lib/microshift";
+const ENDPOINT: &str = "https://localhost:2379";
+
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+    let data_dir = format!("{DATA_DIR}/etcd");
+    if !files.exists(&data_dir) {
+        // Assuming a plain etcd instead would hide that MicroShift must be started.
+        return if files.exists(&format!("{CONFIG_DIR}/config.yaml.default")) {
+            Err(PlatformError::NoEtcd(format!(
+                "MicroShift is installed but does not appear to have been started ({data_dir} is \
+                 missing)"
+            )))
+        } else {
+            Ok(None)
+        };
+    }
+    let signer = format!("{DATA_DIR}/certs/etcd-signer");
+    let client = format!("{signer}/apiserver-etcd-client/client");
+    let below = [
+        "certs",
+        "resources",
+        "kubelet-plugins",
+        "version",
+        ".nodename",
+    ];
+    let resources = std::iter::once(CONFIG_DIR.to_string())
+        .chain(below.map(|path| format!("{DATA_DIR}/{path}")));
+    let member = FoundMember {
+        platform: Platform::MicroShift,
+        found_in: vec![data_dir.clone()],
+        endpoint: ENDPOINT.into(),
+        ca: Some(format!("{signer}/ca.crt")),
+        clients: vec![(format!("{client}.crt"), format!("{client}.key"))],
+        resources: resources.collect(),
+        data_dir: Some(data_dir),
+        api_server: ApiServer::default(),
+        files,
+    };
+    member.complete().map(Some)
+}
+
+/// The etcd of `MicroShift`.
+pub(super) struct Etcd {
+    /// The service that starts it, without `.service`. Its process starts etcd in the scope `microshift-etcd.scope`, which ends with it.
+    pub(super) unit: &'static str,
+    pub(super) name: String,
+    pub(super) peer_url: &'static str,
+    pub(super) data_dir: String,
+}
+
+pub(super) fn etcd(files: &dyn NodeFiles) -> Result<Option<Etcd>, PlatformError> {
+    let data_dir = format!("{DATA_DIR}/etcd");
+    if !files.exists(&data_dir) {
+        return Ok(None);
+    }
+    let name = read(files, &format!("{DATA_DIR}/.nodename"))?.unwrap_or_default();
+    Ok(Some(Etcd {
+        unit: "microshift",
+        name: match name.trim() {
+            "" => "microshift".into(),
+            name => name.into(),
+        },
+        peer_url: "https://localhost:2380",
+        data_dir,
+    }))
+}
+
+/// Which `MicroShift` wrote the data (openshift/microshift: `pkg/admin/prerun/version.go`).
+#[derive(Deserialize)]
+struct DataVersion {
+    version: String,
+}
+
+/// Where the version of the data is.
+pub const VERSION_FILE: &str = "/var/lib/microshift/version";
+
+/// The version in that file, in the form of an image's tag. Old files have nothing else.
+#[must_use]
+pub fn version_tag(text: &str) -> Option<String> {
+    let version = match serde_json::from_str::<DataVersion>(text) {
+        Ok(found) => found.version,
+        Err(_) => text.trim().to_string(),
+    };
+    let is_version = |version: &String| version.starts_with(|c: char| c.is_ascii_digit());
+    Some(version)
+        .filter(is_version)
+        .map(|version| format!("v{version}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_of_the_data_is_read_from_new_and_old_files() {
+        let new = r#"{"version":"4.18.3","deployment_id":"","boot_id":"f0"}"#;
+        assert_eq!(version_tag(new).as_deref(), Some("v4.18.3"));
+        assert_eq!(version_tag("4.13.0\n").as_deref(), Some("v4.13.0"));
+        assert_eq!(version_tag("{}"), None);
+        assert_eq!(version_tag(""), None);
+    }
+}

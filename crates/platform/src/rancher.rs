@@ -1,0 +1,525 @@
+//! k3s with its own etcd, and RKE2, which runs etcd as a static pod with the same configuration file
+//! (k3s-io/k3s: `pkg/etcd/etcd.go`, `pkg/daemons/executor/executor.go`, `pkg/daemons/control/deps/deps.go`,
+//! `pkg/configfilearg`, `install.sh`; rancher/rke2: `pkg/executor/staticpod/staticpod.go`, `bundle/lib/systemd/system`).
+//!
+//! etcd's configuration names the server's certificate. The client's certificate is in the same directory. A snapshot can
+//! only be used with the cluster's token, so the archive contains the token.
+
+use super::api_server::ApiServer;
+use super::node_files::not_yaml;
+use super::node_files::{NodeFiles, parent};
+use super::systemd_unit::{Unit, words};
+use crate::etcd_settings::{Settings, flags};
+use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, not_visible, read};
+use ring::digest::{SHA256, digest};
+use serde::Deserialize;
+use text::hex::hex;
+use text::shell::ShellCommand;
+
+struct Distribution {
+    platform: Platform,
+    name: &'static str,
+    /// The service of a server, without `.service`.
+    unit: &'static str,
+    /// The beginning of its variables.
+    variables: &'static str,
+    /// Paths below the data directory, in addition to those of both distributions.
+    resources: &'static [&'static str],
+}
+
+const RKE2: Distribution = Distribution {
+    platform: Platform::Rke2,
+    name: "rke2",
+    unit: "rke2-server",
+    variables: "RKE2",
+    resources: &["agent/pod-manifests"],
+};
+
+const K3S: Distribution = Distribution {
+    platform: Platform::K3s,
+    name: "k3s",
+    unit: "k3s",
+    variables: "K3S",
+    resources: &[],
+};
+
+/// Paths below `server` in the data directory, for both distributions.
+const SERVER_RESOURCES: [&str; 8] = [
+    "token",
+    "node-token",
+    "agent-token",
+    "tls",
+    "cred",
+    "manifests",
+    "db/etcd/config",
+    "db/etcd/name",
+];
+
+pub(super) fn find_rke2(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+    find(files, &RKE2)
+}
+
+pub(super) fn find_k3s(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+    find(files, &K3S)
+}
+
+/// How a server is started, for the reset that the distribution has itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Server {
+    /// The name of its program.
+    pub name: &'static str,
+    /// Its service, without `.service`.
+    pub unit: &'static str,
+    /// The command of the service, as the unit has it.
+    pub command: String,
+    /// The files with its environment, if they exist.
+    pub environment_files: Vec<String>,
+    /// Whether the unit sets variables itself.
+    pub has_own_variables: bool,
+    /// Whether there is such a unit.
+    pub is_installed: bool,
+    /// Its data directory.
+    pub data_dir: String,
+    /// Where others reach it, if its etcd says so.
+    pub address: Option<String>,
+    /// The configuration files that let it join another server.
+    pub joins_by: Vec<String>,
+    /// Whether a variable lets it join another server.
+    pub has_join_variable: bool,
+}
+
+impl Server {
+    /// As it is installed by default.
+    #[must_use]
+    pub fn by_default(platform: Platform, address: Option<String>) -> Option<Self> {
+        let Distribution { name, unit, .. } = distribution(platform)?;
+        Some(Server {
+            name,
+            unit,
+            command: format!("{name} server"),
+            environment_files: Vec::new(),
+            has_own_variables: false,
+            is_installed: true,
+            data_dir: usual_data_dir(name),
+            address,
+            joins_by: Vec::new(),
+            has_join_variable: false,
+        })
+    }
+
+    /// Whether its data is where it is by default.
+    #[must_use]
+    pub fn has_usual_data_dir(&self) -> bool {
+        self.data_dir == usual_data_dir(self.name)
+    }
+
+    /// The command that makes it the only server of a new cluster: that of the unit, in its environment. It must not join another server.
+    #[must_use]
+    pub fn reset(&self) -> String {
+        let files = self.environment_files.iter();
+        let mut text: String = files
+            .map(|path| {
+                ShellCommand::new("set -a; .")
+                    .arg(path)
+                    .suffix("; set +a; ")
+                    .to_string()
+            })
+            .collect();
+        if self.has_join_variable {
+            text += &format!("unset {}_URL; ", self.name.to_uppercase());
+        }
+        // Root wrote this line with its own quotes and variables, so it is not quoted again.
+        let mut words = self.command.split_whitespace();
+        while let Some(word) = words.next() {
+            match word {
+                "--server" | "-s" => {
+                    words.next();
+                }
+                _ if word.starts_with("--server=") || word.starts_with("-s=") => {}
+                _ => text += &format!("{word} "),
+            }
+        }
+        text + "--cluster-reset"
+    }
+}
+
+fn usual_data_dir(name: &str) -> String {
+    format!("/var/lib/rancher/{name}")
+}
+
+fn distribution(platform: Platform) -> Option<Distribution> {
+    match platform {
+        Platform::K3s => Some(K3S),
+        Platform::Rke2 => Some(RKE2),
+        _ => None,
+    }
+}
+
+/// Reads how the server of this platform is started. `None` for any other platform.
+pub fn server(files: &dyn NodeFiles, platform: Platform) -> Result<Option<Server>, PlatformError> {
+    let Some(distribution) = distribution(platform) else {
+        return Ok(None);
+    };
+    let Distribution { name, unit, .. } = distribution;
+    let own = Unit::read(files, unit)?;
+    // What systemd, and not a shell, does with the command (`systemd.service(5)`).
+    let command = own.command.trim_start_matches(['-', '@', ':', '+', '!']);
+    // The installer's unit continues its last line.
+    let command = command.trim_end_matches(['\\', ' ', '\t']);
+    let configured = configured(files, &distribution)?;
+    let data_dir = configured.data_dir.unwrap_or_else(|| usual_data_dir(name));
+    let member = read(files, &format!("{data_dir}/server/db/etcd/config"))?;
+    let member = member.and_then(|text| Settings::from_config_file(&text).ok());
+    let urls = member.and_then(|member| member.get("advertise-client-urls").cloned());
+    Ok(Some(Server {
+        name,
+        unit,
+        has_own_variables: own.has_variables(),
+        is_installed: !own.paths.is_empty(),
+        command: match command.is_empty() {
+            true => format!("{name} server"),
+            false => command.into(),
+        },
+        environment_files: own
+            .environment_files
+            .into_iter()
+            .filter(|path| files.exists(path))
+            .collect(),
+        address: urls.as_deref().and_then(host).map(String::from),
+        joins_by: configured.joins_by,
+        has_join_variable: configured.has_join_variable,
+        data_dir,
+    }))
+}
+
+/// The host of the first URL, as another URL has it.
+fn host(urls: &str) -> Option<&str> {
+    let url = urls.split(',').next()?;
+    let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
+    Some(host).filter(|host| !host.is_empty())
+}
+
+/// The key of the data without which a server cannot start, and which only this token decrypts (k3s-io/k3s: `pkg/cluster/encrypt.go`,
+/// `pkg/clientaccess/token.go`).
+#[must_use]
+pub fn bootstrap_key(token: &str) -> String {
+    let token = token.trim();
+    let secret = match token.split_once("::") {
+        Some((start, secret)) if start.starts_with("K10") => secret,
+        _ => token,
+    };
+    let password = secret
+        .split_once(':')
+        .map_or(secret, |(_, password)| password);
+    let digits = hex(digest(&SHA256, password.as_bytes()).as_ref());
+    format!("/bootstrap/{}", digits.get(..12).unwrap_or_default())
+}
+
+/// Whether a node is started with a profile, by its flags as the Node object has them: then etcd runs as a user of its own, which has its
+/// files (rancher/rke2: `pkg/executor/staticpod/staticpod.go`; k3s-io/k3s: `pkg/nodeconfig/nodeconfig.go`).
+#[must_use]
+pub fn has_profile(node_args: &str) -> bool {
+    let words: Vec<String> = serde_json::from_str(node_args).unwrap_or_default();
+    let mut words = words.iter().skip_while(|word| *word != "--profile");
+    words.nth(1).is_some_and(|profile| !profile.is_empty())
+}
+
+fn find(
+    files: &dyn NodeFiles,
+    distribution: &Distribution,
+) -> Result<Option<FoundEtcd>, PlatformError> {
+    let name = distribution.name;
+    let configured = configured(files, distribution)?;
+    let data_dir = configured
+        .data_dir
+        .unwrap_or_else(|| format!("/var/lib/rancher/{name}"));
+    let mut found_in = configured.found_in;
+    let db = format!("{data_dir}/server/db");
+    if !files.exists(&db) {
+        return Ok(None);
+    }
+    let config = format!("{db}/etcd/config");
+    let Some(text) = read(files, &config)? else {
+        let sqlite = format!("{db}/state.db");
+        return Err(PlatformError::NoEtcd(if files.exists(&sqlite) {
+            format!("{name} stores its data in SQLite ({sqlite})")
+        } else {
+            format!("{name} uses a different datastore ({config} does not exist)")
+        }));
+    };
+    found_in.push(config.clone());
+    let incomplete = PlatformError::incomplete(&config);
+    let settings = Settings::from_config_file(&text).map_err(&incomplete)?;
+    let get = |name: &str| settings.get(name).cloned();
+    let ca = get("trusted-ca-file");
+    let client = ca.as_deref().map(|ca| {
+        let tls = parent(ca);
+        (format!("{tls}/client.crt"), format!("{tls}/client.key"))
+    });
+    let own_dir = format!("/etc/rancher/{name}");
+    // RKE2 writes these flags into the manifest of the static pod, k3s runs the API server itself.
+    let mut api_server = match distribution.platform {
+        Platform::Rke2 => ApiServer::in_pod(
+            files,
+            &format!("{data_dir}/agent/pod-manifests/kube-apiserver.yaml"),
+        ),
+        _ => {
+            let flags = &configured.api_server_flags;
+            ApiServer::with_flags(&own_dir, flags, &|path| path.into(), files)
+        }
+    };
+    let own = || format!("{data_dir}/server/cred/encryption-config.json");
+    api_server.encryption.get_or_insert_with(own);
+    let below_server = SERVER_RESOURCES.map(|path| format!("{data_dir}/server/{path}"));
+    let below = distribution
+        .resources
+        .iter()
+        .map(|path| format!("{data_dir}/{path}"));
+    let is_own = |path: &String| path.starts_with(&format!("{own_dir}/"));
+    let more: Vec<_> = configured
+        .files
+        .into_iter()
+        .filter(|path| !is_own(path))
+        .collect();
+    let etc = [own_dir.clone(), "/etc/rancher/node".into()];
+    let member = FoundMember {
+        platform: distribution.platform,
+        found_in,
+        endpoint: settings
+            .endpoint()
+            .ok_or_else(|| incomplete("listen-client-urls is not set".into()))?,
+        ca,
+        clients: client
+            .into_iter()
+            .chain(get("cert-file").zip(get("key-file")))
+            .collect(),
+        data_dir: get("data-dir"),
+        resources: etc
+            .into_iter()
+            .chain(below_server)
+            .chain(below)
+            .chain(more)
+            .collect(),
+        api_server,
+        files,
+    };
+    let mut found = member.complete()?;
+    found.metrics_urls = settings.metrics_urls();
+    Ok(Some(found))
+}
+
+/// Says why a server has no etcd, or why it cannot be found: a server without one has certificates, and a proxy to the etcd of other nodes at
+/// etcd's usual address (k3s-io/k3s: `pkg/etcd/etcdproxy.go`).
+pub(super) fn without_etcd(files: &dyn NodeFiles) -> Result<(), PlatformError> {
+    for distribution in [RKE2, K3S] {
+        let name = distribution.name;
+        let configured = configured(files, &distribution)?;
+        if let (Some(data_dir), Some(path)) = (&configured.data_dir, configured.found_in.last())
+            && !files.exists(data_dir)
+        {
+            let what = format!("the data directory {data_dir}");
+            return Err(PlatformError::incomplete(path)(not_visible(
+                &what, data_dir,
+            )));
+        }
+        let data_dir = configured.data_dir;
+        let data_dir = data_dir.unwrap_or_else(|| format!("/var/lib/rancher/{name}"));
+        if files.exists(&format!("{data_dir}/server")) {
+            return Err(PlatformError::NoEtcd(format!(
+                "{name} uses etcd on other nodes ({data_dir}/server/db does not exist)"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The part of the distribution's configuration that is used. Its keys are the names of the flags.
+#[derive(Deserialize)]
+struct Config {
+    #[serde(rename = "data-dir")]
+    data_dir: Option<String>,
+    /// The server to join.
+    server: Option<serde::de::IgnoredAny>,
+    #[serde(default, rename = "kube-apiserver-arg")]
+    api_server_flags: Option<Flags>,
+    /// With a plus, values are added to those of other files.
+    #[serde(default, rename = "kube-apiserver-arg+")]
+    more_api_server_flags: Option<Flags>,
+}
+
+/// Flags of the API server. What is neither a flag nor a list of flags must not keep etcd from being found.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Flags {
+    One(String),
+    More(Vec<Flags>),
+    Other(serde::de::IgnoredAny),
+}
+
+impl Flags {
+    /// As words of a command line.
+    fn words(self) -> Vec<String> {
+        match self {
+            Flags::One(flag) => vec![format!("--{flag}")],
+            Flags::More(flags) => flags.into_iter().flat_map(Flags::words).collect(),
+            Flags::Other(_) => Vec::new(),
+        }
+    }
+}
+
+/// What the distribution's configuration says.
+#[derive(Default)]
+struct Configured {
+    data_dir: Option<String>,
+    /// The file that sets the data directory, if any.
+    found_in: Vec<String>,
+    api_server_flags: Vec<String>,
+    /// The files in `/etc` that say how it starts, if they exist.
+    files: Vec<String>,
+    /// The configuration files that let it join another server.
+    joins_by: Vec<String>,
+    /// Whether a variable does.
+    has_join_variable: bool,
+}
+
+/// What the service is started with.
+struct Started {
+    /// The unit, its drop-ins and its environment files.
+    paths: Vec<String>,
+    flags: Vec<(String, String)>,
+    variables: Vec<(String, String)>,
+}
+
+impl Started {
+    fn read(files: &dyn NodeFiles, distribution: &Distribution) -> Result<Self, PlatformError> {
+        let mut unit = Unit::read(files, distribution.unit)?;
+        let variables = unit.variables(files)?;
+        Ok(Started {
+            flags: flags(&words(&unit.command, &variables)),
+            paths: unit.paths,
+            variables,
+        })
+    }
+
+    /// The last value of a flag, by one of its names.
+    fn flag(&self, names: [&str; 2]) -> Option<&str> {
+        let mut flags = self.flags.iter().rev();
+        let (_, value) = flags.find(|(flag, _)| names.contains(&flag.as_str()))?;
+        Some(value.as_str()).filter(|value| !value.is_empty())
+    }
+
+    fn variable(&self, name: &str) -> Option<&str> {
+        let mut variables = self.variables.iter().rev();
+        let (_, value) = variables.find(|(variable, _)| variable == name)?;
+        Some(value.as_str()).filter(|value| !value.is_empty())
+    }
+}
+
+/// Reads the distribution's configuration. A flag overrides the configuration file, and that overrides a variable.
+fn configured(
+    files: &dyn NodeFiles,
+    distribution: &Distribution,
+) -> Result<Configured, PlatformError> {
+    let started = Started::read(files, distribution)?;
+    let variable = |name: &str| {
+        let name = format!("{}_{name}", distribution.variables);
+        started.variable(&name).map(String::from)
+    };
+    let config_file = started.flag(["config", "c"]).map(String::from);
+    let config_file = config_file
+        .or_else(|| variable("CONFIG_FILE"))
+        .unwrap_or_else(|| format!("/etc/rancher/{}/config.yaml", distribution.name));
+    let mut found = config_files(files, &config_file)?;
+    let in_unit = || started.paths.clone();
+    if let Some(data_dir) = started.flag(["data-dir", "d"]) {
+        found.data_dir = Some(data_dir.into());
+        found.found_in = in_unit();
+    } else if found.data_dir.is_none() {
+        found.data_dir = variable("DATA_DIR");
+        if found.data_dir.is_some() {
+            found.found_in = in_unit();
+        }
+    }
+    found.has_join_variable = variable("URL").is_some();
+    let of_api_server = started
+        .flags
+        .iter()
+        .filter(|(flag, _)| flag == "kube-apiserver-arg");
+    found
+        .api_server_flags
+        .extend(of_api_server.map(|(_, flag)| format!("--{flag}")));
+    found.data_dir = found
+        .data_dir
+        .map(|dir| dir.trim_end_matches('/').to_string());
+    let parts = format!("{config_file}.d");
+    found.files = started.paths;
+    found.files.extend([config_file, parts]);
+    found.files.retain(|path| path.starts_with("/etc/"));
+    Ok(found)
+}
+
+/// Reads a configuration file and the files in the directory beside it.
+fn config_files(files: &dyn NodeFiles, config_file: &str) -> Result<Configured, PlatformError> {
+    let mut paths = vec![config_file.to_string()];
+    // They are read in the order of their names, and the last one wins.
+    let parts = format!("{config_file}.d");
+    let is_yaml = |name: &&String| name.ends_with(".yaml") || name.ends_with(".yml");
+    paths.extend(
+        files
+            .names(&parts)
+            .iter()
+            .filter(is_yaml)
+            .map(|name| format!("{parts}/{name}")),
+    );
+    let mut found = Configured::default();
+    for path in paths {
+        let text = read(files, &path)?.unwrap_or_default();
+        if text.trim().is_empty() {
+            continue;
+        }
+        let config: Option<Config> = serde_saphyr::from_str(&text)
+            .map_err(|error| PlatformError::incomplete(&path)(not_yaml(&error)))?;
+        let Some(config) = config else {
+            continue;
+        };
+        if config.server.is_some() {
+            found.joins_by.push(path.clone());
+        }
+        if let Some(data_dir) = config.data_dir {
+            found.data_dir = Some(data_dir);
+            found.found_in = vec![path];
+        }
+        let flags = config.api_server_flags.into_iter();
+        let flags = flags.chain(config.more_api_server_flags);
+        found.api_server_flags.extend(flags.flat_map(Flags::words));
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_with_a_profile_is_known_by_its_flags() {
+        for (flags, is_hardened) in [
+            (r#"["server","--profile","cis","--token","********"]"#, true),
+            (r#"["server","--profile","etcd"]"#, true),
+            (r#"["server","--profile",""]"#, false),
+            (r#"["server","--cluster-cidr","10.42.0.0/16"]"#, false),
+            ("server", false),
+        ] {
+            assert_eq!(has_profile(flags), is_hardened, "{flags}");
+        }
+    }
+
+    #[test]
+    fn the_token_of_a_server_names_the_key_of_its_bootstrap_data() {
+        // `printf secret | sha256sum`
+        let key = "/bootstrap/2bb80d537b1d";
+        for token in ["K10c0ffee::server:secret\n", "server:secret", "secret"] {
+            assert_eq!(bootstrap_key(token), key, "{token}");
+        }
+        assert_ne!(bootstrap_key("K10c0ffee::server:other"), key);
+    }
+}

@@ -1,0 +1,32 @@
+//! Talos, whose paths are fixed (siderolabs/talos: `pkg/machinery/constants/constants.go`, `controllers/etcd/pki.go`).
+//!
+//! Everything else of the control plane follows from the configuration of the machine, which `talosctl` has. So there is nothing to archive.
+
+use super::api_server::ApiServer;
+use super::node_files::NodeFiles;
+use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError};
+
+const SECRETS: &str = "/system/secrets/etcd";
+const DATA_DIR: &str = "/var/lib/etcd";
+const ENDPOINT: &str = "https://127.0.0.1:2379";
+
+pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
+    if !files.exists(SECRETS) {
+        return Ok(None);
+    }
+    let member = FoundMember {
+        platform: Platform::Talos,
+        found_in: vec![SECRETS.into()],
+        endpoint: ENDPOINT.into(),
+        ca: Some(format!("{SECRETS}/ca.crt")),
+        clients: vec![(
+            format!("{SECRETS}/admin.crt"),
+            format!("{SECRETS}/admin.key"),
+        )],
+        data_dir: Some(DATA_DIR.into()),
+        resources: Vec::new(),
+        api_server: ApiServer::default(),
+        files,
+    };
+    member.complete().map(Some)
+}

@@ -1,0 +1,125 @@
+//! What a person reads of the space in etcd, by the record of a backup.
+
+use super::advice::remedy;
+use super::thresholds::is_nearly_full;
+use crate::metadata::{ForecastRecord, SpaceRecord};
+use jiff::Timestamp;
+use text::escape::{one_line, size};
+
+/// What to do, if etcd is full or will be. `None` if there is nothing to do.
+#[must_use]
+pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Option<String> {
+    let space = space?;
+    if space.full {
+        return Some(
+            "etcd is full and is rejecting all writes; run `etcd-lifeboat space` for next steps"
+                .into(),
+        );
+    }
+    let quota = space.quota_bytes?;
+    let nearly_full = is_nearly_full(bytes, quota).then(|| {
+        format!(
+            "etcd is nearly full: it is using {} of its {} quota and will reject all writes when \
+             it reaches the limit. Run `etcd-lifeboat space` for next steps",
+            size(bytes),
+            size(quota)
+        )
+    });
+    let forecast = space.forecast.as_ref().map(|one| foretold(one, now));
+    match (nearly_full, forecast) {
+        (Some(nearly_full), Some(forecast)) => Some(format!("{nearly_full}. {forecast}")),
+        (nearly_full, forecast) => nearly_full.or(forecast),
+    }
+}
+
+/// Who fills etcd, until when, and what helps.
+fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
+    let within = match days_until(forecast.full_at, now) {
+        0 => "within a day".into(),
+        1 => "in 1 day".into(),
+        days => format!("in {days} days"),
+    };
+    let writer = forecast.writer.as_ref();
+    let writer = writer.map_or_else(String::new, |name| {
+        format!(" written by {}", one_line(name))
+    });
+    let mut remedy = remedy(&forecast.resource).chars();
+    let capital: String = remedy
+        .next()
+        .into_iter()
+        .flat_map(char::to_uppercase)
+        .collect();
+    format!(
+        "etcd is projected to reach its quota {within} and will then reject all writes. \
+         Main source of growth: {} {}{writer} (+{} per day). {capital}{}",
+        forecast.objects,
+        one_line(&forecast.resource),
+        size(forecast.bytes_per_day),
+        remedy.as_str()
+    )
+}
+
+/// The whole days until then.
+#[must_use]
+pub fn days_until(at: Timestamp, now: Timestamp) -> u64 {
+    u64::try_from(at.duration_since(now).as_hours() / 24).unwrap_or_default()
+}
+
+/// How full the database is, as a sentence without its end.
+#[must_use]
+pub fn fullness(bytes: u64, space: Option<&SpaceRecord>) -> String {
+    let quota = space.and_then(|space| space.quota_bytes);
+    let is_smallest = space.is_some_and(|space| space.unknown_quotas == 0);
+    let quota = match quota {
+        None => " (quota unknown)".into(),
+        Some(u64::MAX) if is_smallest => " (no quota)".into(),
+        Some(u64::MAX) => " (quota unknown)".into(),
+        Some(quota) if is_smallest => format!(" (quota: {})", size(quota)),
+        Some(quota) => format!(" (quota: at most {})", size(quota)),
+    };
+    let left = space.map(|space| size(space.defragmented_bytes));
+    let left = left.map(|left| format!(". After defragmentation, it would be {left}"));
+    format!(
+        "The database size is {}{quota}{}",
+        size(bytes),
+        left.unwrap_or_default()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_quota_is_never_shown_as_known() {
+        let text = |quota_bytes, unknown_quotas| {
+            let space = SpaceRecord {
+                full: false,
+                defragmented_bytes: 1 << 20,
+                quota_bytes,
+                unknown_quotas,
+                forecast: None,
+            };
+            let text = fullness(2 << 20, Some(&space));
+            let end = ". After defragmentation, it would be 1.00 MiB";
+            text.strip_suffix(end).unwrap().to_string()
+        };
+        assert_eq!(
+            text(Some(8 << 20), 0),
+            "The database size is 2.00 MiB (quota: 8.00 MiB)"
+        );
+        assert_eq!(
+            text(Some(8 << 20), 1),
+            "The database size is 2.00 MiB (quota: at most 8.00 MiB)"
+        );
+        assert_eq!(
+            text(Some(u64::MAX), 0),
+            "The database size is 2.00 MiB (no quota)"
+        );
+        let unknown = "The database size is 2.00 MiB (quota unknown)";
+        for (quota, members) in [(None, 1), (None, 0), (Some(u64::MAX), 1)] {
+            assert_eq!(text(quota, members), unknown);
+        }
+        assert_eq!(fullness(2 << 20, None), unknown);
+    }
+}

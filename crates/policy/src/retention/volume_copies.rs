@@ -1,0 +1,141 @@
+//! Copies of a node's backups in a second place, such as a volume: which backups are copied, and which copies make room for them.
+
+use crate::metadata::{Level, Record};
+use crate::retention::rules::{Candidate, Removal, removals_for_space};
+
+/// A backup in one of the two places.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Listed<'l> {
+    /// Its name, which a copy keeps.
+    pub name: &'l str,
+    /// Its record, which a copy keeps, too.
+    pub record: &'l Record,
+}
+
+impl Listed<'_> {
+    /// A repository that was created again within seconds can have another backup of the same name.
+    fn is_copy_of(&self, other: &Listed<'_>) -> bool {
+        self.name == other.name && self.record.sha256 == other.record.sha256
+    }
+
+    /// History was copied when it was one of the newest.
+    fn is_wanted(&self) -> bool {
+        self.record.verified.contains(&Level::Content) && self.record.history_of.is_none()
+    }
+}
+
+/// The proven backups that came after the newest one that has a copy, oldest first. So a copy that was removed for its age or for space does
+/// not come back.
+///
+/// `backups` are in the order of the node's repository, newest first. Times say nothing, because the clock of the node may have been wrong.
+#[must_use]
+pub fn to_copy<'b>(backups: &[Listed<'b>], copies: &[Listed<'_>]) -> Vec<Listed<'b>> {
+    let has_copy = |backup: &Listed<'_>| copies.iter().any(|copy| copy.is_copy_of(backup));
+    let newer = backups.iter().take_while(|backup| !has_copy(backup));
+    let mut new: Vec<_> = newer.filter(|backup| backup.is_wanted()).copied().collect();
+    new.reverse();
+    new
+}
+
+/// The copies to remove so that `needed_bytes` are free: the oldest ones, and not more than necessary. None if they would not free enough: then
+/// a removal would only lose a copy.
+#[must_use]
+pub fn removals_for_copy(copies: &[Candidate], needed_bytes: u64, free_bytes: u64) -> Vec<Removal> {
+    let shortage_bytes = needed_bytes.saturating_sub(free_bytes);
+    if shortage_bytes == 0 {
+        return Vec::new();
+    }
+    // Copies share no space with each other.
+    let freed_by = |names: &[&str]| {
+        let removed = copies.iter();
+        removed
+            .filter(|copy| names.contains(&copy.name.as_str()))
+            .map(|copy| copy.disk_bytes)
+            .sum()
+    };
+    removals_for_space(copies, shortage_bytes, freed_by).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RECORD: &[u8] = include_bytes!("../../tests/records/version-1.json");
+
+    /// A proven backup, with data of its own.
+    fn record(data: &str) -> Record {
+        let mut record = Record::from_json(RECORD).unwrap();
+        record.sha256 = [("snapshot".into(), data.into())].into();
+        record
+    }
+
+    fn listed<'l>(all: &'l [(&'l str, Record)]) -> Vec<Listed<'l>> {
+        let all = all.iter();
+        all.map(|(name, record)| Listed { name, record }).collect()
+    }
+
+    fn names(backups: &[(&str, Record)], copies: &[(&str, Record)]) -> Vec<String> {
+        let chosen = to_copy(&listed(backups), &listed(copies));
+        chosen.iter().map(|chosen| chosen.name.into()).collect()
+    }
+
+    #[test]
+    fn each_proven_backup_is_copied_once_and_the_oldest_first() {
+        let mut damaged = record("3");
+        damaged.verified.clear();
+        let mut history = record("2");
+        history.history_of = Some("default".into());
+        let backups = [
+            ("5", record("5")),
+            ("4", record("4")),
+            ("3", damaged),
+            ("2", history),
+            ("1", record("1")),
+        ];
+        assert_eq!(names(&backups, &[]), ["1", "4", "5"]);
+        assert_eq!(names(&backups, &[("1", record("1"))]), ["4", "5"]);
+        // The second place keeps fewer of them.
+        assert_eq!(names(&backups, &[("4", record("4"))]), ["5"]);
+        assert_eq!(names(&backups, &[("5", record("5"))]), [""; 0]);
+    }
+
+    #[test]
+    fn a_new_backup_with_the_name_of_an_old_copy_is_copied() {
+        let backups = [("2", record("new"))];
+        assert_eq!(names(&backups, &[("2", record("old"))]), ["2"]);
+    }
+
+    #[test]
+    fn the_oldest_copies_make_room_and_none_is_lost_if_that_is_not_enough() {
+        let record = record("");
+        let copies: Vec<_> = (1..=4)
+            .map(|sequence| Candidate {
+                name: sequence.to_string(),
+                sequence,
+                origin: record.origin.clone(),
+                history_of: None,
+                started_at: record.started_at,
+                cluster_id: record.member.cluster_id.clone(),
+                member_id: record.member.id.clone(),
+                revision: 1,
+                cluster_uid: None,
+                recorded_life: None,
+                keys: 1,
+                consistent_index: None,
+                life: Some(0),
+                verified: true,
+                held: false,
+                disk_bytes: 10,
+            })
+            .collect();
+        let removed = |needed_bytes| {
+            let removals = removals_for_copy(&copies, needed_bytes, 5);
+            let names = removals.into_iter().map(|removal| removal.name);
+            names.collect::<Vec<_>>()
+        };
+        assert_eq!(removed(5), [""; 0]);
+        assert_eq!(removed(6), ["1"]);
+        assert_eq!(removed(25), ["1", "2"]);
+        assert_eq!(removed(26), [""; 0], "the newest two stay");
+    }
+}

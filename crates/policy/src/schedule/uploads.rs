@@ -1,0 +1,119 @@
+//! When a copy outside of the node is due, and when the copies of a node are stale. Copies have a schedule of their own, which is usually rarer
+//! than that of the backups.
+
+use crate::schedule::cron::Schedule;
+use crate::schedule::freshness;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+
+/// How long a due copy waits for the backup that is due at the same time.
+const WAITS_FOR_BACKUP: SignedDuration = SignedDuration::from_mins(10);
+/// A time that is further in the future is wrong.
+const CLOCKS_DIFFER: SignedDuration = SignedDuration::from_hours(1);
+
+/// A schedule in its time zone.
+#[derive(Debug, Clone)]
+pub struct Times {
+    pub schedule: Schedule,
+    pub zone: TimeZone,
+}
+
+/// Whether the newest proven backup is to be copied now. `newest` and `copied` are when it and the last backup with a copy were started.
+#[must_use]
+pub fn is_due(
+    copies: &Times,
+    newest: Timestamp,
+    copied: Option<Timestamp>,
+    now: Timestamp,
+) -> bool {
+    // After a clock was ahead, copies must go on at once.
+    let copied = copied.filter(|copied| copied.duration_since(now) <= CLOCKS_DIFFER);
+    let Some(copied) = copied else { return true };
+    let Some(due) = copies.schedule.last_due(now, &copies.zone) else {
+        return false;
+    };
+    let has_waited = || {
+        let before = |due: Timestamp| {
+            let before = due.checked_sub(SignedDuration::from_secs(1)).ok()?;
+            copies.schedule.last_due(before, &copies.zone)
+        };
+        // Copies can be due more often than backups are ready at the same time.
+        let is_late = before(due).and_then(before);
+        now.duration_since(due) >= WAITS_FOR_BACKUP || is_late.is_some_and(|late| copied < late)
+    };
+    copied < due && newest > copied && (newest >= due || has_waited())
+}
+
+/// When copies become stale. `waits_since` is when the oldest backup without a copy was proven that came after the last copy.
+#[must_use]
+pub fn stale_at(
+    copies: &Times,
+    backups: Option<&Times>,
+    copied_at: Timestamp,
+    waits_since: Option<Timestamp>,
+) -> Option<Timestamp> {
+    let by = |times: &Times, since| freshness::stale_at(&times.schedule, &times.zone, since);
+    match waits_since {
+        Some(since) => by(copies, since.max(copied_at)),
+        // The next copy needs the next backup first, and backups can be rarer.
+        None => by(copies, copied_at).max(backups.and_then(|backups| by(backups, copied_at))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn times(schedule: &str) -> Times {
+        Times {
+            schedule: Schedule::parse(schedule).unwrap(),
+            zone: TimeZone::UTC,
+        }
+    }
+
+    fn at(time: &str) -> Timestamp {
+        format!("2026-11-22T{time}Z").parse().unwrap()
+    }
+
+    #[test]
+    fn each_hour_the_first_backup_is_copied_and_the_very_first_one_at_once() {
+        let due = |newest, copied: Option<&str>, now| {
+            is_due(&times("@hourly"), at(newest), copied.map(at), at(now))
+        };
+        assert!(due("02:35:01", None, "02:35:20"));
+        assert!(!due("02:40:01", Some("02:35:01"), "02:41:00"));
+        // The backup of three o'clock is being made.
+        assert!(!due("02:55:01", Some("02:35:01"), "03:00:05"));
+        assert!(due("03:00:01", Some("02:35:01"), "03:00:20"));
+        assert!(!due("03:05:01", Some("03:00:01"), "03:05:20"));
+        // No backup was made since, but there is one without a copy.
+        assert!(due("02:55:01", Some("02:35:01"), "03:10:00"));
+        assert!(!due("02:55:01", Some("02:55:01"), "09:10:00"));
+        // Those of some hours are missing.
+        assert!(due("05:55:01", Some("02:35:01"), "06:00:05"));
+        // The clock was ahead.
+        assert!(due("03:05:01", Some("09:00:01"), "03:05:20"));
+    }
+
+    #[test]
+    fn copies_that_are_due_every_other_second_do_not_wait_for_a_backup_that_is_always_late() {
+        let due = |newest, copied| {
+            let copies = times("@every 2s");
+            is_due(&copies, at(newest), Some(at(copied)), at("03:00:10"))
+        };
+        assert!(due("03:00:06", "03:00:03"));
+        assert!(!due("03:00:09", "03:00:06"));
+        assert!(!due("03:00:03", "03:00:03"));
+    }
+
+    #[test]
+    fn copies_are_stale_only_if_a_backup_waits_for_two_of_them() {
+        let daily = times("0 3 * * *");
+        let stale = |copied, waits: Option<&str>| {
+            stale_at(&times("@hourly"), Some(&daily), at(copied), waits.map(at))
+        };
+        assert_eq!(stale("03:01:00", Some("03:30:00")), Some(at("05:02:00")));
+        let next_days = "2026-11-24T03:02:00Z".parse().unwrap();
+        assert_eq!(stale("03:01:00", None), Some(next_days));
+    }
+}

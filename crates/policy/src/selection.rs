@@ -1,0 +1,422 @@
+//! Which backup to restore, if no person has named one.
+
+use crate::retention::rules::Candidate;
+use jiff::SignedDuration;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A life that has lasted so long is the one that people mean.
+const SETTLED: SignedDuration = SignedDuration::from_hours(24);
+
+/// What was lost so long ago can still be missed.
+const MISSED: SignedDuration = SignedDuration::from_hours(32 * 24);
+/// How many others a person is asked about.
+const MOST_OTHERS: usize = 3;
+
+/// What `latest` means.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Latest<'c> {
+    pub best: &'c Candidate,
+    /// The newest ones of other lives that a person can mean as well, newest first: etcd began again less than a day ago, ran for an hour with a wrong backup, or
+    /// was built again in the last weeks, and has much less data since.
+    pub others: Vec<&'c Candidate>,
+}
+
+/// The backup that people mean with `latest`: the newest state of the running life, once it has lived for a day. Before that, it is the one with the most
+/// of the cluster's data. `cluster_uid` returns an id that a cluster keeps as long as its data does. It is only asked if there are several lives of the cluster.
+pub fn latest(
+    candidates: &[Candidate],
+    cluster_uid: impl FnMut(&Candidate) -> Option<String>,
+) -> Option<Latest<'_>> {
+    let with_data = || {
+        candidates
+            .iter()
+            .filter(|one| one.verified && !one.is_empty())
+    };
+    let running = with_data().max_by_key(|one| one.order());
+    let settled = running.filter(|_| is_settled(candidates));
+    let meant = lives_that_are_meant(candidates);
+    let best = match settled {
+        Some(running) => {
+            let of_life = with_data().filter(|one| one.life == running.life);
+            of_life.max_by_key(|one| by_revision(one))?
+        }
+        None => with_most_data(best(candidates, &meant, cluster_uid)?, candidates, &meant),
+    };
+    let of_best = candidates.iter().filter(|one| one.life == best.life);
+    let began_at = of_best.map(|one| one.revision).min()?;
+    let is_possible = |one: &&Candidate| {
+        let is_running = running.is_some_and(|running| running.life == one.life);
+        let age = running.map(|running| running.started_at.duration_since(one.started_at));
+        // A cluster that was cleaned up, or restored from before a flood of objects, has fewer keys, too.
+        let uids = one.cluster_uid.as_ref().zip(best.cluster_uid.as_ref());
+        let is_lost = uids.map_or(one.revision > began_at, |(one, best)| one != best);
+        let is_missed = is_lost && age.is_some_and(|age| age < MISSED) && one.keys / 2 > best.keys;
+        let is_meant = settled.is_none() && meant.contains(&one.life);
+        one.life != best.life
+            && (is_missed || is_meant && (is_running || one.keys >= best.keys / 2))
+    };
+    let mut newest: BTreeMap<Option<usize>, &Candidate> = BTreeMap::new();
+    for one in with_data().filter(is_possible) {
+        let known = newest.entry(one.life).or_insert(one);
+        if by_revision(one) > by_revision(known) {
+            *known = one;
+        }
+    }
+    let mut others: Vec<_> = newest.into_values().collect();
+    others.sort_by_key(|one| std::cmp::Reverse(one.order()));
+    others.truncate(MOST_OTHERS);
+    Some(Latest { best, others })
+}
+
+/// The lives back to the last one that has lasted for a day. Nobody means what was there before that.
+fn lives_that_are_meant(candidates: &[Candidate]) -> BTreeSet<Option<usize>> {
+    let mut lives: BTreeMap<usize, (u64, SignedDuration)> = BTreeMap::new();
+    for one in candidates.iter().filter(|one| !one.is_empty()) {
+        let Some(life) = one.life else { continue };
+        let since = one.recorded_life.as_ref().map(|life| life.since);
+        let lasted = since.map_or(SignedDuration::ZERO, |since| {
+            one.started_at.duration_since(since)
+        });
+        let known = lives.entry(life).or_insert((one.sequence, lasted));
+        *known = (known.0.max(one.sequence), known.1.max(lasted));
+    }
+    let mut newest_first: Vec<_> = lives.into_iter().collect();
+    newest_first.sort_by_key(|(_, (newest, _))| std::cmp::Reverse(*newest));
+    let mut meant = BTreeSet::from([None]);
+    for (life, (_, lasted)) in newest_first {
+        meant.insert(Some(life));
+        if lasted >= SETTLED {
+            break;
+        }
+    }
+    meant
+}
+
+/// A restore can raise the revision, so a life with many more keys is the one with the data, whatever the revisions are.
+fn with_most_data<'c>(
+    best: &'c Candidate,
+    candidates: &'c [Candidate],
+    meant: &BTreeSet<Option<usize>>,
+) -> &'c Candidate {
+    let others = candidates
+        .iter()
+        .filter(|one| one.verified && one.life != best.life && meant.contains(&one.life));
+    let larger = others.filter(|one| one.keys / 2 > best.keys);
+    larger
+        .max_by_key(|one| (one.keys, one.order()))
+        .unwrap_or(best)
+}
+
+/// Whether the running life has lasted for a day. Then a script gets its data, and not what was there before it.
+#[must_use]
+pub fn is_settled(candidates: &[Candidate]) -> bool {
+    let Some(newest) = candidates.iter().max_by_key(|one| one.order()) else {
+        return false;
+    };
+    // An etcd that is empty has not lived yet.
+    if newest.is_empty() {
+        return false;
+    }
+    let of_life = candidates
+        .iter()
+        .filter(|one| one.life == newest.life && !one.is_empty() && one.order() <= newest.order());
+    let since = of_life.map(|one| match &one.recorded_life {
+        Some(life) => life.since.min(one.started_at),
+        None => one.started_at,
+    });
+    since
+        .min()
+        .is_some_and(|since| newest.started_at.duration_since(since) >= SETTLED)
+}
+
+/// The proven backup with the most of the cluster's data.
+///
+/// Usually it is the one with the highest revision, whatever the clock said. But the revision of a cluster falls when older data was restored without
+/// raising it. Then the newest backup from after that restore is the right one, although backups from before have higher revisions. The revision also
+/// falls when etcd began again with nothing, and then it is the other way round. Both are told apart by an id that a cluster keeps
+/// as long as its data does.
+fn best<'c>(
+    candidates: &'c [Candidate],
+    meant: &BTreeSet<Option<usize>>,
+    mut cluster_uid: impl FnMut(&Candidate) -> Option<String>,
+) -> Option<&'c Candidate> {
+    let mut newest: BTreeMap<Option<usize>, &Candidate> = BTreeMap::new();
+    let is_meant = |one: &&Candidate| one.verified && meant.contains(&one.life);
+    for candidate in candidates.iter().filter(is_meant) {
+        let known = newest.entry(candidate.life).or_insert(candidate);
+        if by_revision(candidate) > by_revision(known) {
+            *known = candidate;
+        }
+    }
+    let highest = *newest.values().max_by_key(|one| by_revision(one))?;
+    let mut others: Vec<_> = newest.into_values().collect();
+    // A clock may have been wrong, and sequence numbers of different nodes cannot be compared. So a later one must be later by both.
+    others.sort_by_key(|one| std::cmp::Reverse(one.started_at));
+    others.retain(|one| one.started_at > highest.started_at && one.order() > highest.order());
+    if others.is_empty() {
+        return Some(highest);
+    }
+    let Some(uid) = cluster_uid(highest) else {
+        return Some(highest);
+    };
+    let mut later = others.into_iter();
+    let same = later.find(|one| cluster_uid(one).as_ref() == Some(&uid));
+    Some(same.unwrap_or(highest))
+}
+
+/// Says why a backup is the best one, and what is wrong with the one that was made last, if that is another.
+#[must_use]
+pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
+    let last = candidates.iter().max_by_key(|one| one.order());
+    let Some(last) = last.filter(|last| last.name != best.name) else {
+        let all = candidates.iter().map(|one| one.life).collect();
+        let larger = with_most_data(best, candidates, &all);
+        let larger = match larger.name == best.name {
+            true => String::new(),
+            false => format!(
+                ". {} has more keys ({} versus {}), but it belongs to a different cluster or was \
+                 taken before etcd was reset or restored",
+                larger.name, larger.keys, best.keys
+            ),
+        };
+        return format!(
+            "the most recent backup is {}, at revision {}{larger}",
+            best.name, best.revision
+        );
+    };
+    let problem = if !last.verified {
+        "is not verified".to_string()
+    } else if last.life == best.life && !last.is_empty() {
+        format!("contains data only up to revision {}", last.revision)
+    } else {
+        format!(
+            "is at revision {}, and either belongs to a different cluster or was taken after \
+             etcd was reset or restored",
+            last.revision
+        )
+    };
+    format!(
+        "the most complete backup of this cluster is {}, at revision {}. {} is more recent \
+         but {problem}. To use the more recent backup anyway, specify it by name",
+        best.name, best.revision, last.name
+    )
+}
+
+fn by_revision(candidate: &Candidate) -> (i64, u64) {
+    (candidate.revision, candidate.sequence)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::incarnation::{Past, set_lives};
+    use jiff::Timestamp;
+
+    /// Of one member: name, cluster and revision.
+    fn candidates(all: &[(&str, &str, i64)]) -> Vec<Candidate> {
+        let candidates = (0..)
+            .zip(all)
+            .map(|(place, (name, cluster, revision))| Candidate {
+                name: (*name).into(),
+                sequence: place,
+                origin: "default".into(),
+                history_of: None,
+                started_at: Timestamp::from_second(place as i64 * 300).unwrap(),
+                cluster_id: (*cluster).into(),
+                member_id: "1".into(),
+                revision: *revision,
+                cluster_uid: None,
+                recorded_life: None,
+                keys: 1,
+                consistent_index: None,
+                life: Some(0),
+                verified: true,
+                held: false,
+                disk_bytes: 0,
+            });
+        let mut candidates: Vec<_> = candidates.collect();
+        set_lives(&mut candidates, &|_, _| Past::Same);
+        candidates
+    }
+
+    fn best_alone(
+        all: &[Candidate],
+        uid: impl FnMut(&Candidate) -> Option<String>,
+    ) -> Option<&Candidate> {
+        best(all, &lives_that_are_meant(all), uid)
+    }
+
+    /// The first letter of a name is the uid of its cluster. `x` has none.
+    fn best_of(all: &[(&str, &str, i64)]) -> String {
+        let uid = |one: &Candidate| Some(one.name[..1].to_string()).filter(|uid| uid != "x");
+        let candidates = candidates(all);
+        latest(&candidates, uid).unwrap().best.name.clone()
+    }
+
+    #[test]
+    fn the_highest_revision_is_the_best_as_long_as_a_cluster_lives() {
+        assert_eq!(best_of(&[("a1", "c", 100), ("a2", "c", 200)]), "a2");
+        // Several members write to one directory.
+        assert_eq!(best_of(&[("a1", "c", 210), ("a2", "c", 210)]), "a2");
+        assert!(best_alone(&[], |_| None).is_none());
+    }
+
+    #[test]
+    fn after_a_restore_of_older_data_a_backup_from_before_it_is_never_the_best() {
+        let restored = [
+            ("a1", "c", 1_000_000),
+            ("a2", "c", 900_000),
+            ("a3", "c", 950_000),
+        ];
+        assert_eq!(best_of(&restored), "a3");
+        // With other ids, as most restores give them.
+        let restored = [
+            ("a1", "c", 1_000_000),
+            ("a2", "d", 900_000),
+            ("a3", "d", 950_000),
+        ];
+        assert_eq!(best_of(&restored), "a3");
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_makes_no_backup_from_before_a_restore_the_best() {
+        let mut all = candidates(&[("a1", "c", 100), ("a2", "d", 1_000_000_100)]);
+        all[0].started_at = Timestamp::from_second(9_999_999).unwrap();
+        assert_eq!(best_alone(&all, |_| Some("a".into())).unwrap().name, "a2");
+    }
+
+    #[test]
+    fn an_etcd_that_began_again_with_nothing_is_never_the_best() {
+        let emptied = [("a1", "c", 1_000_000), ("b2", "c", 500), ("b3", "c", 600)];
+        assert_eq!(best_of(&emptied), "a1");
+        // Restored in between, and emptied then.
+        let both = [
+            ("a1", "c", 1_000_000),
+            ("a2", "d", 900_000),
+            ("b3", "d", 500),
+        ];
+        assert_eq!(best_of(&both), "a2");
+        // Without Kubernetes nothing tells them apart.
+        let unknown = [("x1", "c", 1_000_000), ("x2", "c", 900_000)];
+        assert_eq!(best_of(&unknown), "x1");
+    }
+
+    #[test]
+    fn the_reason_names_the_backup_that_was_made_last_if_it_is_another() {
+        let of = |all: &[Candidate]| {
+            explained(
+                best_alone(all, |one| Some(one.name[..1].into())).unwrap(),
+                all,
+            )
+        };
+        let mut all = candidates(&[("a1", "c", 100), ("a2", "c", 200)]);
+        assert_eq!(of(&all), "the most recent backup is a2, at revision 200");
+        all[1].verified = false;
+        assert!(of(&all).contains("is a1, at revision 100. a2 is more recent but is not verified"));
+        let emptied = candidates(&[("a1", "c", 1000), ("b2", "c", 5)]);
+        assert!(of(&emptied).contains(
+            "b2 is more recent but is at revision 5, and either belongs to a different cluster or \
+             was taken after etcd was reset or restored"
+        ));
+        let mut behind = candidates(&[("a1", "c", 1000), ("a2", "c", 990)]);
+        behind[1].member_id = "2".into();
+        set_lives(&mut behind, &|_, _| Past::Same);
+        assert!(
+            of(&behind).contains("a2 is more recent but contains data only up to revision 990")
+        );
+    }
+
+    #[test]
+    fn a_cluster_that_has_lived_for_a_day_is_the_latest_one_whatever_was_restored_before() {
+        // A wrong backup was restored with much higher revisions, and the old data directory came back. Nothing but the time tells what is meant.
+        let mut all = candidates(&[
+            ("x1", "c", 100),
+            ("x2", "d", 1_000_000_100),
+            ("x3", "c", 110),
+            ("x4", "c", 120),
+        ]);
+        (all[0].keys, all[1].keys, all[2].keys, all[3].keys) = (100, 10, 110, 120);
+        let of = |all: &[Candidate]| {
+            let latest = latest(all, |_| None).unwrap();
+            let names = std::iter::once(latest.best).chain(latest.others);
+            names.map(|one| one.name.clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(of(&all[..2]), ["x1", "x2"]);
+        assert_eq!(of(&all), ["x4"]);
+        all[3].started_at = Timestamp::from_second(100_000).unwrap();
+        assert_eq!(of(&all), ["x4"]);
+    }
+
+    #[test]
+    fn who_comes_after_the_weekend_is_asked_if_most_data_is_missing() {
+        let mut all = candidates(&[("a1", "c", 1000), ("b2", "c", 5), ("b3", "c", 60)]);
+        (all[0].keys, all[2].keys) = (100, 10);
+        let of = |all: &[Candidate]| {
+            let latest = latest(all, |_| None).unwrap();
+            let names = std::iter::once(latest.best).chain(latest.others);
+            names.map(|one| one.name.clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(of(&all), ["a1", "b3"]);
+        // After a day, what runs is the cluster for a script.
+        all[2].started_at = Timestamp::from_second(100_000).unwrap();
+        assert_eq!(of(&all), ["b3", "a1"]);
+        all[2].keys = 60;
+        assert_eq!(of(&all), ["b3"]);
+        all[2].keys = 10;
+        all[2].started_at = Timestamp::from_second(3_000_000).unwrap();
+        assert_eq!(of(&all), ["b3"]);
+    }
+
+    #[test]
+    fn nobody_is_asked_for_weeks_because_a_cluster_was_cleaned_up_or_restored() {
+        let others = |revision, uid: Option<&str>| {
+            let later = [("a2", "d", revision), ("a3", "d", revision + 1)];
+            let mut all = candidates(&[("a1", "c", 1000), later[0], later[1]]);
+            (all[0].keys, all[2].keys) = (100, 10);
+            all[2].started_at = Timestamp::from_second(100_000).unwrap();
+            for one in &mut all {
+                one.cluster_uid = uid.map(String::from);
+            }
+            latest(&all, |_| None).unwrap().others.len()
+        };
+        assert_eq!([others(2000, None), others(500, Some("a"))], [0, 0]);
+        assert_eq!(others(500, None), 1);
+        // It began below the lost one, and has passed it.
+        let mut all = candidates(&[("a1", "c", 1000), ("a2", "c", 5), ("a3", "c", 2000)]);
+        (all[0].keys, all[2].keys) = (100, 10);
+        all[2].started_at = Timestamp::from_second(100_000).unwrap();
+        assert_eq!(latest(&all, |_| None).unwrap().others.len(), 1);
+    }
+
+    #[test]
+    fn of_a_lost_cluster_the_member_that_had_most_is_offered() {
+        let lost = [("a1", "c", 1000), ("a2", "c", 700)];
+        let mut all = candidates(&[lost[0], lost[1], ("b3", "d", 5), ("b4", "d", 6)]);
+        // It was cut off, and made the last backup.
+        (all[1].life, all[0].keys, all[1].keys) = (all[0].life, 100, 100);
+        all[3].started_at = Timestamp::from_second(100_000).unwrap();
+        assert_eq!(latest(&all, |_| None).unwrap().others[0].name, "a1");
+    }
+
+    #[test]
+    fn after_several_losses_each_cluster_that_had_data_can_be_chosen() {
+        let mut all = candidates(&[
+            ("a1", "c", 1000),
+            ("b2", "d", 1_000_000_100),
+            ("c3", "c", 7),
+            ("d4", "c", 5),
+        ]);
+        (all[0].keys, all[1].keys) = (100, 110);
+        let latest = latest(&all, |one| Some(one.name[..1].into())).unwrap();
+        assert_eq!(latest.best.name, "b2");
+        let others: Vec<_> = latest.others.iter().map(|one| &*one.name).collect();
+        assert_eq!(others, ["d4", "a1"]);
+    }
+
+    #[test]
+    fn what_is_not_proven_is_never_the_best() {
+        let mut all = candidates(&[("a1", "c", 100), ("a2", "c", 200)]);
+        all[1].verified = false;
+        assert_eq!(best_alone(&all, |_| None).unwrap().name, "a1");
+    }
+}

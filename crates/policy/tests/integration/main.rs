@@ -1,0 +1,13 @@
+//! Integration tests of schedules, retention and backup metadata.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
+
+mod cron;
+mod incarnations;
+mod metadata;
+mod retention;
+mod tiered_retention;

@@ -1,0 +1,460 @@
+//! What retention promises.
+
+use jiff::{SignedDuration, Timestamp};
+use policy::incarnation::{Past, set_lives};
+use policy::retention::rules::{
+    Candidate, Policy, RecordedLife, last_of_former_lives, removals, removals_for_space,
+};
+use proptest::prelude::*;
+
+fn candidate(
+    sequence: u64,
+    origin: &str,
+    cluster_id: &str,
+    verified: bool,
+    disk_bytes: u64,
+) -> Candidate {
+    Candidate {
+        name: format!("b{sequence}"),
+        sequence,
+        origin: origin.into(),
+        history_of: None,
+        started_at: Timestamp::UNIX_EPOCH,
+        cluster_id: cluster_id.into(),
+        member_id: "m".into(),
+        revision: 10 + sequence as i64,
+        cluster_uid: None,
+        recorded_life: None,
+        keys: 1,
+        consistent_index: None,
+        life: Some(0),
+        verified,
+        held: false,
+        disk_bytes,
+    }
+}
+
+/// By their records alone.
+fn with_lives(candidates: &[Candidate]) -> Vec<Candidate> {
+    let mut candidates = candidates.to_vec();
+    set_lives(&mut candidates, &|_, _| Past::Same);
+    candidates
+}
+
+fn names(candidates: &[Candidate], policy: Policy, origin: Option<&str>) -> Vec<String> {
+    removals(&with_lives(candidates), policy, origin, freed(candidates))
+        .into_iter()
+        .map(|removal| removal.name)
+        .collect()
+}
+
+#[test]
+fn the_newest_n_are_kept_and_the_oldest_goes_first() {
+    let all: Vec<_> = (1..=5)
+        .map(|n| candidate(n, "default", "c", true, 10))
+        .collect();
+    assert_eq!(names(&all, Policy::Number(3), None), ["b1", "b2"]);
+    assert_eq!(names(&all, Policy::SizeBytes(25), None), ["b1", "b2", "b3"]);
+    assert_eq!(names(&all, Policy::None, None), [""; 0]);
+}
+
+#[test]
+fn the_newest_backup_from_before_etcd_began_again_stays() {
+    // With kubeadm's first manifest, an emptied data directory gives the same ids again.
+    let at = |sequence, member_id: &str, revision| Candidate {
+        member_id: member_id.into(),
+        revision,
+        ..candidate(sequence, "default", "c", true, 10)
+    };
+    let mut all: Vec<_> = (1..=4).map(|n| at(n, "m", 1000 + n as i64)).collect();
+    all.push(at(5, "m", 5));
+    assert_eq!(names(&all, Policy::Number(3), None), ["b1", "b2"]);
+    all.extend((6..=9).map(|n| at(n, "m", n as i64)));
+    // With the one before it, because a disk can damage the last one.
+    let gone = ["b1", "b2", "b5", "b6"];
+    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    // Of several members in one directory, one may be behind.
+    let all: Vec<_> = (1..=6)
+        .map(|n| match n % 2 {
+            0 => at(n, "behind", 998 + n as i64),
+            _ => at(n, "m", 1000 + n as i64),
+        })
+        .collect();
+    assert_eq!(names(&all, Policy::Number(3), None), ["b1", "b2", "b3"]);
+}
+
+#[test]
+fn of_many_former_clusters_the_last_two_keep_a_backup_and_for_a_week_all_of_them() {
+    let clusters = ["first", "second", "third", "running"];
+    let mut all: Vec<_> = (0..12)
+        .map(|n| candidate(n, "default", clusters[n as usize / 3], true, 10))
+        .collect();
+    // Who has restored one backup after the other still has the first cluster.
+    let gone = ["b0", "b3", "b6"];
+    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    // After a week, it is over.
+    for one in &mut all[9..] {
+        one.started_at += SignedDuration::from_hours(7 * 24);
+        one.sequence += 7 * 288;
+    }
+    let gone = ["b0", "b1", "b2", "b3", "b6"];
+    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    // The real cluster stays although two attempts to build it again failed.
+    all[2].keys = 20_000;
+    let without_real = ["b0", "b3", "b6"];
+    assert_eq!(names(&all, Policy::Number(3), None), without_real);
+    all[2].keys = 1;
+    // After 13 months, only the running one has backups. A clock that is a year ahead for a while changes nothing.
+    let year = SignedDuration::from_hours(397 * 24);
+    all[11].started_at += year;
+    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    all[9].started_at += year;
+    all[10].started_at += year;
+    for one in &mut all[9..] {
+        one.sequence += 396 * 24;
+    }
+    // Until then, the running one has replaced its first backups. The records know when it began.
+    let gone = ["b0", "b1", "b2", "b3", "b4", "b5", "b6"];
+    assert_eq!(names(&all, Policy::Number(3), None), gone);
+    for one in &mut all[9..] {
+        one.recorded_life = Some(RecordedLife {
+            node: "n".into(),
+            first: "b".into(),
+            since: Timestamp::UNIX_EPOCH + SignedDuration::from_hours(7 * 24),
+        });
+    }
+    let gone = ["b0", "b1", "b2", "b3", "b4", "b5", "b6", "b7", "b8"];
+    assert_eq!(names(&all, Policy::Number(3), None), gone);
+}
+
+#[test]
+fn a_backup_that_cannot_be_read_for_a_moment_costs_no_lost_cluster_its_last_one() {
+    let clusters = [
+        "first", "second", "running", "running", "running", "running",
+    ];
+    let mut all: Vec<_> = (1..)
+        .zip(clusters)
+        .map(|(n, cluster)| candidate(n, "default", cluster, true, 10))
+        .collect();
+    for one in &mut all[2..] {
+        one.sequence += 2500;
+        one.started_at += SignedDuration::from_hours(2500);
+    }
+    let gone_without = |unreadable: &[&str]| {
+        let mut all = all.clone();
+        set_lives(&mut all, &|one, other| match [one, other]
+            .iter()
+            .any(|one| unreadable.contains(&one.name.as_str()))
+        {
+            true => Past::Unreadable,
+            false => Past::Same,
+        });
+        let gone = removals(&all, Policy::Number(3), None, |_| 0);
+        gone.into_iter().map(|one| one.name).collect::<Vec<_>>()
+    };
+    assert_eq!(gone_without(&[]), ["b3"]);
+    assert_eq!(gone_without(&["b5"]), ["b3"]);
+    // It is unknown whether these are of a lost cluster.
+    assert_eq!(gone_without(&["b3"]), [""; 0]);
+    assert_eq!(gone_without(&["b6"]), [""; 0]);
+}
+
+#[test]
+fn a_damaged_backup_stays_if_it_is_all_that_is_left_of_a_lost_cluster() {
+    let all = |first: &str| {
+        let all = (1..=6).map(|n| match n {
+            1 | 2 => candidate(n, "default", first, n == 1, 10),
+            _ => candidate(n, "default", "running", true, 10),
+        });
+        all.collect::<Vec<_>>()
+    };
+    assert_eq!(names(&all("lost")[1..], Policy::Number(3), None), ["b3"]);
+    // Another one of the same cluster is whole.
+    assert_eq!(names(&all("lost"), Policy::Number(3), None), ["b2", "b3"]);
+    // It is of the running cluster.
+    let gone = ["b1", "b2", "b3"];
+    assert_eq!(names(&all("running"), Policy::Number(3), None), gone);
+    // The ids are the same, as after `kubeadm init`: only the data is different, or cannot be read any more.
+    let gone_if = |past: Past| {
+        let mut all = all("running")[1..].to_vec();
+        set_lives(
+            &mut all,
+            &|newer, older| match newer.verified && older.verified {
+                true => Past::Same,
+                false => past,
+            },
+        );
+        let gone = removals(&all, Policy::Number(3), None, |_| 0);
+        gone.into_iter().map(|one| one.name).collect::<Vec<_>>()
+    };
+    assert_eq!(gone_if(Past::Different), ["b3"]);
+    assert_eq!(gone_if(Past::Unreadable), ["b3"]);
+    assert_eq!(gone_if(Past::Same), ["b2", "b3"]);
+}
+
+#[test]
+fn by_size_retention_never_deletes_the_newest() {
+    let all = [
+        candidate(1, "default", "c", true, 10),
+        candidate(2, "default", "c", true, 1 << 40),
+    ];
+    assert_eq!(names(&all, Policy::SizeBytes(5), None), ["b1"]);
+}
+
+#[test]
+fn an_unverified_backup_never_pushes_a_verified_one_out() {
+    let mut all: Vec<_> = (1..=3)
+        .map(|n| candidate(n, "default", "c", true, 10))
+        .collect();
+    all.extend((4..=9).map(|n| candidate(n, "default", "c", false, 10)));
+    assert_eq!(names(&all, Policy::Number(3), None), [""; 0]);
+    all.push(candidate(0, "default", "c", false, 10));
+    all.push(candidate(10, "default", "c", true, 10));
+    assert_eq!(names(&all, Policy::Number(3), None), ["b0", "b1"]);
+}
+
+#[test]
+fn on_demand_backups_and_scheduled_ones_do_not_push_each_other_out() {
+    let all = [
+        candidate(1, "on-demand", "c", true, 10),
+        candidate(2, "default", "c", true, 10),
+        candidate(3, "default", "c", true, 10),
+    ];
+    assert_eq!(names(&all, Policy::Number(1), None), ["b2"]);
+    assert_eq!(names(&all, Policy::Number(1), Some("on-demand")), [""; 0]);
+}
+
+#[test]
+fn a_short_disk_takes_nothing_in_vain_and_the_last_of_a_lost_cluster_only_after_a_day() {
+    let mut all: Vec<_> = (1..=3)
+        .map(|n| candidate(n, "default", "old", true, 10))
+        .collect();
+    all.extend((4..=6).map(|n| candidate(n, "default", "new", true, 10)));
+    // 1 and 4 go first, and then 2, in case the disk damages 3: that is the last of its cluster. 5 and 6 are the two newest.
+    assert_eq!(for_space(&all, 30), ["b1", "b4", "b2"]);
+    assert_eq!(for_space(&all, 11), ["b1", "b4"]);
+    assert_eq!(for_space(&all, 10), ["b1"]);
+    assert_eq!(for_space(&all, 0), [""; 0]);
+    // Later, the running cluster needs the space more.
+    for one in &mut all[3..] {
+        one.started_at += SignedDuration::from_hours(25);
+        one.sequence += 288;
+        one.name = format!("b{}", one.sequence);
+    }
+    assert_eq!(for_space(&all, 30), ["b1", "b292", "b2"]);
+    assert_eq!(for_space(&all, 31), ["b1", "b292", "b2", "b3"]);
+    assert_eq!(
+        removals_for_space(&with_lives(&all), 41, freed(&all)),
+        Err(40)
+    );
+}
+
+#[test]
+fn a_short_disk_takes_unverified_backups_before_verified_ones() {
+    let all: Vec<_> = (1..=6)
+        .map(|n| candidate(n, "default", "c", n <= 4, 10))
+        .collect();
+    assert_eq!(for_space(&all, 30), ["b5", "b6", "b1"]);
+}
+
+#[test]
+fn backups_never_stop_because_the_disk_is_full_of_lost_clusters() {
+    // With room for three or four, after one or two restores within a day. The new backup needs the space of one.
+    let of = |clusters: &[&str]| -> Vec<_> {
+        let all = (1..).zip(clusters);
+        all.map(|(n, cluster)| candidate(n, "default", cluster, true, 10))
+            .collect()
+    };
+    assert_eq!(for_space(&of(&["lost", "new", "new"]), 10), ["b2"]);
+    let twice = of(&["lost", "tried", "new", "new"]);
+    assert_eq!(for_space(&twice, 10), ["b3"]);
+    // The running cluster comes first, then the newer one of the lost ones.
+    assert_eq!(for_space(&twice, 20), ["b3", "b1"]);
+    assert_eq!(for_space(&twice, 30), ["b3", "b1", "b2"]);
+    let all = with_lives(&twice);
+    assert_eq!(removals_for_space(&all, 31, freed(&all)), Err(30));
+    // An empty etcd is worth less than what was there before.
+    let mut emptied = of(&["lost", "lost", "lost"]);
+    for one in &mut emptied[1..] {
+        one.revision = 1;
+    }
+    assert_eq!(for_space(&emptied, 10), ["b2"]);
+    assert_eq!(for_space(&emptied, 20), ["b2", "b3"]);
+}
+
+#[test]
+fn a_cluster_that_was_lost_on_friday_and_rebuilt_on_monday_keeps_its_last_backup() {
+    let hours = SignedDuration::from_hours;
+    let mut all: Vec<_> = (1..=4)
+        .map(|n| candidate(n, "default", if n == 1 { "old" } else { "new" }, true, 10))
+        .collect();
+    for one in &mut all[1..] {
+        one.started_at += hours(72);
+    }
+    assert_eq!(for_space(&all, 20), ["b2", "b3"]);
+    // The new one is still empty.
+    for one in &mut all[1..] {
+        one.cluster_id = "old".into();
+        one.revision = 1;
+    }
+    assert_eq!(for_space(&all, 30), ["b2", "b3", "b4"]);
+    // The clock was wrong for one backup.
+    let mut all: Vec<_> = (1..=4)
+        .map(|n| candidate(n, "default", if n == 1 { "old" } else { "new" }, true, 10))
+        .collect();
+    all[3].started_at += hours(9999);
+    assert_eq!(for_space(&all, 20), ["b2", "b3"]);
+}
+
+#[test]
+fn an_emptied_etcd_takes_neither_the_place_nor_the_space_of_its_last_backup_with_data() {
+    let mut all: Vec<_> = (1..=6)
+        .map(|n| candidate(n, "default", "c", true, 10))
+        .collect();
+    for (n, one) in (1..).zip(&mut all) {
+        one.revision = if n <= 3 { 1000 + n } else { 1 };
+    }
+    assert_eq!(names(&all, Policy::Number(2), None), ["b1", "b2", "b4"]);
+    assert_eq!(for_space(&all, 30), ["b1", "b2", "b4"]);
+    assert_eq!(for_space(&all, 50), ["b1", "b2", "b4", "b5", "b6"]);
+    assert_eq!(
+        removals_for_space(&with_lives(&all), 51, freed(&all)),
+        Err(50)
+    );
+}
+
+/// Nothing is shared: each frees its own size.
+fn freed(all: &[Candidate]) -> impl Fn(&[&str]) -> u64 {
+    |names| {
+        let gone = all.iter().filter(|one| names.contains(&one.name.as_str()));
+        gone.map(|one| one.disk_bytes).sum()
+    }
+}
+
+#[test]
+fn where_all_space_is_shared_nothing_is_removed_for_space() {
+    let all: Vec<_> = (1..=6)
+        .map(|n| candidate(n, "default", "c", true, 10))
+        .collect();
+    assert_eq!(removals_for_space(&all, 1, |_| 0), Err(0));
+    // Two that share all they have free it together.
+    let together = |names: &[&str]| if names.len() < 2 { 0 } else { 10 };
+    let gone = removals_for_space(&all, 5, together).unwrap();
+    let gone: Vec<_> = gone
+        .iter()
+        .map(|gone| (gone.name.as_str(), gone.disk_bytes))
+        .collect();
+    assert_eq!(gone, [("b1", 0), ("b2", 10)]);
+}
+
+#[test]
+fn a_short_disk_takes_history_first_and_retention_does_not_touch_it() {
+    let mut all: Vec<_> = (1..=6)
+        .map(|n| candidate(n, "default", "c", true, 10))
+        .collect();
+    for old in [0, 2] {
+        all[old].origin = "default-history".into();
+        all[old].history_of = Some("default".into());
+    }
+    assert_eq!(for_space(&all, 30), ["b1", "b3", "b2"]);
+    assert_eq!(names(&all, Policy::Number(1), None), ["b2", "b4", "b5"]);
+    let own = names(&all, Policy::Number(1), Some("default-history"));
+    assert_eq!(own, [""; 0]);
+}
+
+fn for_space(all: &[Candidate], shortage_bytes: u64) -> Vec<String> {
+    let gone = removals_for_space(&with_lives(all), shortage_bytes, freed(all)).unwrap();
+    gone.into_iter().map(|removal| removal.name).collect()
+}
+
+#[test]
+fn what_somebody_holds_goes_for_no_reason_and_counts_toward_no_limit() {
+    let mut all: Vec<_> = (1..=6)
+        .map(|n| candidate(n, "default", "c", true, 10))
+        .collect();
+    all[0].held = true;
+    all[5].held = true;
+    assert_eq!(names(&all, Policy::Number(3), None), ["b2"]);
+    assert_eq!(names(&all, Policy::SizeBytes(20), None), ["b2", "b3"]);
+    // The two newest of the others stay as well.
+    assert_eq!(for_space(&all, 20), ["b2", "b3"]);
+    assert_eq!(removals_for_space(&all, 21, freed(&all)), Err(20));
+}
+
+#[test]
+fn the_largest_sequence_there_is_makes_no_new_backup_an_old_one() {
+    let mut all: Vec<_> = (1..=4)
+        .map(|n| candidate(u64::MAX, "default", "c", true, n))
+        .collect();
+    for (number, one) in (1..).zip(&mut all) {
+        one.name = format!("b{number}");
+    }
+    assert_eq!(names(&all, Policy::Number(3), None), ["b1"]);
+    assert_eq!(for_space(&all, 1), ["b1"]);
+}
+
+proptest! {
+    #[test]
+    fn the_newest_verified_backup_of_an_origin_and_of_a_cluster_survives_any_retention(
+        kinds in proptest::collection::vec((0..3u8, 0..3u8, any::<bool>(), 0..100u64), 0..40),
+        limit in 0..200u64,
+        by_size in any::<bool>(),
+    ) {
+        let all: Vec<_> = (0..).zip(&kinds).map(|(n, (origin, cluster, verified, bytes))| {
+            candidate(n, &origin.to_string(), &cluster.to_string(), *verified, *bytes)
+        }).collect();
+        let policy = if by_size { Policy::SizeBytes(limit) } else { Policy::Number(limit) };
+        let gone = names(&all, policy, None);
+        for one in all.iter().filter(|one| one.verified) {
+            let newest = |is_like: &dyn Fn(&Candidate) -> bool| {
+                let like = all.iter().filter(|other| other.verified && is_like(other));
+                like.map(|other| other.sequence).max() == Some(one.sequence)
+            };
+            let is_newest = newest(&|other| other.origin == one.origin)
+                || newest(&|other| other.cluster_id == one.cluster_id);
+            prop_assert!(!is_newest || !gone.contains(&one.name));
+        }
+        // What is left is stable: a second run removes nothing more.
+        let left: Vec<_> = all.into_iter().filter(|one| !gone.contains(&one.name)).collect();
+        prop_assert_eq!(names(&left, policy, None), Vec::<String>::new());
+    }
+
+    #[test]
+    fn space_is_never_made_of_the_two_newest_verified_backups(
+        kinds in proptest::collection::vec(any::<bool>(), 0..20),
+    ) {
+        let mut all: Vec<_> = (0..).zip(&kinds)
+            .map(|(n, verified)| candidate(n, "default", "c", *verified, 1))
+            .collect();
+        let verified = all.iter().filter(|one| one.verified).count();
+        // Without a verified one, the newest damaged one may be all that is left.
+        let stays = if verified == 0 { all.len().min(1) } else { verified.min(2) };
+        let may_go = all.len() - stays;
+        let gone = for_space(&all, may_go as u64);
+        let newest = all.last().cloned();
+        all.retain(|one| !gone.contains(&one.name));
+        prop_assert_eq!(all.len(), stays);
+        prop_assert!(all.iter().all(|one| one.verified || verified == 0 && Some(one) == newest.as_ref()));
+    }
+}
+
+#[test]
+fn off_the_node_the_last_proven_backup_of_each_lost_cluster_stays_also_if_it_is_held() {
+    let of = |clusters: &[&str]| -> Vec<_> {
+        let all = (1..).zip(clusters);
+        all.map(|(n, cluster)| candidate(n, "default", cluster, true, 10))
+            .collect()
+    };
+    let last = |all: &[Candidate]| last_of_former_lives(&with_lives(all));
+    assert_eq!(last(&of(&["runs", "runs"])), [""; 0]);
+    let mut all = of(&["lost", "lost", "lost", "tried", "runs"]);
+    assert_eq!(last(&all), ["b4", "b3"]);
+    all[2].held = true;
+    assert_eq!(last(&all), ["b4", "b3"]);
+    all[2].verified = false;
+    assert_eq!(last(&all), ["b4", "b2"]);
+    // Where etcd is still empty, what was there before has ended, too.
+    let mut emptied = of(&["lost", "lost", "lost"]);
+    emptied[2].revision = 1;
+    assert_eq!(last(&emptied), ["b2"]);
+}

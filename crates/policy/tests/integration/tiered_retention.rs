@@ -1,0 +1,365 @@
+//! What history promises.
+
+use jiff::{SignedDuration, Timestamp};
+use policy::retention::rules::{Candidate, Policy, removals};
+use policy::retention::tiers::{Cost, History, Rules, Tiers, decide, history_origin};
+
+const RULES: Rules = Rules {
+    tiers: Tiers::DEFAULT,
+    added: Tiers::DEFAULT,
+};
+
+/// The repository of a server that makes a backup every five minutes and keeps three.
+struct Repository {
+    candidates: Vec<Candidate>,
+    rules: Option<Rules>,
+}
+
+impl Repository {
+    fn new(rules: Option<Rules>) -> Self {
+        Repository {
+            candidates: Vec::new(),
+            rules,
+        }
+    }
+
+    fn back_up(&mut self, at: Timestamp) {
+        let sequence = self.candidates.last().map_or(1, |last| last.sequence + 1);
+        self.candidates.push(Candidate {
+            name: format!("{at:.0} {sequence}"),
+            sequence,
+            origin: "default".into(),
+            history_of: None,
+            started_at: at,
+            cluster_id: "c".into(),
+            member_id: "m".into(),
+            revision: sequence as i64,
+            cluster_uid: None,
+            recorded_life: None,
+            keys: 1,
+            consistent_index: None,
+            life: Some(0),
+            verified: true,
+            held: false,
+            disk_bytes: 1,
+        });
+        let removals = removals(&self.candidates, Policy::Number(3), Some("default"), |_| 0);
+        let (removals, taken_over) = match self.rules {
+            None => (removals, Vec::new()),
+            Some(rules) => {
+                let decision = decide(&self.candidates, removals, "default", rules);
+                (decision.removals, decision.taken_over)
+            }
+        };
+        for candidate in &mut self.candidates {
+            if taken_over.contains(&candidate.name) {
+                candidate.history_of = Some("default".into());
+                candidate.origin = history_origin("default");
+            }
+        }
+        let is_removed =
+            |candidate: &Candidate| removals.iter().any(|gone| gone.name == candidate.name);
+        self.candidates.retain(|candidate| !is_removed(candidate));
+    }
+
+    /// When the history was made, oldest first.
+    fn history(&self) -> Vec<String> {
+        let history = self.candidates.iter();
+        let history = history.filter(|candidate| candidate.history_of.is_some());
+        history
+            .map(|all| format!("{:.0}", all.started_at))
+            .collect()
+    }
+
+    fn newest(&self) -> usize {
+        self.candidates.len() - self.history().len()
+    }
+}
+
+fn time(text: &str) -> Timestamp {
+    text.parse().unwrap()
+}
+
+#[test]
+fn after_a_week_there_is_a_day_of_hours_and_a_week_of_days_and_the_three_newest() {
+    let mut all = Repository::new(Some(RULES));
+    let mut now = time("2026-11-20T09:02:00Z");
+    let end = time("2026-11-28T10:30:00Z");
+    while now < end {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    assert_eq!(all.newest(), 3);
+    let history = all.history();
+    // 24 hours, and of the six days before today the first backup. Yesterday has hours, too.
+    assert_eq!(history.len(), 24 + 6, "{history:?}");
+    for (expected, place) in [
+        ("2026-11-22T00:02:00Z", 0),
+        ("2026-11-26T00:02:00Z", 4),
+        ("2026-11-27T00:02:00Z", 5),
+        ("2026-11-27T11:02:00Z", 6),
+        ("2026-11-28T00:02:00Z", 19),
+        ("2026-11-28T10:02:00Z", 29),
+    ] {
+        assert_eq!(history[place], expected, "{history:?}");
+    }
+}
+
+#[test]
+fn what_was_taken_over_stays_the_same_and_is_not_exchanged_for_a_later_one() {
+    let mut all = Repository::new(Some(RULES));
+    for minute in (0..60).step_by(5) {
+        all.back_up(time("2026-11-28T10:00:00Z") + SignedDuration::from_mins(minute));
+        if minute >= 15 {
+            assert_eq!(all.history(), ["2026-11-28T10:00:00Z"]);
+        }
+    }
+}
+
+#[test]
+fn a_clock_that_was_wrong_for_a_while_removes_no_history() {
+    let mut all = Repository::new(Some(RULES));
+    let mut now = time("2026-11-28T00:00:00Z");
+    for _ in 0..120 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    let before = all.history();
+    assert_eq!(before.len(), 10);
+    for wrong in ["1970-01-01T00:00:00Z", "2099-01-01T00:00:00Z"] {
+        for minute in [0, 5, 10, 15] {
+            all.back_up(time(wrong) + SignedDuration::from_mins(minute));
+        }
+        let history = all.history();
+        assert!(
+            before.iter().all(|old| history.contains(old)),
+            "{history:?}"
+        );
+    }
+    for _ in 0..12 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    let history = all.history();
+    assert!(
+        before.iter().all(|old| history.contains(old)),
+        "{history:?}"
+    );
+    assert_eq!(all.newest(), 3);
+}
+
+#[test]
+fn without_history_nothing_is_taken_over_and_with_none_of_it_all_goes() {
+    let mut all = Repository::new(Some(RULES));
+    let mut now = time("2026-11-28T00:00:00Z");
+    for _ in 0..60 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    let before = all.history();
+    assert!(!before.is_empty());
+    all.rules = None;
+    all.back_up(now);
+    assert_eq!(all.history(), before);
+    all.rules = Some(Rules {
+        tiers: Tiers::NONE,
+        added: Tiers::NONE,
+    });
+    all.back_up(now);
+    assert_eq!(all.history(), [""; 0]);
+    assert_eq!(all.newest(), 3);
+}
+
+#[test]
+fn held_and_unproven_backups_and_those_of_others_are_no_history() {
+    let mut all = Repository::new(Some(RULES));
+    let start = time("2026-11-28T10:00:00Z");
+    all.back_up(start);
+    all.candidates[0].verified = false;
+    all.back_up(start + SignedDuration::from_mins(5));
+    all.candidates[1].held = true;
+    for minute in (10..60).step_by(5) {
+        all.back_up(start + SignedDuration::from_mins(minute));
+    }
+    assert_eq!(all.history(), ["2026-11-28T10:10:00Z"]);
+    let names: Vec<_> = all.candidates.iter().map(|one| one.sequence).collect();
+    assert_eq!(names, [2, 3, 10, 11, 12], "what is held stays");
+}
+
+#[test]
+fn history_is_kept_by_itself_as_far_as_it_costs_little_and_the_number_decides() {
+    let number = Policy::Number(3);
+    let rules = History::DEFAULT.rules(number, Cost::SharedPages, true);
+    assert_eq!(rules, Some(RULES));
+    let short = Rules {
+        added: Tiers::NONE,
+        ..RULES
+    };
+    let rules = History::DEFAULT.rules(number, Cost::SharedPages, false);
+    assert_eq!(rules, Some(short));
+    // A limit of the size is one for all.
+    let by_size = Policy::SizeBytes(1);
+    let rules = History::DEFAULT.rules(by_size, Cost::SharedPages, true);
+    assert_eq!(rules.unwrap().added, Tiers::NONE);
+    let rules = History::Unchanged.rules(number, Cost::SharedPages, true);
+    assert_eq!(rules, None);
+    // What somebody has set counts everywhere. What is not set has its default, which is nothing where it would cost much.
+    let kept = History::Kept {
+        hourly: Some(2),
+        daily: None,
+    };
+    for (cost, daily) in [(Cost::SharedPages, 7), (whole(9), 0)] {
+        let rules = kept.rules(number, cost, false).unwrap();
+        assert_eq!(rules.tiers, Tiers { hourly: 2, daily });
+        assert_eq!(rules.added, rules.tiers);
+    }
+}
+
+fn whole(fitting: u64) -> Cost {
+    Cost::WholeBackups { fitting }
+}
+
+#[test]
+fn where_each_backup_takes_its_whole_size_as_many_days_stay_as_have_room() {
+    for (fitting, days) in [(0, 0), (1, 1), (3, 3), (7, 7), (100, 7)] {
+        let rules = History::DEFAULT.rules(Policy::Number(3), whole(fitting), true);
+        let mut all = Repository::new(rules);
+        let mut now = time("2026-11-20T09:02:00Z");
+        let end = time("2026-11-28T10:30:00Z");
+        while now < end {
+            all.back_up(now);
+            now += SignedDuration::from_mins(5);
+        }
+        let history = all.history();
+        assert_eq!(history.len(), days, "{history:?}");
+        assert!(history.iter().all(|one| one.contains("T00:02:00Z")));
+        assert_eq!(all.newest(), 3);
+        // A node that was off for a month still has them. Only the new day takes a place.
+        all.back_up(now + SignedDuration::from_hours(24 * 30));
+        assert_eq!(all.history(), history.get(1..).unwrap_or_default());
+    }
+}
+
+#[test]
+fn a_disk_that_has_little_space_for_a_while_costs_no_history_and_gets_no_more_of_it() {
+    let mut all = Repository::new(Some(RULES));
+    let mut now = time("2026-11-28T00:00:00Z");
+    for _ in 0..60 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    let before = all.history();
+    all.rules = History::DEFAULT.rules(Policy::Number(3), Cost::SharedPages, false);
+    for _ in 0..60 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+        assert_eq!(all.history(), before);
+    }
+    assert_eq!(all.newest(), 3);
+}
+
+#[test]
+fn the_first_backup_after_a_restore_stays_so_that_each_later_moment_can_be_restored() {
+    let rules = History::DEFAULT.rules(Policy::Number(3), whole(7), true);
+    let mut all = Repository::new(rules);
+    let mut now = time("2026-11-28T09:00:00Z");
+    let mut restored = None;
+    for number in 0..40 {
+        if number == 10 {
+            all.candidates.iter_mut().for_each(|one| one.life = Some(1));
+            restored = Some(now);
+        }
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    let first = format!("{:.0}", restored.unwrap());
+    assert_eq!(all.history(), ["2026-11-28T09:00:00Z", first.as_str()]);
+}
+
+#[test]
+fn several_restores_in_one_night_cost_no_earlier_day() {
+    let kept = History::Kept {
+        hourly: Some(0),
+        daily: Some(3),
+    };
+    let rules = kept.rules(Policy::Number(3), whole(3), true);
+    let mut all = Repository::new(rules);
+    let mut now = time("2026-11-25T09:00:00Z");
+    for _ in 0..12 * 24 * 6 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    let before = all.history();
+    assert_eq!(before.len(), 3, "{before:?}");
+    for _ in 0..4 {
+        for one in &mut all.candidates {
+            one.life = one.life.map(|life| life + 1);
+        }
+        for _ in 0..5 {
+            all.back_up(now);
+            now += SignedDuration::from_mins(5);
+        }
+    }
+    let after = all.history();
+    assert!(before.iter().all(|day| after.contains(day)), "{after:?}");
+}
+
+#[test]
+fn history_that_the_disk_has_damaged_stays_until_it_is_too_old_and_a_whole_one_beside_it() {
+    let mut all = Repository::new(Some(RULES));
+    let mut now = time("2026-11-28T00:00:00Z");
+    for _ in 0..60 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    let damaged = all.history();
+    assert_eq!(damaged.len(), 5);
+    for candidate in &mut all.candidates {
+        candidate.verified = false;
+    }
+    let has_all = |history: &[String]| damaged.iter().all(|old| history.contains(old));
+    for _ in 0..12 * 19 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+        assert!(has_all(&all.history()), "{now}");
+    }
+    for _ in 0..12 * 24 * 8 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    assert!(!all.history().iter().any(|one| damaged.contains(one)));
+    assert!(all.candidates.iter().all(|candidate| candidate.verified));
+}
+
+#[test]
+fn where_all_backups_are_kept_all_history_is_kept() {
+    assert_eq!(History::DEFAULT.rules(Policy::None, whole(9), true), None);
+}
+
+#[test]
+fn where_backups_no_longer_share_pages_the_hours_go_when_they_are_older_than_what_is_kept() {
+    let mut all = Repository::new(Some(RULES));
+    let mut now = time("2026-11-28T00:00:00Z");
+    for _ in 0..12 * 24 {
+        all.back_up(now);
+        now += SignedDuration::from_mins(5);
+    }
+    let before = all.history();
+    all.rules = History::DEFAULT.rules(Policy::Number(3), whole(7), true);
+    let day = SignedDuration::from_hours(24);
+    all.back_up(now + day * 5);
+    assert_eq!(all.history(), before);
+    for minute in (0..300).step_by(5) {
+        all.back_up(now + day * 8 + SignedDuration::from_mins(minute));
+    }
+    // The days stay until newer ones take their places.
+    assert_eq!(
+        all.history(),
+        [
+            before[0].as_str(),
+            "2026-12-04T00:00:00Z",
+            "2026-12-07T00:00:00Z"
+        ]
+    );
+    assert_eq!(all.newest(), 3);
+}

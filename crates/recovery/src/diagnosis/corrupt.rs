@@ -1,0 +1,95 @@
+//! Advice for a `CORRUPT` alarm (etcd.io, "Data Corruption", and `server/etcdserver/corrupt.go`).
+
+use super::facts::{Advice, CorruptAlarm, NodeFacts, PeerState, Situation};
+use super::without_quorum::{NEWEST, names};
+use crate::instructions::cluster_restore;
+
+const UNKNOWN_MEMBER: &str = "0";
+
+pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
+    facts.corrupt_alarms.first()?;
+    let mut text = String::from(
+        "etcd has quorum, but a CORRUPT alarm is active and all writes are rejected. Backups \
+         taken while the alarm is active may be corrupt and can be restored only with \
+         --allow-corrupt-alarm.",
+    );
+    let has_left = |one: &&CorruptAlarm| one.member.is_none() && one.member_id != UNKNOWN_MEMBER;
+    let (left, current): (Vec<_>, Vec<_>) = facts.corrupt_alarms.iter().partition(has_left);
+    for CorruptAlarm { member_id, .. } in left {
+        text += &format!(
+            " The alarm refers to member {member_id}, which is no longer in the cluster and \
+             does not need to be replaced."
+        );
+    }
+    let mut next = Vec::new();
+    if !current.is_empty() {
+        if current.iter().any(|alarm| alarm.is_only_member) {
+            text += " The corrupt member is the only one in the cluster, so restore a backup taken \
+             before the alarm was raised.";
+            return Some(advice(text, restore(&[])));
+        }
+        if let [other] = facts.peers.as_slice() {
+            text += " With only two members, there is no majority to show which one has the correct \
+             data. Restore a backup taken before the alarm was raised.";
+            return Some(advice(text, restore(&[&other.name])));
+        }
+        text += &how_to_replace(facts, &current);
+        let hashes = facts.etcdctl.clone().literal("endpoint hashkv");
+        next.push(hashes.flag("--cluster").into());
+        next.push(format!(
+            "on each node whose hash differs from the majority: {}",
+            cluster_restore::stand_down()
+        ));
+        next.push(format!(
+            "then, on the same node: {}",
+            cluster_restore::join()
+        ));
+    }
+    text += " etcd does not clear CORRUPT alarms automatically, so run `etcdctl alarm disarm` when \
+     you are done.";
+    next.push(facts.etcdctl.clone().literal("alarm disarm").into());
+    Some(advice(text, next))
+}
+
+/// The periodic check of etcd 3.6 names the first member that differs from the leader, even if the
+/// leader is the corrupt one (`PeriodicCheck`). Replacing that member would spread the corruption.
+fn how_to_replace(facts: &NodeFacts, alarms: &[&CorruptAlarm]) -> String {
+    let suspects: Vec<_> = alarms
+        .iter()
+        .filter_map(|one| one.member.as_deref())
+        .collect();
+    let mut text = match suspects.join(", ") {
+        none if none.is_empty() => " etcd could not determine which member has diverged.".into(),
+        suspects => format!(
+            " etcd flagged {suspects} as corrupt, but it can flag a healthy member if the \
+             leader itself is corrupt."
+        ),
+    };
+    text += " Compare the hashes of all members, and replace only those that disagree with the \
+     majority. A replacement copies its data from the leader, so replacing a healthy member \
+     could spread the corruption.";
+    let working = names(facts, PeerState::Quorum).len() + 1;
+    let members = facts.peers.len() + 1;
+    if working - 1 <= members / 2 {
+        text += &format!(
+            " Only {working} of {members} members are up, so stopping one would cause a \
+             loss of quorum. Start the missing members first."
+        );
+    }
+    text
+}
+
+fn restore(others: &[&str]) -> Vec<String> {
+    let stand_down = cluster_restore::stand_down();
+    let on_others = others.iter().map(|name| format!("on {name}: {stand_down}"));
+    let here = [stand_down.clone(), cluster_restore::restore(NEWEST, others)];
+    on_others.chain(here).collect()
+}
+
+fn advice(text: String, next: Vec<String>) -> Advice {
+    Advice {
+        situation: Situation::Corrupt,
+        text,
+        next,
+    }
+}

@@ -1,0 +1,98 @@
+//! Advice for a cluster that has lost its quorum.
+
+use super::facts::{MemberState, NodeFacts, PeerFacts, PeerState};
+use crate::instructions::cluster_restore;
+use crate::instructions::cluster_restore::GONE_MEMBERS;
+use restore::options::ranking::RecoveryOption;
+
+pub(super) const NEWEST: &str = "--newest";
+const IF_DATA_IS_WRONG: &str = " To undo unwanted changes, restore to an earlier point in time instead; `etcd-lifeboat \
+ list` shows the available recovery points.";
+
+pub(super) fn names(facts: &NodeFacts, state: PeerState) -> Vec<String> {
+    let peers = facts.peers.iter().filter(|peer| peer.state == state);
+    peers.map(|peer| peer.name.clone()).collect()
+}
+
+pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
+    if facts.peers.is_empty() {
+        let text = "etcd is unavailable on this node, which is the cluster's only known member. Try \
+         restarting etcd first: if it recovers, no restore is needed and no data is lost.";
+        return text.to_string() + &best_option(facts, best);
+    }
+    let all = facts.peers.len() + 1;
+    let quorum = all / 2 + 1;
+    let mut text = match facts.member {
+        MemberState::NoQuorum { .. } => {
+            format!(
+                "etcd is responding on this node, but the cluster has lost quorum ({quorum} \
+                 of {all} members are required)."
+            )
+        }
+        _ => format!(
+            "etcd is not responding on this node, and none of the {all} members reports \
+             that the cluster has quorum."
+        ),
+    };
+    let unreachable = names(facts, PeerState::Unreachable);
+    if !unreachable.is_empty() {
+        text += &format!(
+            " Cannot reach {}, which may be down or may still be running behind a network \
+             partition. Restoring while other members are running could create a second cluster.",
+            unreachable.join(", ")
+        );
+    }
+    text += " Try restarting the failed members first: if the cluster regains quorum, no restore is \
+     needed and no data is lost.";
+    text + &best_option(facts, best)
+}
+
+/// Names the best option, and says how to compare it with the other nodes.
+pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
+    let mut text = format!(
+        " The most recent recovery point on this node is {} (source: {}).",
+        best.recovery_point(),
+        best.source
+    );
+    if !facts.peers.is_empty() {
+        text += " The other nodes may have more recent data, so run `etcd-lifeboat \
+         cluster-restore` on each of them, then restore on the node with the highest revision.";
+        if let Some(term) = best.raft_term {
+            text += &format!(
+                " If the nodes report different Raft terms, choose the node with the \
+                 highest term, regardless of revision. This node's term is {term}."
+            );
+        }
+    }
+    text + IF_DATA_IS_WRONG
+}
+
+pub(super) fn next_without_quorum(facts: &NodeFacts, source: &'static str) -> Vec<String> {
+    let mut next = Vec::new();
+    for peer in &facts.peers {
+        match peer.state {
+            PeerState::Answers => next.push(format!(
+                "on {}: {}",
+                peer.name,
+                cluster_restore::stand_down()
+            )),
+            PeerState::Unreachable => {
+                next.push(format!(
+                    "on {}, if it still exists: {}",
+                    peer.name,
+                    cluster_restore::stand_down()
+                ));
+            }
+            PeerState::Quorum | PeerState::Stopped => {}
+        }
+    }
+    let names: Vec<_> = facts.peers.iter().map(|peer| peer.name.as_str()).collect();
+    let is_known = |peer: &PeerFacts| peer.state != PeerState::Unreachable;
+    let without = match facts.peers.iter().all(is_known) {
+        true => names,
+        // A person types these, because only a person can know.
+        false => vec![GONE_MEMBERS],
+    };
+    next.push(cluster_restore::restore(source, &without));
+    next
+}

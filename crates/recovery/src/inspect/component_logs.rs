@@ -1,0 +1,50 @@
+//! Reads the log of a part of the control plane, to find out why it does not start.
+
+use platform::control_plane::{Part, StartedBy};
+use restore::etcd_log::FailureCause;
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+/// The kubelet's default `podLogsDir`. It has `NAMESPACE_POD_UID/CONTAINER/RESTARTS.log`
+/// (`BuildContainerLogsDirectory` in `pkg/kubelet/kuberuntime/helpers.go`).
+const POD_LOGS: &str = "/var/log/pods";
+/// Enough for the stack traces of all goroutines.
+const TAIL_BYTES: u64 = 1 << 20;
+const TAIL_LINES: &str = "--lines=3000";
+
+/// The last fatal error. `None` if there is none, or if the log cannot be read.
+pub(crate) fn failure_of(part: &Part) -> Option<String> {
+    let log = match &part.started_by {
+        StartedBy::Unit(unit) => journal(unit),
+        StartedBy::Manifest(_) => tail(&newest_pod_log(part.component.name())?),
+    };
+    FailureCause::in_log(&String::from_utf8_lossy(&log?))
+}
+
+fn journal(unit: &str) -> Option<Vec<u8>> {
+    let mut journalctl = Command::new("journalctl");
+    journalctl.args(["--no-pager", "--output=cat", TAIL_LINES, "--unit", unit]);
+    Some(journalctl.stdin(Stdio::null()).output().ok()?.stdout)
+}
+
+fn newest_pod_log(container: &str) -> Option<PathBuf> {
+    let entries = |dir: &Path| dir.read_dir().into_iter().flatten().flatten();
+    let prefix = format!("kube-system_{container}-");
+    let pods = entries(Path::new(POD_LOGS));
+    let pods = pods.filter(|pod| pod.file_name().to_string_lossy().starts_with(&prefix));
+    let logs = pods.flat_map(|pod| entries(&pod.path().join(container)));
+    let logs = logs.map(|log| log.path());
+    let logs = logs.filter(|log| log.extension().is_some_and(|end| end == "log"));
+    logs.max_by_key(|log| log.metadata().and_then(|file| file.modified()).ok())
+}
+
+fn tail(path: &Path) -> Option<Vec<u8>> {
+    let mut file = File::open(path).ok()?;
+    let start = file.metadata().ok()?.len().saturating_sub(TAIL_BYTES);
+    file.seek(SeekFrom::Start(start)).ok()?;
+    let mut bytes = Vec::new();
+    file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
+}

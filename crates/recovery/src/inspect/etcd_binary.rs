@@ -1,0 +1,173 @@
+//! The program of the node's own etcd. A node of static pods has it only in an image; a service of systemd names it.
+//!
+//! Anyone who can start a container can have a program named etcd on this node, and a process with any command line. So it is taken from
+//! the process that has the database of this member open, or from the image that the manifest names.
+
+use crate::console::Console;
+use crate::control_plane::{MemberDirs, processes};
+use crate::error::{Result, bail, failed, problem};
+use crate::node::Node;
+use disk::durable_file;
+use disk::regular_file::LocalFile;
+use platform::control_plane::StartedBy;
+use platform::etcd_version::EtcdVersion;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use text::shell::ShellCommand;
+
+/// Where containerd mounts the image.
+const MOUNT: &str = "/run/etcd-lifeboat-image";
+/// How long the program has to say its version.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+const IN_IMAGE: &str = "usr/local/bin/etcd";
+
+/// Returns the binary, after copying it to `place` if it is not installed on the node.
+pub(crate) fn provide(node: &Node, place: &Path) -> Result<PathBuf> {
+    let kept = node.journal.as_ref();
+    let kept = kept.map(|journal| node.dirs(&journal.own_dir()).etcd_program());
+    let mut copies = [place.to_path_buf()].into_iter().chain(kept);
+    if let Some(found) = copies.find(|copy| copy.exists()) {
+        return Ok(found);
+    }
+    let installed = of_service(node);
+    if let Ok(Some(installed)) = installed {
+        return Ok(installed);
+    }
+    match running(node)? {
+        Some(program) => copy(&program, place)?,
+        None => installed.and_then(|_| copy_from_image(node, place))?,
+    }
+    Ok(place.into())
+}
+
+fn copy_from_image(node: &Node, place: &Path) -> Result<()> {
+    let image = image(node)?;
+    durable_file::create_dir_all(Path::new(MOUNT))
+        .map_err(failed(format!("cannot create {MOUNT}")))?;
+    // An earlier run may have been killed before it unmounted the image.
+    let _ = containerd(&["images", "unmount", "--rm", MOUNT]);
+    containerd(&["images", "mount", image, MOUNT]).map_err(failed(format!(
+        "cannot extract the etcd binary: etcd is not running, and containerd cannot mount image \
+         {image}"
+    )))?;
+    let copied = copy(&Path::new(MOUNT).join(IN_IMAGE), place);
+    containerd(&["images", "unmount", "--rm", MOUNT])?;
+    copied
+}
+
+/// Copies the binary of a running etcd that is not installed on the node. Once etcd is stopped, only
+/// containerd can provide it; other runtimes cannot.
+pub(crate) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Console) {
+    let place = dirs.etcd_program();
+    if !matches!(of_service(node), Ok(Some(_)))
+        && place.symlink_metadata().is_err()
+        && let Ok(Some(program)) = running(node)
+        && let Err(error) = copy(&program, &place)
+    {
+        console.report(&format!(
+            "warning: cannot save a copy of the etcd binary: {error}. Restoring from this \
+             node's disk may not be possible, but you can still restore a backup"
+        ));
+    }
+}
+
+/// The program of the process that has the database open.
+fn running(node: &Node) -> Result<Option<PathBuf>> {
+    let db = node.data_dir().join("member/snap/db");
+    let mut pids = node.etcd_processes()?.into_iter();
+    let own = pids.find(|pid| processes::has_open(*pid, &db));
+    Ok(own.map(|pid| format!("/proc/{pid}/exe").into()))
+}
+
+/// The program that systemd starts. A script is none: it may start etcd in a container.
+fn of_service(node: &Node) -> Result<Option<PathBuf>> {
+    let etcd = node.etcd()?;
+    let StartedBy::Unit(unit) = &etcd.started_by else {
+        return Ok(None);
+    };
+    let program = etcd.command.first().map(PathBuf::from);
+    let program = program.filter(|program| program.is_absolute() && is_elf(program));
+    let program = program.ok_or_else(|| {
+        problem!(
+            "cannot locate the etcd binary: etcd is not running, and ExecStart in {unit}.service \
+             is not an absolute path to the binary"
+        )
+    })?;
+    Ok(Some(program))
+}
+
+fn is_elf(program: &Path) -> bool {
+    let mut start = [0; 4];
+    let read = std::fs::File::open(program).and_then(|mut file| file.read_exact(&mut start));
+    read.is_ok() && start == *b"\x7fELF"
+}
+
+/// The version that will start. `None` if neither the tag of an image nor the program says it.
+pub(crate) fn version(node: &Node) -> Option<EtcdVersion> {
+    if let Some(version) = node.control_plane.member.version {
+        return Some(version);
+    }
+    // An image can be named by its digest. What runs now is what starts again.
+    let program = match of_service(node) {
+        Ok(Some(program)) => program,
+        _ => running(node).ok()??,
+    };
+    let mut child = Command::new(program)
+        .arg("--version")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .ok()?;
+    let deadline = Instant::now() + ANSWERS_WITHIN;
+    while child.try_wait().ok()?.is_none() {
+        if Instant::now() > deadline {
+            let _ = child.kill();
+            let _ = child.wait();
+            return None;
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    // It is a few lines, which fit into the pipe.
+    let mut text = String::new();
+    child.stdout.take()?.read_to_string(&mut text).ok()?;
+    let version = text
+        .lines()
+        .find_map(|line| line.strip_prefix("etcd Version: "))?;
+    version.trim().parse().ok()
+}
+
+fn image(node: &Node) -> Result<&str> {
+    let image = node.etcd()?.image.as_deref();
+    // Never a flag of another program.
+    let image = image.filter(|image| !image.starts_with('-'));
+    image.ok_or_else(|| problem!("the etcd manifest does not specify an image"))
+}
+
+fn containerd(args: &[&str]) -> Result<String> {
+    let mut ctr = Command::new("ctr");
+    ctr.args(["--namespace", "k8s.io"]).args(args);
+    let output = ctr
+        .output()
+        .map_err(failed("cannot run ctr (the containerd CLI)"))?;
+    if !output.status.success() {
+        let problem = String::from_utf8_lossy(&output.stderr);
+        bail!(
+            "{} failed: {}",
+            ShellCommand::from_argv("ctr", args),
+            problem.trim()
+        );
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn copy(program: &Path, place: &Path) -> Result<()> {
+    if let Some(dir) = place.parent() {
+        durable_file::create_dir_all(dir)
+            .map_err(failed(format!("cannot create {}", dir.display())))?;
+    }
+    durable_file::copy_program(&LocalFile::open(program)?, place)
+        .map_err(failed(format!("cannot copy {}", program.display())))
+}

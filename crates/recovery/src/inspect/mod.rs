@@ -1,0 +1,7 @@
+//! Inspects the node, the other members and the backups without changing anything.
+
+pub(crate) mod cluster_identity;
+pub(crate) mod component_logs;
+pub(crate) mod etcd_binary;
+pub(crate) mod recovery_options;
+pub(crate) mod survey;

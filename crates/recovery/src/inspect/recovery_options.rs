@@ -1,0 +1,69 @@
+//! The recovery options of this node.
+
+use crate::console::Console;
+use crate::inspect::{cluster_identity, etcd_binary};
+use crate::journal::Journal;
+use crate::node::Node;
+use restore::{Accepted, Backups, MemberFiles, RecoveryOptions};
+use std::path::{Path, PathBuf};
+
+/// What the restore in this journal accepts.
+pub(crate) fn accepted(node: &Node, journal: Option<&Journal>) -> Accepted {
+    Accepted {
+        etcd_version: etcd_binary::version(node),
+        skip_hash_check: journal.is_some_and(|journal| journal.skip_hash_check),
+        allow_corrupt_alarm: journal.is_some_and(|journal| journal.allow_corrupt_alarm),
+    }
+}
+
+/// Validates the backups in the history of `latest`, and the member in these data and WAL
+/// directories.
+pub(crate) fn find(
+    node: &Node,
+    latest: Option<&str>,
+    member: Option<(PathBuf, Option<PathBuf>)>,
+    accepted: Accepted,
+    console: &dyn Console,
+) -> RecoveryOptions {
+    let backups = Backups {
+        root: &node.backup_path,
+        latest,
+        is_of_cluster: &|backup| cluster_identity::can_be_of(node, backup),
+    };
+    with_member(node, &backups, member, accepted, console)
+}
+
+/// Validates a member without comparing it with any backup.
+pub(crate) fn of_member_alone(
+    node: &Node,
+    member: (PathBuf, Option<PathBuf>),
+    console: &dyn Console,
+) -> RecoveryOptions {
+    let backups = Backups {
+        root: &node.backup_path,
+        latest: None,
+        is_of_cluster: &|_| false,
+    };
+    with_member(node, &backups, Some(member), accepted(node, None), console)
+}
+
+fn with_member(
+    node: &Node,
+    backups: &Backups<'_>,
+    member: Option<(PathBuf, Option<PathBuf>)>,
+    accepted: Accepted,
+    console: &dyn Console,
+) -> RecoveryOptions {
+    let etcd = |dir: &Path| {
+        etcd_binary::provide(node, &dir.join("etcd")).map_err(|error| error.to_string())
+    };
+    let exists = |data_dir: &Path| data_dir.join("member").symlink_metadata().is_ok();
+    let member = member.as_ref();
+    let member = member.filter(|(data_dir, _)| node.can_restore_disk() && exists(data_dir));
+    let member = member.map(|(data_dir, wal_dir)| MemberFiles {
+        data_dir,
+        wal_dir: wal_dir.as_deref(),
+        etcd: &etcd,
+    });
+    RecoveryOptions::find(backups, member.as_ref(), accepted, &*console.progress())
+}

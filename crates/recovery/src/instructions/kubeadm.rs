@@ -1,0 +1,49 @@
+//! A control-plane node of kubeadm that is destroyed, and comes back as a new machine (kubernetes/website:
+//! `content/en/docs/setup/production-environment/tools/kubeadm/high-availability.md`; kubernetes/kubernetes:
+//! `cmd/kubeadm/app/phases/etcd/local.go`).
+
+use super::Instruction;
+use text::shell::ShellCommand;
+
+/// What to do. `node` is the name of the destroyed node, and `working` is one that works.
+#[must_use]
+pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
+    let define_etcdctl = ShellCommand::new("etcdctl() { kubectl -n kube-system exec")
+        .arg(format!("etcd-{working}"))
+        .literal("-- etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt")
+        .literal("--cert=/etc/kubernetes/pki/etcd/server.crt")
+        .literal(r#"--key=/etc/kubernetes/pki/etcd/server.key "$@"; }"#);
+    let remove_member = ShellCommand::new("for id in $(etcdctl member list | awk -F ', '")
+        .option("-v name=", node)
+        .literal(r#"'$3 == name { print $1 }'); do etcdctl member remove "$id"; done"#);
+    vec![
+        Instruction {
+            text: format!(
+                "On {working} or another healthy control-plane node, remove {node} and its etcd \
+                 member. Otherwise, the unreachable member will cause `kubeadm join` to fail:"
+            ),
+            commands: vec![
+                "export KUBECONFIG=/etc/kubernetes/admin.conf".into(),
+                ShellCommand::new("kubectl delete node").arg(node).into(),
+                define_etcdctl.into(),
+                remove_member.into(),
+            ],
+        },
+        Instruction {
+            text: "On the same node, print the join command for the new machine. The certificate \
+             key in the command is valid for 2 hours:"
+                .into(),
+            commands: vec![
+                "key=$(kubeadm init phase upload-certs --upload-certs | tail -n 1)".into(),
+                r#"kubeadm token create --certificate-key "${key:?}" --print-join-command"#.into(),
+            ],
+        },
+        Instruction {
+            text: "On the new machine, install the same kubelet, kubeadm and container runtime \
+             versions as on the other nodes, then run the printed command (`kubeadm join … \
+             --control-plane --certificate-key …`)."
+                .into(),
+            commands: Vec::new(),
+        },
+    ]
+}

@@ -1,0 +1,257 @@
+//! OpenShift, whose etcd operator brings scripts to each control-plane node. They differ by version, so only what a node has is named.
+//!
+//! Compared with openshift/cluster-etcd-operator, `bindata/etcd/{cluster-restore,quorum-restore,disable-etcd}.sh` and `etcd-common-tools` of
+//! the branches `release-4.14` to `release-5.1`, and with "Disaster recovery" in the documentation of 4.17 and 4.22.
+
+use super::Instruction;
+use text::shell::ShellCommand;
+
+/// Where the scripts are.
+pub const SCRIPTS: &str = "/usr/local/bin";
+/// Until 4.20, the scripts wait until no container of this name runs, and the backup servers of etcd-lifeboat have it.
+const OUR_CONTAINER: &str = "\"etcd-backup-server\"";
+const KUBECONFIG: &str = "/etc/kubernetes/static-pod-resources/kube-apiserver-certs/secrets/node-kubeconfigs/localhost.kubeconfig";
+
+/// The scripts of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Scripts {
+    /// Whether there are `disable-etcd.sh` and `quorum-restore.sh`, since 4.18. Since then `cluster-restore.sh` also raises the revision by itself.
+    pub stops_and_keeps: bool,
+    /// Whether they wait for a container with the name of our backup servers, which does not stop.
+    pub waits_for_ours: bool,
+}
+
+impl Scripts {
+    /// By the texts of `cluster-restore.sh` and `quorum-restore.sh`.
+    #[must_use]
+    pub fn of_node(cluster_restore: &str, quorum_restore: Option<&str>) -> Self {
+        Scripts {
+            stops_and_keeps: quorum_restore.is_some(),
+            waits_for_ours: cluster_restore.contains(OUR_CONTAINER),
+        }
+    }
+
+    /// By the minor version of Kubernetes, if the node cannot be seen. 4.18 has 1.31.
+    #[must_use]
+    pub fn of_version(kubernetes_minor: u32) -> Self {
+        Scripts {
+            stops_and_keeps: kubernetes_minor >= 31,
+            waits_for_ours: (31..=33).contains(&kubernetes_minor),
+        }
+    }
+
+    fn run(self, script: &str) -> ShellCommand {
+        let script = format!("{SCRIPTS}/{script}");
+        if self.waits_for_ours {
+            ShellCommand::new("bash <(sed")
+                .arg(format!("s/{OUR_CONTAINER}//"))
+                .arg(script)
+                .suffix(")")
+        } else {
+            ShellCommand::from_program(script)
+        }
+    }
+}
+
+/// What the restored cluster begins from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source<'a> {
+    /// The directory of a backup.
+    Backup(&'a str),
+    /// The data of the member on the disk of that node. Only since 4.18.
+    Disk,
+}
+
+/// The restore, up to a stable cluster. `is_single` says that there is one control-plane node.
+#[must_use]
+pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Instruction> {
+    let mut steps = Vec::new();
+    if !is_single {
+        steps.push(Instruction::new(
+            "Open an SSH session to every control-plane node now, because `oc debug` does \
+             not work without an API server.",
+            &[],
+        ));
+        steps.push(stop_others(scripts));
+    }
+    let why_changed = if scripts.waits_for_ours {
+        ". The `sed` command patches the script so that it does not wait for the \
+         etcd-lifeboat backup servers to exit"
+    } else {
+        ""
+    };
+    let (place, command) = match source {
+        Source::Backup(directory) => (
+            "As root on the node that has the backup you chose, run the restore script",
+            if scripts.stops_and_keeps {
+                ShellCommand::fragment()
+            } else {
+                // Without this, clients would miss changes.
+                ShellCommand::new("ETCD_ETCDCTL_RESTORE_ENABLE_BUMP=true")
+            }
+            .append(scripts.run("cluster-restore.sh"))
+            .arg(directory),
+        ),
+        Source::Disk => (
+            "As root on the node with the most recent data on disk, run the restore script",
+            scripts.run("quorum-restore.sh"),
+        ),
+    };
+    steps.push(Instruction {
+        text: format!("{place}{why_changed}:"),
+        commands: vec![command.into()],
+    });
+    if !scripts.stops_and_keeps {
+        steps.push(Instruction::new(
+            "On every control-plane node:",
+            &["systemctl restart kubelet"],
+        ));
+    }
+    let kubeconfig = format!("export KUBECONFIG={KUBECONFIG}");
+    steps.push(Instruction::new(
+        "On the restored node, repeat `oc get nodes` until the API server responds, which \
+         takes a few minutes:",
+        &[&kubeconfig, "oc get nodes"],
+    ));
+    steps.push(Instruction::new(
+        "On any node that remains NotReady, move the kubelet certificates aside and restart the \
+         kubelet so that it requests new ones. Then list the certificate signing requests, and \
+         review each one before approving it:",
+        &[
+            "mkdir -p /root/kubelet-pki && mv /var/lib/kubelet/pki/*.pem /root/kubelet-pki/ && systemctl restart kubelet",
+            "oc get csr",
+            "oc adm certificate approve CSR-NAME",
+        ],
+    ));
+    steps.extend(roll_out(scripts, is_single));
+    steps
+}
+
+fn stop_others(scripts: Scripts) -> Instruction {
+    let place = "As root, stop etcd on every control-plane node except the one where you will \
+     run the restore:";
+    if scripts.stops_and_keeps {
+        return Instruction::new(place, &[&scripts.run("disable-etcd.sh").to_string()]);
+    }
+    Instruction::new(
+        place,
+        &[
+            "mkdir -p /root/stopped && mv /etc/kubernetes/manifests/{etcd,kube-apiserver}-pod.yaml /root/stopped/",
+            "until ids=$(crictl ps -q --name '^(etcd|kube-apiserver)$') && [ -z \"$ids\" ]; do sleep 2; done",
+            "mv /var/lib/etcd/member /root/stopped/",
+        ],
+    )
+}
+
+/// How the etcd operator brings back the other members.
+fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
+    let patch = |operator: &str| {
+        ShellCommand::new("oc patch")
+            .arg(operator)
+            .literal("cluster")
+            .flag("--type=merge")
+            .flag(r#"-p '{"spec": {"forceRedeploymentReason": "restored-'"$(date +%s)"'"}}'"#)
+            .to_string()
+    };
+    let guard = |value: &str| {
+        let patch = format!(r#"{{"spec": {{"unsupportedConfigOverrides": {value}}}}}"#);
+        ShellCommand::new("oc patch etcd cluster --type=merge")
+            .option("-p", patch)
+            .to_string()
+    };
+    let off = guard(r#"{"useUnsupportedUnsafeNonHANonProductionUnstableEtcd": true}"#);
+    let wait = "oc adm wait-for-stable-cluster";
+    let mut steps = Vec::new();
+    if is_single {
+        steps.push(Instruction::new(
+            "Wait for the cluster to stabilize, which can take 15 minutes:",
+            &[wait],
+        ));
+    } else {
+        steps.push(Instruction::new(
+            "Disable the etcd quorum guard so that it does not block the rollout. Wait for \
+             the cluster to stabilize (this can take 15 minutes), then re-enable the guard:",
+            &[&off, wait, &guard("null")],
+        ));
+    }
+    if scripts.stops_and_keeps {
+        steps.push(Instruction::new(
+            "If the wait stalls because etcd is still down on some nodes, force a redeployment \
+             from another terminal:",
+            &[&patch("etcd")],
+        ));
+        return steps;
+    }
+    // Their manifests were moved away, and come back with a new revision only.
+    steps.insert(
+        0,
+        Instruction::new("Force a redeployment of etcd:", &[&patch("etcd")]),
+    );
+    let others = ["kubeapiserver", "kubecontrollermanager", "kubescheduler"].map(patch);
+    steps.push(Instruction {
+        text: "Force a redeployment of the other control-plane components:".into(),
+        commands: others.into(),
+    });
+    steps
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The line of the scripts in `release-4.18` to `release-4.20`.
+    const WAITS: &str = r#"ETCD_STATIC_POD_CONTAINERS=("etcd" "etcdctl" "etcd-metrics" "etcd-readyz" "etcd-rev" "etcd-backup-server")"#;
+
+    fn text(steps: &[Instruction]) -> String {
+        super::super::numbered(steps).join("\n")
+    }
+
+    /// Compared with the files that this module names.
+    #[test]
+    fn each_version_gets_the_scripts_that_it_has() {
+        let backup = Source::Backup("/backups/a");
+        let old = Scripts::of_node("", None);
+        assert_eq!(old, Scripts::of_version(30));
+        let old = text(&restore(old, backup, false));
+        for expected in [
+            "ETCD_ETCDCTL_RESTORE_ENABLE_BUMP=true /usr/local/bin/cluster-restore.sh /backups/a\n",
+            "crictl ps -q --name '^(etcd|kube-apiserver)$'",
+            "oc patch kubeapiserver cluster",
+        ] {
+            assert!(old.contains(expected), "{expected}: {old}");
+        }
+        assert!(!old.contains("quorum-restore") && !old.contains("disable-etcd"));
+
+        let new = Scripts::of_node("", Some(""));
+        assert_eq!(new, Scripts::of_version(34));
+        let all = text(&restore(new, backup, false));
+        let order = [
+            "SSH session",
+            "/usr/local/bin/disable-etcd.sh\n",
+            "/usr/local/bin/cluster-restore.sh /backups/a\n",
+            "node-kubeconfigs/localhost.kubeconfig\n",
+            "useUnsupportedUnsafeNonHANonProductionUnstableEtcd\": true",
+            "oc adm wait-for-stable-cluster\n",
+            "unsupportedConfigOverrides\": null",
+            "forceRedeploymentReason",
+        ];
+        let places = order.map(|part| all.find(part).unwrap_or_else(|| panic!("{part}: {all}")));
+        assert!(places.is_sorted(), "{all}");
+        assert!(!all.contains("ENABLE_BUMP") && !all.contains("kubeapiserver cluster"));
+        assert!(text(&restore(new, Source::Disk, false)).contains("/quorum-restore.sh"));
+        // One node has no quorum guard, and no others.
+        let single = text(&restore(new, backup, true));
+        assert!(!single.contains("unsupportedConfigOverrides") && !single.contains("disable-etcd"));
+    }
+
+    #[test]
+    fn no_script_waits_for_our_own_backup_server() {
+        let scripts = Scripts::of_node(WAITS, Some(WAITS));
+        assert_eq!(scripts, Scripts::of_version(33));
+        let command = scripts.run("disable-etcd.sh").to_string();
+        assert_eq!(
+            command,
+            r#"bash <(sed 's/"etcd-backup-server"//' /usr/local/bin/disable-etcd.sh)"#
+        );
+    }
+}

@@ -1,0 +1,245 @@
+//! k3s and RKE2, which reset a cluster to one server, from a snapshot or from what the server has.
+//!
+//! Compared with k3s-io/docs, `docs/cli/etcd-snapshot.md` (commit 1097d66), rancher/rke2-docs, `docs/datastore/backup_restore.md` and
+//! `docs/install/ha.md` (commit 9477b7b), k3s-io/k3s, `pkg/cli/server/server.go` and `pkg/cluster/bootstrap.go`, and rancher/rke2,
+//! `bundle/bin/rke2-killall.sh` (commit 6ce1a80).
+
+use super::Instruction;
+use platform::rancher::Server;
+use text::shell::ShellCommand;
+
+/// Where the data of the restored cluster is from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source<'a> {
+    /// A backup: its path, or its name.
+    Backup(&'a str),
+    /// What the server has on its disk.
+    Disk,
+}
+
+/// The restore on one server, and how the others join it. `first` is that server, and `others` are the others, for people.
+#[must_use]
+pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -> Vec<Instruction> {
+    let unit = server.unit;
+    let mut steps = vec![stop(server)];
+    let mut command = server.reset();
+    let mut place = format!("On {first}");
+    if let Source::Backup(backup) = source {
+        steps.push(Instruction {
+            text: format!(
+                "On {first}, convert the backup to a snapshot file. The command also bumps \
+                 the revision so that Kubernetes clients refresh their caches after the \
+                 restore:"
+            ),
+            commands: vec![
+                ShellCommand::new("raised=$(etcd-lifeboat restore")
+                    .arg(backup)
+                    .flag("--bump-revision auto --to-snapshot /root")
+                    .pipe(ShellCommand::new("head -n 1)"))
+                    .into(),
+            ],
+        });
+        place = "On the same server".into();
+        // With a bucket in the configuration, the path would be looked for there.
+        command += " --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false";
+    }
+    steps.push(Instruction {
+        text: format!("{place}, reset the cluster{}", before_reset(server)),
+        commands: vec![command],
+    });
+    let put_back = if server.joins_by.is_empty() {
+        ""
+    } else {
+        ". Do not add the `server` setting back until the other servers have rejoined"
+    };
+    steps.push(Instruction {
+        text: format!(
+            "Wait for the reset to finish, then start the service on the same server{put_back}:"
+        ),
+        commands: vec![ShellCommand::new("systemctl start").arg(unit).into()],
+    });
+    // Rejoining moves the data directory aside, which must never happen on the only server.
+    if !others.is_empty() {
+        steps.push(rejoin(server, &format!("{others}, one at a time")));
+    }
+    steps
+}
+
+/// How a server whose etcd is lost joins the others again, which work. `server` has the address of one of them.
+#[must_use]
+pub fn replace(server: &Server) -> Vec<Instruction> {
+    let (kubectl, ends) = match server.name {
+        "rke2" => (
+            "/var/lib/rancher/rke2/bin/kubectl --kubeconfig /etc/rancher/rke2/rke2.yaml",
+            ", stop the service and all of its pods",
+        ),
+        _ => ("k3s kubectl", ", stop the service"),
+    };
+    vec![
+        Instruction::new(
+            "Check this server's logs and try restarting the service. If that does not fix the \
+             problem, remove this node from the cluster by running the following on a healthy \
+             server:",
+            &[&ShellCommand::new(kubectl)
+                .literal("delete node FAILED-NODE-NAME")
+                .to_string()],
+        ),
+        Instruction {
+            text: format!("On this server{ends}:"),
+            ..stop(server)
+        },
+        rejoin(server, "this server"),
+    ]
+}
+
+fn stop(server: &Server) -> Instruction {
+    let stop = ShellCommand::new("systemctl stop")
+        .arg(server.unit)
+        .to_string();
+    if server.name != "rke2" {
+        return Instruction::new("On every server, stop the service:", &[&stop]);
+    }
+    let data_dir = (!server.has_usual_data_dir()).then_some(&server.data_dir);
+    let kill_all = ShellCommand::fragment()
+        .options("RKE2_DATA_DIR=", data_dir)
+        .literal("rke2-killall.sh");
+    Instruction::new(
+        "On every server, stop the service and run rke2-killall.sh. Stopping the service \
+         alone leaves etcd running. The script kills etcd and every other pod on the server:",
+        &[&stop, &kill_all.to_string()],
+    )
+}
+
+/// What the reset needs: it refuses to run while the server is told to join another one.
+fn before_reset(server: &Server) -> String {
+    let mut text = match server.joins_by.as_slice() {
+        [] => String::new(),
+        places => format!(
+            ". The reset fails if `server` is set, so first remove that setting from {}",
+            places.join(" and ")
+        ),
+    };
+    if server.has_own_variables {
+        text += &format!(
+            ". The command runs outside systemd, so before running it, export the Environment= \
+             variables defined in {}.service",
+            server.unit
+        );
+    }
+    text + ":"
+}
+
+/// How a server joins with an empty database. Without `server` and a token in its configuration, as on the first server of a cluster, it would begin
+/// an empty cluster of its own.
+#[must_use]
+pub fn rejoin(server: &Server, others: &str) -> Instruction {
+    let Server {
+        name,
+        unit,
+        data_dir,
+        ..
+    } = server;
+    let port = if *name == "rke2" { 9345 } else { 6443 };
+    let address = server.address.as_deref();
+    let address = address.unwrap_or("RESTORED-SERVER-ADDRESS");
+    let parts = format!("/etc/rancher/{name}/config.yaml.d");
+    let db = format!("{data_dir}/server/db");
+    let write_config = ShellCommand::new(r"printf 'server: %s\ntoken-file: %s\n'")
+        .arg(format!("https://{address}:{port}"))
+        .arg(format!("{data_dir}/server/token"))
+        .redirect(format!("{parts}/99-join.yaml"));
+    let move_db = ShellCommand::new("mv")
+        .arg(&db)
+        .arg(&db)
+        .suffix(".$(date +%s)");
+    Instruction {
+        text: format!(
+            "To rejoin the cluster, run the following on {others}. The commands move the old etcd \
+             data aside and add a `server` setting that points to a healthy server. Without \
+             that setting, the node would start a new, empty cluster instead of rejoining:"
+        ),
+        commands: vec![
+            ShellCommand::new("mkdir -p").arg(parts).into(),
+            write_config.into(),
+            move_db
+                .and(ShellCommand::new("systemctl start").arg(unit))
+                .into(),
+        ],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use platform::Platform;
+
+    fn commands(steps: &[Instruction]) -> Vec<&str> {
+        let commands = steps.iter().flat_map(|step| &step.commands);
+        commands.map(String::as_str).collect()
+    }
+
+    /// Compared with the files that this module names.
+    #[test]
+    fn no_server_of_rke2_begins_a_second_cluster() {
+        let address = Some("10.0.0.1".to_string());
+        let mut server = Server::by_default(Platform::Rke2, address).unwrap();
+        let steps = restore(
+            &server,
+            Source::Backup("/backups/a"),
+            "node1",
+            "node2, node3",
+        );
+        assert_eq!(
+            commands(&steps),
+            [
+                "systemctl stop rke2-server",
+                "rke2-killall.sh",
+                "raised=$(etcd-lifeboat restore /backups/a --bump-revision auto --to-snapshot /root | head -n 1)",
+                "rke2 server --cluster-reset --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false",
+                "systemctl start rke2-server",
+                "mkdir -p /etc/rancher/rke2/config.yaml.d",
+                r"printf 'server: %s\ntoken-file: %s\n' https://10.0.0.1:9345 /var/lib/rancher/rke2/server/token > /etc/rancher/rke2/config.yaml.d/99-join.yaml",
+                "mv /var/lib/rancher/rke2/server/db /var/lib/rancher/rke2/server/db.$(date +%s) && systemctl start rke2-server",
+            ]
+        );
+        assert!(steps[0].text.contains("kills etcd and every other pod"));
+        // The script looks for the pods in the data directory.
+        server.data_dir = "/data/rke2".into();
+        let steps = restore(&server, Source::Disk, "node1", "the others");
+        assert_eq!(
+            commands(&steps)[1],
+            "RKE2_DATA_DIR=/data/rke2 rke2-killall.sh"
+        );
+        assert_eq!(commands(&steps)[2], "rke2 server --cluster-reset");
+    }
+
+    #[test]
+    fn the_only_server_of_a_cluster_is_not_told_to_rejoin() {
+        let server = Server::by_default(Platform::K3s, None).unwrap();
+        let steps = restore(&server, Source::Backup("latest"), "node1", "");
+        assert_eq!(commands(&steps).last().unwrap(), &"systemctl start k3s");
+    }
+
+    #[test]
+    fn a_server_that_joins_another_one_is_reset_without_that() {
+        let mut server = Server::by_default(Platform::K3s, None).unwrap();
+        server.command =
+            "/usr/local/bin/k3s server --server https://a:6443 --flannel-backend=none".into();
+        server.has_join_variable = true;
+        server.joins_by = vec!["/etc/rancher/k3s/config.yaml".into()];
+        let steps = restore(&server, Source::Disk, "node1", "the others");
+        assert_eq!(
+            steps[1].commands,
+            ["unset K3S_URL; /usr/local/bin/k3s server --flannel-backend=none --cluster-reset"]
+        );
+        assert!(
+            steps[1].text.contains(
+                "`server` is set, so first remove that setting from /etc/rancher/k3s/config.yaml"
+            ),
+            "{}",
+            steps[1].text
+        );
+        assert!(steps[2].text.contains("add the `server` setting back"));
+        assert!(steps[3].commands[1].contains("https://RESTORED-SERVER-ADDRESS:6443"));
+    }
+}

@@ -1,0 +1,318 @@
+//! What can happen to a cluster, and what to do in each case, with the names of its nodes.
+
+use super::{Instruction, kops, kubeadm, openshift, rancher};
+use crate::instructions::cluster_restore;
+use platform::rancher::Server;
+use platform::{Platform, RestoredBy};
+use text::shell::ShellCommand;
+
+/// Stands for a backup that a person chooses.
+const CHOSEN: &str = "BACKUP-NAME";
+const CHOSEN_PATH: &str = "/var/lib/etcd-auto-backup/BACKUP-NAME";
+
+/// A control-plane node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Node {
+    pub name: String,
+    /// Where others reach it, if that is known.
+    pub address: Option<String>,
+}
+
+/// What happened, and what to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Case {
+    /// What happened.
+    pub title: &'static str,
+    pub steps: Vec<Instruction>,
+}
+
+/// The cases of a cluster. `kubernetes_minor` is its minor version. None if it has no control-plane node.
+#[must_use]
+pub fn cases(platform: Platform, kubernetes_minor: u32, nodes: &[Node]) -> Vec<Case> {
+    let Some((first, others)) = nodes.split_first() else {
+        return Vec::new();
+    };
+    let all_others: Vec<_> = others.iter().map(|node| node.name.as_str()).collect();
+    let names = Names {
+        first: &first.name,
+        address: first.address.clone(),
+        others: all_others,
+    };
+    // The most frequent one. Whoever restores the whole cluster for it loses all changes since.
+    let deleted = Case {
+        title: "Objects were deleted or changed by mistake (the API server is up)",
+        steps: vec![Instruction::new(
+            "Restore only the affected objects, not the whole cluster. Run the kubectl \
+             plugin on your workstation. It shows a plan and makes no changes unless you \
+             add --yes:",
+            &["kubectl lifeboat restore namespace/NAME"],
+        )],
+    };
+    let others = match platform.restored_by() {
+        Some(RestoredBy::Parts | RestoredBy::OneService) | None => of_ours(platform, &names),
+        Some(RestoredBy::ItsTools) => of_its_tools(platform, kubernetes_minor, &names),
+    };
+    [vec![deleted], others].concat()
+}
+
+struct Names<'a> {
+    first: &'a str,
+    address: Option<String>,
+    others: Vec<&'a str>,
+}
+
+impl Names<'_> {
+    /// The node that is lost in the examples, and one that works.
+    fn lost(&self) -> (&str, &str) {
+        match self.others.last() {
+            Some(last) => (last, self.first),
+            None => (self.first, "HEALTHY-NODE"),
+        }
+    }
+
+    fn others(&self) -> String {
+        self.others.join(", ")
+    }
+}
+
+fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
+    const QUORUM_LOST: &str = "Quorum is lost (the API server is down)";
+    let (first, others) = (names.first, names.others());
+    let is_single = names.others.is_empty();
+    // Only kubeadm gives the members of etcd the names of the nodes.
+    let without = match platform {
+        _ if is_single => Vec::new(),
+        Platform::Kubeadm => names.others.clone(),
+        _ => vec![cluster_restore::GONE_MEMBERS],
+    };
+    let restore = |text: String, source| Instruction {
+        text,
+        commands: vec![cluster_restore::restore(source, &without)],
+    };
+    let go_on = format!(
+        "Continue with the \u{201c}inspect the cluster\u{201d} step under \
+         \u{201c}{QUORUM_LOST}\u{201d}."
+    );
+    let (lost, working) = names.lost();
+    let mut cases = Vec::new();
+    if !is_single {
+        cases.push(Case {
+            title: "etcd has failed on one node (the others are healthy)",
+            steps: vec![Instruction {
+                text: format!("On the failed node (for example, {lost}), rejoin the cluster:"),
+                commands: vec![cluster_restore::join()],
+            }],
+        });
+    }
+    let mut quorum_lost = Vec::new();
+    if !is_single {
+        quorum_lost.push(Instruction {
+            text: format!(
+                "Run `{}` on each node, and choose the node with the most recent data (on \
+                 disk or in a backup). The following steps assume that you chose {first}; \
+                 adjust the node names as needed.",
+                cluster_restore::COMMAND
+            ),
+            commands: Vec::new(),
+        });
+        quorum_lost.push(cluster_restore::stop(format!(
+            "Fence every other node that is still running ({others}):"
+        )));
+    }
+    quorum_lost.push(restore(format!("Restore on {first}:"), "--newest"));
+    quorum_lost.extend(cluster_restore::after_restore(
+        platform,
+        first,
+        &names.others,
+    ));
+    cases.push(Case {
+        title: QUORUM_LOST,
+        steps: quorum_lost,
+    });
+    let new_machines = match platform {
+        _ if is_single => "",
+        Platform::Kubeadm => {
+            " Instead of rejoining the other nodes, replace them as described under “A destroyed \
+             node must be replaced with a new machine”."
+        }
+        _ => {
+            " Instead of rejoining the other nodes, replace them with new machines set up the \
+             same way as the originals."
+        }
+    };
+    cases.push(Case {
+        title: "All control-plane nodes are lost and only a backup remains",
+        steps: vec![
+            Instruction {
+                text: format!(
+                    "Provision a machine with the same name, address and software versions \
+                     as {first} (or any other node that you have a backup of). Copy that \
+                     node's backup to the machine, or download an off-site backup as \
+                     described under “Backups”:"
+                ),
+                commands: vec![
+                    "mkdir -p -m 700 /var/lib/etcd-auto-backup".into(),
+                    "cp -a BACKUP-PATH /var/lib/etcd-auto-backup/".into(),
+                ],
+            },
+            Instruction::new(
+                "On the same machine, print the instructions for extracting the \
+                 control-plane files from the backup:",
+                &[cluster_restore::COMMAND],
+            ),
+            restore(
+                "Once the control-plane files are in place, restore the backup:".into(),
+                "latest",
+            ),
+            Instruction::new(&format!("{go_on}{new_machines}"), &[]),
+        ],
+    });
+    // A restore sets back everything, so what is there now is kept first.
+    cases.push(Case {
+        title: "The whole cluster must be rolled back to an earlier state (the API server is up)",
+        steps: vec![
+            Instruction {
+                text: format!(
+                    "These steps roll back the whole cluster and discard every change made \
+                     since the backup. On {first}, back up the current state, then choose a \
+                     backup taken before the problem occurred:"
+                ),
+                commands: vec!["etcd-lifeboat backup".into(), "etcd-lifeboat list".into()],
+            },
+            cluster_restore::stop(if is_single {
+                format!("Fence {first}:")
+            } else {
+                format!("Fence each node, starting with {others} and finishing with {first}:")
+            }),
+            restore(format!("Restore on {first}:"), CHOSEN),
+            Instruction::new(&go_on, &[]),
+        ],
+    });
+    if platform == Platform::Kubeadm && !is_single {
+        cases.push(Case {
+            title: "A destroyed node must be replaced with a new machine (the others are healthy)",
+            steps: kubeadm::replace(lost, working),
+        });
+    }
+    cases
+}
+
+fn of_its_tools(platform: Platform, kubernetes_minor: u32, names: &Names<'_>) -> Vec<Case> {
+    let others = names.others();
+    let (lost, working) = names.lost();
+    let mut cases = Vec::new();
+    let server = Server::by_default(platform, names.address.clone());
+    let restore = match (&server, platform) {
+        (Some(server), _) => {
+            if !names.others.is_empty() {
+                let mut steps = vec![Instruction {
+                    text: format!(
+                        "On {working} or another healthy server, delete the failed node:"
+                    ),
+                    commands: vec![ShellCommand::new("kubectl delete node").arg(lost).into()],
+                }];
+                steps.push(rancher::rejoin(server, lost));
+                let token = format!("{}/server/token", server.data_dir);
+                steps.push(Instruction {
+                    text: "To replace the server with a new machine instead, join that machine \
+                     to the cluster as an additional server, using the address and token of a \
+                     healthy server. To print the token:"
+                        .into(),
+                    commands: vec![ShellCommand::new("cat").arg(token).into()],
+                });
+                cases.push(Case {
+                    title: "etcd has failed on one server (the others are healthy)",
+                    steps,
+                });
+            }
+            let source = rancher::Source::Backup(CHOSEN);
+            rancher::restore(server, source, names.first, &others)
+        }
+        (None, Platform::OpenShift) => {
+            let scripts = openshift::Scripts::of_version(kubernetes_minor);
+            let source = openshift::Source::Backup(CHOSEN_PATH);
+            openshift::restore(scripts, source, names.others.is_empty())
+        }
+        (None, Platform::Kops) => kops::restore(&[]),
+        _ => vec![Instruction::new(
+            "Export the most recent backup as an etcd snapshot, then restore it as \
+             described in your platform's documentation. The following command creates the \
+             snapshot and bumps the revision so that clients discard their stale caches:",
+            &["etcd-lifeboat restore latest --bump-revision auto --to-snapshot /root"],
+        )],
+    };
+    let mut steps = vec![Instruction::new(
+        "Run the following on each surviving control-plane node. The command selects a \
+         backup and prints the remaining steps, tailored to that node. If those steps \
+         differ from this runbook, follow the command's output:",
+        &[cluster_restore::COMMAND],
+    )];
+    steps.extend(restore);
+    cases.push(Case {
+        title: "Quorum is lost, all data is lost, or the cluster must be rolled back",
+        steps,
+    });
+    cases
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nodes(count: usize) -> Vec<Node> {
+        let node = |number| Node {
+            name: format!("node{number}"),
+            address: Some(format!("10.0.0.{number}")),
+        };
+        (1..=count).map(node).collect()
+    }
+
+    fn commands(platform: Platform, count: usize) -> String {
+        let cases = cases(platform, 34, &nodes(count));
+        let steps = cases.iter().flat_map(|case| &case.steps);
+        let commands: Vec<_> = steps.flat_map(|step| step.commands.clone()).collect();
+        commands.join("\n")
+    }
+
+    /// A member that answers with a quorum is never replaced, so all are stood down first.
+    #[test]
+    fn wrong_data_is_replaced_after_all_control_planes_were_stopped() {
+        for count in [1, 3] {
+            let cases = cases(Platform::Kubeadm, 34, &nodes(count));
+            let wrong = cases
+                .iter()
+                .find(|case| case.title.contains("whole cluster must be rolled back"));
+            let steps = &wrong.unwrap().steps;
+            assert_eq!(steps[1].commands, [cluster_restore::stand_down()]);
+            assert!(
+                steps[1].text.ends_with("and finishing with node1:")
+                    || steps[1].text == "Fence node1:"
+            );
+        }
+    }
+
+    #[test]
+    fn the_commands_have_the_names_of_the_nodes() {
+        let kubeadm = commands(Platform::Kubeadm, 3);
+        for expected in [
+            "cluster-restore --newest --without node2,node3\n",
+            "cluster-restore BACKUP-NAME --without node2,node3\n",
+            "kubectl delete node node3\n",
+        ] {
+            assert!(kubeadm.contains(expected), "{expected}: {kubeadm}");
+        }
+        assert!(commands(Platform::Rke2, 3).contains("https://10.0.0.1:9345"));
+        // The members of kubespray have names of their own.
+        let kubespray = commands(Platform::Kubespray, 3);
+        assert!(
+            kubespray.contains(cluster_restore::GONE_MEMBERS),
+            "{kubespray}"
+        );
+        let alone = commands(Platform::Kubeadm, 1);
+        assert!(
+            !alone.contains("--without") && !alone.contains("--join"),
+            "{alone}"
+        );
+        assert_eq!(cases(Platform::Kubeadm, 34, &[]), []);
+    }
+}

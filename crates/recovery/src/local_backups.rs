@@ -1,0 +1,31 @@
+//! The backups that this node can see.
+
+use policy::metadata::ClusterMember;
+use repository::directory::{Entry, Repository};
+use restore::latest;
+use std::path::Path;
+
+/// The proven backup that has the most of the data of this node's cluster. `cluster_uid` reads the uid of the cluster in the data of a backup.
+pub(super) fn best_backup(
+    backup_path: &Path,
+    is_of_cluster: impl Fn(&Path) -> bool,
+    cluster_uid: impl Fn(&Path) -> Option<String>,
+) -> Option<Entry> {
+    let latest = latest(backup_path, is_of_cluster, cluster_uid);
+    latest.ok().flatten().map(|latest| latest.entry)
+}
+
+/// The member of this node, as its newest backup has it.
+pub(super) fn recorded_member(backup_path: &Path) -> Option<ClusterMember> {
+    let entries = Repository::open(backup_path).and_then(|all| all.entries());
+    let entries = entries.ok()?;
+    let records = entries
+        .iter()
+        .filter_map(|entry| Some((entry.record()?, entry)));
+    // An imported backup describes this node only if it has made none, as on a new machine.
+    let (newest, _) = records
+        .max_by_key(|(record, entry)| (!entry.is_secondary, record.sequence, &entry.name))?;
+    let mut members = newest.members.iter();
+    let own = members.find(|member| member.id == newest.member.id)?;
+    Some(own.clone()).filter(|own| !own.name.is_empty() && !own.peer_urls.is_empty())
+}

@@ -1,0 +1,103 @@
+//! Stops a node, so that another one can be restored, or this one from other data.
+
+use crate::console::Console;
+use crate::diagnosis::{MemberState, Situation, advise};
+use crate::error::{Result, bail};
+use crate::inspect::survey::survey;
+use crate::journal::rollback_action::WayBack;
+use crate::journal::{Journal, Operation, Step};
+use crate::node::Node;
+use crate::operations::resume::{begin, work};
+use crate::operations::rollback::stand_down_again;
+use crate::preflight::checks::check_node;
+use jiff::Timestamp;
+use restore::random_id;
+
+/// Stops the control plane of this node, and moves its member aside.
+pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
+    check_node(&node)?;
+    if let Some(begun) = node.journal.clone()
+        && can_be_given_up(&node, &begun)
+    {
+        console.confirm(
+            node.name(),
+            &format!(
+                "The unfinished {} will be abandoned, and any control-plane components still \
+                 running on this node will be stopped. This node's previous etcd data will be \
+                 retained.",
+                begun.operation.name()
+            ),
+        )?;
+        return stand_down_again(&mut node, &begun, console).await;
+    }
+    let served = node.journal.clone().filter(has_served);
+    let mut journal = match &served {
+        Some(served) => after(&node, served)?,
+        None => begin(&node, Operation::StandDown)?,
+    };
+    if journal.was_stood_down {
+        bail!(
+            "this node has already been fenced with --stand-down; run `etcd-lifeboat \
+             cluster-restore` to see the next step"
+        );
+    }
+    let facts = survey(&node).await.facts;
+    let works = match (advise(&facts).situation, &facts.member) {
+        // The newest backup is from before, so nothing speaks against it later.
+        (Situation::DataLost, _) => {
+            "etcd probably started with an empty database, because its revision is lower than \
+             that of a verified backup. You can restore the missing data after --stand-down \
+             completes. "
+        }
+        (_, MemberState::Quorum { .. }) => {
+            journal.had_quorum = true;
+            "The etcd member on this node is healthy. Stopping it may cause the cluster to lose \
+             quorum. "
+        }
+        _ => "",
+    };
+    console.confirm(
+        node.name(),
+        &format!(
+            "{works}This node's control plane (etcd, API server, controller manager and \
+         scheduler) will be stopped. Workloads on all nodes will keep running. The etcd \
+         data will be moved aside, not deleted."
+        ),
+    )?;
+    node.lock()?;
+    if let Some(served) = &served {
+        node.journal_file.keep(served)?;
+    }
+    node.journal_file.write(&journal)?;
+    work(&node, journal, console).await
+}
+
+/// Whether something did not end before a new member was started. Another node may have been restored meanwhile, which this one cannot see: then
+/// neither this restore nor the old member may go on.
+fn can_be_given_up(node: &Node, begun: &Journal) -> bool {
+    let is_restore = matches!(
+        begun.operation,
+        Operation::Restore | Operation::RestoreFromDisk
+    );
+    let was_started = matches!(node.way_back(begun), WayBack::GiveUp | WayBack::Closed);
+    (is_restore || begun.is_undone) && !was_started
+}
+
+/// Whether etcd has served what was begun here. Then the new member is that of the node, and its data may be in no backup.
+fn has_served(journal: &Journal) -> bool {
+    let served = matches!(journal.next, Step::StartApiServer | Step::Continue);
+    served && !journal.is_undone
+}
+
+/// A stand-down after a restore or a join that has not ended. If it is undone, that one waits for a person again.
+fn after(node: &Node, served: &Journal) -> Result<Journal> {
+    let id = random_id()?;
+    let (parts, now) = (&node.control_plane.parts, Timestamp::now());
+    let journal = Journal::begin(Operation::StandDown, parts, None, id.as_str(), now);
+    Ok(Journal {
+        from_earlier: Some(served.own_dir()),
+        earlier_waits: true,
+        waiting: Some(served.own_dir()),
+        ..journal
+    })
+}

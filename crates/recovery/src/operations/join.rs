@@ -1,0 +1,134 @@
+//! The steps by which an empty member becomes one of a cluster that has a quorum.
+
+use super::steps::{LOOK_EVERY, Work};
+use crate::error::{RecoveryError, Result, bail, problem};
+use crate::inspect::survey::name_or_id;
+use etcd_client::MemberClient;
+use std::time::{Duration, Instant};
+
+/// How long a learner has to receive the data of the cluster.
+const CATCHES_UP_WITHIN: Duration = Duration::from_secs(3600);
+/// How long all members have to be connected to one another.
+const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
+
+impl Work<'_> {
+    /// Adds the member, as soon as etcd allows it: all members must have been connected for some seconds.
+    pub(super) async fn add_member(&mut self) -> Result<()> {
+        let started = Instant::now();
+        let mut is_reported = false;
+        loop {
+            match self.try_add_member().await {
+                Err(RecoveryError::Member(error))
+                    if started.elapsed() < HEALTHY_WITHIN && error.is_of_unhealthy_cluster() =>
+                {
+                    if !is_reported {
+                        self.console.report(
+                            "waiting for the cluster to accept new members (etcd requires \
+                             existing members to have been connected for a few seconds)",
+                        );
+                        is_reported = true;
+                    }
+                    tokio::time::sleep(LOOK_EVERY).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Adds this node to the cluster as a learner, in the place of its old member. Before etcd can start, its manifest names all members:
+    /// with the first one of kubeadm, an empty member would begin a cluster of its own.
+    async fn try_add_member(&mut self) -> Result<()> {
+        let endpoint = self.journal.endpoint.clone().unwrap_or_default();
+        let cluster = MemberClient::connect(&self.node.member_at(&endpoint)).await?;
+        let cluster_id = format!("{:x}", cluster.status().await?.cluster_id);
+        if self.journal.cluster_id.as_ref() != Some(&cluster_id) {
+            bail!(
+                "cannot finish joining: the cluster ID at {endpoint} has changed (expected {}, \
+                 found {cluster_id}). The cluster was probably restored in the meantime. Run \
+                 `etcd-lifeboat cluster-restore --rollback`, then retry with --join",
+                self.journal.cluster_id.as_deref().unwrap_or_default()
+            );
+        }
+        let own_urls = self.node.peer_urls();
+        let name = self.node.name();
+        let mut members = cluster.agreed_members().await?;
+        let is_own = |peer: &etcd_client::Peer| {
+            peer.name == name || peer.peer_urls.iter().any(|url| own_urls.contains(url))
+        };
+        let mut all = Vec::new();
+        for peer in members.iter().filter(|peer| !is_own(peer)) {
+            let name = name_or_id(peer.name.clone(), peer.id);
+            all.extend(peer.peer_urls.iter().map(|url| format!("{name}={url}")));
+        }
+        all.extend(own_urls.iter().map(|url| format!("{name}={url}")));
+        self.node.let_etcd_join(&all.join(","), false)?;
+        members.retain(is_own);
+        // One without a name has never started: this run added it, or a person did.
+        let (unused, old): (Vec<_>, Vec<_>) = members.iter().partition(|peer| peer.name.is_empty());
+        for old in old {
+            self.console.report(&format!(
+                "removing this node's old member {:x} from the cluster",
+                old.id
+            ));
+            cluster.remove_member(old.id).await?;
+        }
+        // A new one within the same second would get the same id, which etcd refuses once it was removed.
+        if let Some(unused) = unused.first() {
+            self.journal.learner_id = Some(format!("{:x}", unused.id));
+            return Ok(self.node.journal_file.write(&self.journal)?);
+        }
+        let id = cluster.add_learner(own_urls.clone()).await?;
+        self.console
+            .report(&format!("added this member as learner {id:x}"));
+        self.journal.learner_id = Some(format!("{id:x}"));
+        Ok(self.node.journal_file.write(&self.journal)?)
+    }
+
+    pub(super) async fn promote(&self) -> Result<()> {
+        self.console
+            .report("waiting for the learner to catch up with the cluster");
+        let endpoint = self.journal.endpoint.clone().unwrap_or_default();
+        let id = self.journal.learner_id.as_deref().unwrap_or_default();
+        let id = u64::from_str_radix(id, 16).map_err(|error| {
+            problem!("invalid learner ID in the cluster-restore journal: {error}")
+        })?;
+        let started = Instant::now();
+        let mut last = String::from("still catching up with the leader");
+        loop {
+            match self.promoted(&endpoint, id).await {
+                Ok(Some(true)) => break,
+                Ok(Some(false)) => {}
+                Ok(None) => bail!(
+                    "cannot promote learner {id:x}: it has been removed from the cluster. Run \
+                     `etcd-lifeboat cluster-restore --rollback`, then retry with --join"
+                ),
+                Err(error) => last = format!("{error}"),
+            }
+            if started.elapsed() > CATCHES_UP_WITHIN {
+                bail!(
+                    "learner {id:x} was not promoted within {}s: {last}\nTo keep waiting, \
+                     run `etcd-lifeboat cluster-restore --resume`. If {endpoint} is no \
+                     longer available, use --endpoint to specify another member",
+                    CATCHES_UP_WITHIN.as_secs()
+                );
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        self.console
+            .report("promoted this member to a voting member");
+        Ok(())
+    }
+
+    /// `None` if the cluster has no such member.
+    async fn promoted(&self, endpoint: &str, id: u64) -> Result<Option<bool>> {
+        let cluster = MemberClient::connect(&self.node.member_at(endpoint)).await?;
+        let members = cluster.agreed_members().await?;
+        let own = members.iter().find(|peer| peer.id == id);
+        let Some(own) = own else { return Ok(None) };
+        if own.learner && !cluster.promote(id).await? {
+            return Ok(Some(false));
+        }
+        let own = MemberClient::connect(&self.node.own_member()).await?;
+        Ok(Some(own.agreed_revision().await?.is_some()))
+    }
+}

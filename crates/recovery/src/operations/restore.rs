@@ -1,0 +1,429 @@
+//! Plans a restore, asks for confirmation, and starts it. Everything that can be checked without
+//! stopping etcd is checked before the confirmation.
+
+use crate::console::{Console, Shown};
+use crate::diagnosis::PeerState;
+use crate::error::{Result, bail, failed, problem};
+use crate::inspect::survey::{Survey, chosen_backup, survey, survey_with};
+use crate::inspect::{cluster_identity, recovery_options};
+use crate::journal::{Journal, LaterMoment, Operation, Together};
+use crate::node::Node;
+use crate::operations::member_plan::plan_of;
+use crate::operations::resume::{begin, work};
+use crate::preflight::checks::{
+    check_backup, check_certificates, check_disk, check_node, check_not_begun, check_peers,
+    check_space_for_member,
+};
+use crate::preflight::data_loss;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use platform::control_plane::Component;
+use restore::options::ranking::{RecoveryOption, RecoverySource, Verdict, best};
+use restore::{
+    FoundPoint, LATEST, Plan, RecoveryOptions, Refusal, Wanted, caveats, choose, find_point,
+};
+use std::path::Path;
+use text::escape::{one_line, size};
+use text::shell::ShellCommand;
+
+const NO_OPTION: &str = "cannot restore: no usable backup or etcd data found on this node; no \
+                         changes were made. Copy a backup to this node, or run `etcd-lifeboat \
+                         cluster-restore` on the other nodes to find one that can be restored";
+
+/// What to restore.
+pub enum RestoreFrom {
+    Backup {
+        /// The name of a backup, `latest`, or a path.
+        backup: String,
+        /// A later point in time. `latest` is then the newest backup before it.
+        moment: Option<Wanted>,
+    },
+    /// The member on this node's own disk.
+    ThisDisk,
+    /// The best recovery option.
+    Newest,
+}
+
+/// What the administrator decides about a restore.
+pub struct RestoreOptions {
+    pub from: RestoreFrom,
+    /// Members that are stood down or destroyed.
+    pub without: Vec<String>,
+    /// Several members that begin together from this backup.
+    pub together: Option<Together>,
+    pub skip_hash_check: bool,
+    pub allow_corrupt_alarm: bool,
+    /// Only show what would be done.
+    pub is_plan: bool,
+}
+
+/// A restore that is being planned.
+struct Planning<'p> {
+    node: Node,
+    journal: Journal,
+    is_plan: bool,
+    console: &'p dyn Console,
+}
+
+/// How a backup was chosen.
+enum Choice {
+    Named(Option<Box<FoundPoint>>),
+    /// With the rows and the time of its recovery option, which has been validated.
+    Newest(Vec<[String; 2]>, Option<Timestamp>),
+}
+
+/// Restores this node, up to the point at which the administrator has to look at the cluster.
+pub async fn restore(node: Node, options: RestoreOptions, console: &dyn Console) -> Result<()> {
+    check_node(&node)?;
+    let journal = Journal {
+        without: options.without,
+        together: options.together,
+        skip_hash_check: options.skip_hash_check,
+        allow_corrupt_alarm: options.allow_corrupt_alarm,
+        ..begin(&node, Operation::Restore)?
+    };
+    let planning = Planning {
+        node,
+        journal,
+        is_plan: options.is_plan,
+        console,
+    };
+    match options.from {
+        RestoreFrom::Backup { backup, moment } => planning.named(&backup, moment).await,
+        RestoreFrom::ThisDisk => planning.this_disk().await,
+        RestoreFrom::Newest => planning.newest().await,
+    }
+}
+
+impl Planning<'_> {
+    async fn named(mut self, backup: &str, moment: Option<Wanted>) -> Result<()> {
+        let found = moment.map(|moment| point_of(&self.node, backup, moment));
+        let found = found.transpose()?;
+        let backup = match &found {
+            None => chosen_backup(&self.node, backup, self.console)?,
+            Some(found) => found.backup.clone(),
+        };
+        let point = found.as_ref().and_then(|found| found.point.as_ref());
+        self.journal.later = point.map(|point| LaterMoment {
+            life: point.life,
+            revision: point.revision,
+        });
+        self.backup(&backup, Choice::Named(found.map(Box::new)))
+            .await
+    }
+
+    async fn newest(mut self) -> Result<()> {
+        let survey = survey(&self.node).await;
+        check_peers(&survey, &self.journal)?;
+        let latest = survey.facts.backup.as_ref();
+        let latest = latest.map(|_| chosen_backup(&self.node, LATEST, self.console));
+        let latest = latest.transpose()?;
+        let options = self.options(latest.as_ref().and_then(|path| path.file_name()?.to_str()));
+        let chosen = best(&options.all).ok_or_else(|| problem!("{NO_OPTION}"))?;
+        let Some(backup) = chosen.source.backup() else {
+            return self.member(&survey, chosen, options.rows(chosen)).await;
+        };
+        if let (RecoverySource::BackupAndChangeLog { history, .. }, Some(revision)) =
+            (&chosen.source, chosen.revision)
+        {
+            let life = *history;
+            self.journal.later = Some(LaterMoment { life, revision });
+        }
+        let mut rows = options.rows(chosen);
+        if options.all.iter().any(|one| one.source.backup().is_none()) {
+            let text = "changes that exist only in this node's data directory will not be \
+                        restored, but the directory will be kept";
+            rows.push(["note".into(), text.into()]);
+        }
+        let backup = self.node.backup_path.join(backup);
+        self.backup(&backup, Choice::Newest(rows, chosen.time))
+            .await
+    }
+
+    async fn this_disk(self) -> Result<()> {
+        if !self.node.can_restore_disk() {
+            bail!(
+                "cannot restore from this node's disk: this platform has no standalone etcd \
+                 binary to replay the WAL; no changes were made. Restore a backup instead"
+            );
+        }
+        let survey = survey(&self.node).await;
+        check_peers(&survey, &self.journal)?;
+        let options = self.options(survey.facts.backup.as_ref().map(|one| one.name.as_str()));
+        let chosen = own_option(&self.node, &options)?;
+        let mut rows = options.rows(chosen);
+        if let Some(best) = best(&options.all).filter(|best| best.rank() > chosen.rank()) {
+            let (point, source) = (best.recovery_point(), &best.source);
+            let text = format!("--newest would restore from {source} instead ({point})");
+            rows.push(["warning".into(), text]);
+        }
+        self.member(&survey, chosen, rows).await
+    }
+
+    fn options(&self, latest: Option<&str>) -> RecoveryOptions {
+        let (node, console) = (&self.node, self.console);
+        let accepted = recovery_options::accepted(node, Some(&self.journal));
+        let options =
+            recovery_options::find(node, latest, Some(node.old_data()), accepted, console);
+        console.show(Shown::Options(&options.all));
+        options
+    }
+
+    async fn member(
+        mut self,
+        survey: &Survey,
+        option: &RecoveryOption,
+        mut rows: Vec<[String; 2]>,
+    ) -> Result<()> {
+        let node = &self.node;
+        self.journal.restore_member(option);
+        let mut warnings = check_certificates(node, Timestamp::now())?;
+        warnings.extend(check_disk(node, option)?);
+        rows.insert(0, ["node".into(), node.name().into()]);
+        rows.push(old_member_row(node, &self.journal));
+        rows.extend(peer_rows(survey, &self.journal));
+        rows.extend(
+            warnings
+                .iter()
+                .map(|text| ["warning".into(), one_line(text)]),
+        );
+        self.console.show(Shown::Plan(&rows));
+        let cluster = "a new single-member cluster will start from the data on this node's disk. \
+             The previous data directory will be retained.";
+        self.confirm(survey, cluster).await
+    }
+
+    async fn backup(mut self, backup: &Path, choice: Choice) -> Result<()> {
+        let (node, journal, console) = (&self.node, &mut self.journal, self.console);
+        let backup = std::path::absolute(backup).map_err(failed("cannot find the backup"))?;
+        let text = backup.to_str();
+        let text = text.ok_or_else(|| problem!("the backup path is not valid UTF-8"))?;
+        journal.backup = Some(text.into());
+        let plan = plan_of(node, journal, &backup, false)?;
+        if let (Some(together), Some(id)) = (&mut journal.together, &plan.restore_id) {
+            together.restore_id = id.as_str().into();
+            together.revision = Some(plan.revision());
+            journal.cluster_id = Some(format!("{:x}", plan.cluster_id));
+        }
+        let members = plan.facts.membership.as_ref();
+        let survey = survey_with(node, members.map_or(&[], |all| &all.members)).await;
+        check_peers(&survey, journal)?;
+        if journal.together.is_some() {
+            check_not_begun(node, &survey, plan.cluster_id).await?;
+        }
+        if let Some(refusal) = Refusal::downgrade(&plan.facts) {
+            bail!(
+                "cannot restore this backup: {refusal}; no changes were made. Use a backup \
+                 taken before the downgrade started or after it finished"
+            );
+        }
+        check_space_for_member(node, plan.needed_bytes)?;
+        let warnings = check_backup(node, &survey, plan.source(), Timestamp::now()).await?;
+        let mut rows = plan_for_people(node, &survey, &plan, journal, &warnings, self.is_plan);
+        let at = match choice {
+            Choice::Newest(chosen, at) => {
+                rows.splice(1..1, chosen);
+                at
+            }
+            Choice::Named(found) => {
+                let monitor = console.progress();
+                plan.prove_source(&*monitor)?;
+                let notes = caveats(plan.source(), &*monitor)?.into_iter();
+                monitor.finish();
+                let point = found
+                    .iter()
+                    .flat_map(|found| found.rows(&TimeZone::system()));
+                rows.splice(1..1, point.chain(notes.map(|note| ["note".into(), note])));
+                found.and_then(|found| found.at)
+            }
+        };
+        console.show(Shown::Plan(&rows));
+        let disk = &survey.facts.disk;
+        data_loss::show(node, disk, plan.source(), at, self.is_plan, console);
+        let cluster = match journal.together {
+            None => "a new single-member cluster will start from the backup.",
+            Some(_) => {
+                "a new cluster will start from the backup once a majority of the nodes in \
+                 --members have been restored."
+            }
+        };
+        self.confirm(&survey, cluster).await
+    }
+
+    async fn confirm(mut self, survey: &Survey, cluster: &str) -> Result<()> {
+        if self.is_plan {
+            return Ok(());
+        }
+        self.console.confirm(
+            self.node.name(),
+            &format!(
+                "{}This node's control plane will be stopped, and {cluster}{}",
+                danger_of(survey),
+                for_other_api_servers(&self.node)
+            ),
+        )?;
+        self.node.lock()?;
+        self.node.journal_file.write(&self.journal)?;
+        work(&self.node, self.journal, self.console).await
+    }
+}
+
+/// The best of the member's own options. One that has diverged from the backups counts too, because
+/// the administrator has asked for this disk.
+fn own_option<'o>(node: &Node, options: &'o RecoveryOptions) -> Result<&'o RecoveryOption> {
+    let own = || {
+        options
+            .all
+            .iter()
+            .filter(|one| one.source.backup().is_none())
+    };
+    let usable = own().filter(|one| one.is_valid() || matches!(one.verdict, Verdict::Diverged(_)));
+    if let Some(chosen) = usable.max_by_key(|one| (one.is_valid(), one.rank())) {
+        return Ok(chosen);
+    }
+    let problem = match own().next_back().map(|one| &one.verdict) {
+        None => format!("{} contains no etcd data", node.old_data().0.display()),
+        Some(Verdict::Rejected(reason)) => reason.to_string(),
+        Some(_) => "a verified backup has newer data".into(),
+    };
+    match best(&options.all) {
+        Some(_) => bail!(
+            "cannot restore from this node's disk: {problem}; no changes were made. To restore \
+             the most recent usable data, use --newest instead of --from-this-disk"
+        ),
+        None => bail!("cannot restore from this node's disk: {problem}; no changes were made"),
+    }
+}
+
+/// What a moment is restored from.
+fn point_of(node: &Node, backup: &str, moment: Wanted) -> Result<FoundPoint> {
+    let root = &node.backup_path;
+    let named = match backup {
+        LATEST => None,
+        backup => Some(choose(backup, root)?.path),
+    };
+    let can_be_of = |backup: &Path| cluster_identity::can_be_of(node, backup);
+    Ok(find_point(root, named.as_deref(), moment, &can_be_of)?)
+}
+
+/// What a person should think of once more: members that do not answer may be at work.
+fn danger_of(survey: &Survey) -> String {
+    let peers = &survey.facts.peers;
+    let silent = peers
+        .iter()
+        .filter(|peer| peer.state == PeerState::Unreachable);
+    let silent: Vec<_> = silent.map(|peer| peer.name.as_str()).collect();
+    let all = peers.len() + 1;
+    match silent.len() > all / 2 {
+        true => format!(
+            "Members {} are not responding, but they can form a quorum without this node. If they \
+             are still running behind a network partition, this restore will create a second \
+             cluster (split brain). Data written to one of the two clusters will then be lost. ",
+            silent.join(", ")
+        ),
+        false => String::new(),
+    }
+}
+
+/// Where etcd has machines of its own, nothing waits for `--continue`.
+fn for_other_api_servers(node: &Node) -> &'static str {
+    match node.control_plane.part(Component::KubeApiserver) {
+        Some(_) => "",
+        None => {
+            " This node does not run an API server. API servers on other machines will \
+             reconnect as soon as etcd is up, and controllers will immediately act on the \
+             restored data. If you want to inspect the data first, stop the API servers and \
+             controllers now. After the restore, restart all API servers to clear their caches."
+        }
+    }
+}
+
+fn plan_for_people(
+    node: &Node,
+    survey: &Survey,
+    plan: &Plan,
+    journal: &Journal,
+    warnings: &[String],
+    is_plan: bool,
+) -> Vec<[String; 2]> {
+    let source = plan.source();
+    let (backup, made) = match (&source.record, source.path.parent()) {
+        (Some(record), Some(dir)) => (
+            dir,
+            format!(
+                "{:.0}, revision {}",
+                record.finished_at, record.snapshot.revision
+            ),
+        ),
+        _ => (source.path.as_path(), "unknown (no backup metadata)".into()),
+    };
+    let mut rows = vec![
+        ["node".to_string(), node.name().to_string()],
+        ["backup".into(), backup.display().to_string()],
+        ["completed at".into(), made],
+        [
+            "data directory".into(),
+            node.data_dir().display().to_string(),
+        ],
+        old_member_row(node, journal),
+        ["starting revision".into(), plan.revision().to_string()],
+        [
+            "disk space".into(),
+            format!(
+                "{} required, {} free",
+                size(plan.needed_bytes),
+                size(plan.free_bytes)
+            ),
+        ],
+    ];
+    rows.extend(peer_rows(survey, journal));
+    if let Some(together) = &journal.together
+        && !is_plan
+    {
+        let without = (!journal.without.is_empty()).then(|| journal.without.join(","));
+        let command = ShellCommand::new("etcd-lifeboat cluster-restore BACKUP-PATH")
+            .options("--at-revision", journal.later.map(|later| later.revision))
+            .option("--members", &together.members)
+            .option("--restore-id", &together.restore_id)
+            .option("--bump-to-revision", plan.revision())
+            .options("--without", without)
+            .flag_if(journal.skip_hash_check, "--skip-hash-check")
+            .flag_if(journal.allow_corrupt_alarm, "--allow-corrupt-alarm");
+        rows.push(["command for other nodes".into(), command.into()]);
+    }
+    let target = plan.target.iter().flat_map(|target| &target.warnings);
+    for warning in warnings.iter().chain(target) {
+        rows.push(["warning".into(), one_line(warning)]);
+    }
+    rows
+}
+
+fn old_member_row(node: &Node, journal: &Journal) -> [String; 2] {
+    let aside = node.dirs(&journal.own_dir()).old_data_dir();
+    let place = match node.old_data().0.join("member").symlink_metadata() {
+        Ok(_) => format!("kept in {}", aside.display()),
+        Err(_) => "none on this node".into(),
+    };
+    ["previous data".into(), place]
+}
+
+fn peer_rows(survey: &Survey, journal: &Journal) -> Vec<[String; 2]> {
+    let mut rows = Vec::new();
+    for peer in &survey.facts.peers {
+        let state = match peer.state {
+            PeerState::Quorum => peer.state.text().into(),
+            _ if journal.begins_with(&peer.name, &peer.urls) => {
+                "to be restored from the same backup (--members)".into()
+            }
+            PeerState::Stopped | PeerState::Unreachable => {
+                format!(
+                    "{}; you confirmed it is fenced (--stand-down) or permanently gone",
+                    peer.state.text()
+                )
+            }
+            state => state.text().into(),
+        };
+        rows.push([format!("member {}", peer.name), state]);
+    }
+    rows
+}

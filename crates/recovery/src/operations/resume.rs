@@ -1,0 +1,350 @@
+//! Begins a join, and continues any operation that was begun.
+
+use super::steps::Work;
+use crate::console::{Console, Shown};
+use crate::diagnosis::MemberState;
+use crate::error::{Result, bail, problem};
+use crate::inspect::survey::{Survey, survey};
+use crate::journal::{Journal, Operation, Step};
+use crate::node::Node;
+use crate::operations::logbook::log;
+use crate::operations::next_steps::{pause_text, text_for_others};
+use crate::preflight::checks::{check_certificates, check_node};
+use crate::preflight::volume_attachments;
+use etcd_client::MemberClient;
+use etcd_client::host_of;
+use jiff::Timestamp;
+use platform::control_plane::Component;
+use restore::random_id;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use text::shell::ShellCommand;
+
+/// Lets this node join a cluster that has a quorum, with an empty member.
+pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Console) -> Result<()> {
+    check_node(&node)?;
+    let mut journal = begin(&node, Operation::Join)?;
+    let survey = survey(&node).await;
+    if let MemberState::Quorum { learner: false, .. } = survey.facts.member {
+        bail!(
+            "the etcd member on this node is healthy and has quorum, so it does not need to \
+             rejoin; no changes were made"
+        );
+    }
+    let endpoint = match endpoint {
+        Some(endpoint) => endpoint,
+        None => only_cluster(&survey)?,
+    };
+    let old = check_cluster(&node, &endpoint, &mut journal).await?;
+    for warning in check_certificates(&node, Timestamp::now())? {
+        console.report(&format!("warning: {warning}"));
+    }
+    // Whether it has the form that is changed later, when there is no way back.
+    let sample = format!("{}=https://127.0.0.1:2380", node.name());
+    node.let_etcd_join(&sample, true)
+        .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
+    let removed = match old {
+        true => {
+            " The existing etcd member on this node will be removed from the cluster. This cannot \
+             be undone."
+        }
+        false => "",
+    };
+    console.confirm(
+        node.name(),
+        &format!(
+            "This node will join cluster {} at {endpoint} as a new member and sync its data \
+             from the leader. Any existing etcd data on this node will be moved \
+             aside.{removed}",
+            journal.cluster_id.as_deref().unwrap_or_default()
+        ),
+    )?;
+    node.lock()?;
+    journal.endpoint = Some(endpoint);
+    node.journal_file.write(&journal)?;
+    work(&node, journal, console).await
+}
+
+/// A member of the only cluster that has a quorum. After a restore, the old cluster may have one, too.
+fn only_cluster(survey: &Survey) -> Result<String> {
+    let mut endpoints = survey.with_quorum();
+    let Some(first) = endpoints.next() else {
+        bail!(
+            "cannot join: no reachable member has quorum. Restore one node first, or set \
+             --endpoint to the client URL of a healthy member (for example, https://10.0.0.1:2379)"
+        );
+    };
+    match endpoints.find(|other| other.cluster_id != first.cluster_id) {
+        None => Ok(first.url.clone()),
+        Some(other) => bail!(
+            "cannot join: found two clusters with quorum ({:x} at {} and {:x} at {}); no \
+             changes were made. Select one with --endpoint, or run `etcd-lifeboat \
+             cluster-restore --stand-down` on each node of the unwanted cluster",
+            first.cluster_id,
+            first.url,
+            other.cluster_id,
+            other.url
+        ),
+    }
+}
+
+/// Whether the cluster can take this member. Says whether it has an old one of this node.
+async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Result<bool> {
+    let cluster = MemberClient::connect(&node.member_at(endpoint)).await?;
+    let members = cluster.agreed_members().await?;
+    let cluster_id = cluster.status().await?.cluster_id;
+    let own_urls = node.peer_urls();
+    let name = node.name();
+    let has_name = |peer: &&etcd_client::Peer| peer.name == name;
+    let has_url =
+        |peer: &&etcd_client::Peer| peer.peer_urls.iter().any(|url| own_urls.contains(url));
+    let half = members.iter().find(|peer| {
+        let is_named = has_name(peer) || peer.name.is_empty();
+        (has_name(peer) && !has_url(peer)) || (has_url(peer) && !is_named)
+    });
+    if let Some(peer) = half {
+        bail!(
+            "cannot join: existing member {} (peer URL {}) conflicts with the etcd configuration \
+             on this node (name {name}, peer URL {}); no changes were made. If the existing \
+             member used to run on this node, remove it with `{}`",
+            peer.name,
+            peer.peer_urls.join(", "),
+            own_urls.join(", "),
+            ShellCommand::new("etcdctl member remove").arg(format!("{:x}", peer.id))
+        );
+    }
+    let others: Vec<_> = members
+        .iter()
+        .filter(|peer| !has_name(peer) && !has_url(peer))
+        .collect();
+    if let Some(learner) = others.iter().find(|peer| peer.learner) {
+        bail!(
+            "cannot join: member {} is still joining the cluster, and only one member can join \
+             at a time; no changes were made. Try again once that member has been promoted to a \
+             voting member",
+            learner.name
+        );
+    }
+    let is_loopback = |url: &&String| {
+        let host = host_of(url);
+        host == "localhost" || host.starts_with("127.") || host == "::1"
+    };
+    let has_no_address =
+        |peer: &&&etcd_client::Peer| peer.peer_urls.iter().all(|url| is_loopback(&url));
+    // Old versions of kubeadm gave the first member such a URL.
+    if let Some(peer) = others.iter().find(has_no_address)
+        && !own_urls.iter().all(|url| is_loopback(&url))
+    {
+        bail!(
+            "cannot join: member {} advertises a loopback peer URL ({}), which other nodes \
+             cannot reach; no changes were made. Update its peer URL first:\n  {}",
+            peer.name,
+            peer.peer_urls.join(", "),
+            ShellCommand::new("etcdctl member update")
+                .arg(format!("{:x}", peer.id))
+                .flag("--peer-urls=https://NODE-ADDRESS:2380")
+        );
+    }
+    // etcd itself lets the removal of a member that is down pass.
+    let mut healthy = BTreeSet::new();
+    for peer in &others {
+        for url in &peer.client_urls {
+            let Ok(member) = MemberClient::connect(&node.member_at(url)).await else {
+                continue;
+            };
+            if let Ok(status) = member.status().await
+                && (status.cluster_id, status.member_id) == (cluster_id, peer.id)
+                && status.leader != 0
+            {
+                healthy.insert(peer.id);
+            }
+        }
+    }
+    let needed = others.len() / 2 + 1;
+    if healthy.len() < needed {
+        bail!(
+            "cannot join: too few of the other members are healthy ({} of {}; quorum requires \
+             {needed}); no changes were made. Bring the unhealthy members back online and try \
+             again",
+            healthy.len(),
+            others.len()
+        );
+    }
+    journal.cluster_id = Some(format!("{cluster_id:x}"));
+    Ok(others.len() < members.len())
+}
+
+/// The journal of something new. What was begun before must have ended, or be a stand-down.
+pub(super) fn begin(node: &Node, operation: Operation) -> Result<Journal> {
+    let before = node.journal.as_ref();
+    if let Some(before) = before
+        && (before.operation, before.next, before.is_undone)
+            != (Operation::StandDown, Step::Done, false)
+    {
+        bail!(
+            "this node has an unfinished {} operation; run `etcd-lifeboat cluster-restore` \
+             to see the next step",
+            before.operation.name()
+        );
+    }
+    let id = random_id()?;
+    let (parts, now) = (&node.control_plane.parts, Timestamp::now());
+    Ok(Journal::begin(operation, parts, before, id.as_str(), now))
+}
+
+/// Goes on after a crash, or after an error whose cause was removed. `endpoint` is another member of the cluster that is joined.
+pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Console) -> Result<()> {
+    let Some(mut journal) = node.journal.clone() else {
+        bail!(
+            "there is nothing to resume on this node; run `etcd-lifeboat cluster-restore` to see \
+             the node's state"
+        );
+    };
+    if journal.is_undone {
+        bail!(
+            "cannot resume the {} operation because it is being rolled back. To finish the \
+             rollback, run `etcd-lifeboat cluster-restore --rollback`",
+            journal.operation.name()
+        );
+    }
+    if (journal.operation, journal.next) == (Operation::StandDown, Step::Done) {
+        bail!(
+            "nothing to resume: this node has already been fenced with --stand-down. Run \
+             `etcd-lifeboat cluster-restore` to see the next step"
+        );
+    }
+    // Its end would be reported as if everything served.
+    if journal.next == Step::Continue
+        && let Err(error) = MemberClient::connect(&node.own_member()).await
+        && !error.needs_user()
+    {
+        bail!(
+            "cannot resume because etcd has stopped responding: {error}\nCheck the etcd logs. If \
+             etcd cannot be repaired, stop the control plane on this node:\n  etcd-lifeboat \
+             cluster-restore --stand-down"
+        );
+    }
+    node.lock()?;
+    if endpoint.is_some() {
+        journal.endpoint = endpoint;
+    }
+    console.report(&format!(
+        "resuming the {} operation; the next step is {}",
+        journal.operation.name(),
+        journal.next.name()
+    ));
+    work(&node, journal, console).await
+}
+
+pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -> Result<()> {
+    let mut work = Work {
+        node,
+        journal,
+        console,
+    };
+    work.go_on().await?;
+    let journal = work.journal.clone();
+    if matches!(
+        journal.operation,
+        Operation::Restore | Operation::RestoreFromDisk
+    ) {
+        let old = work.dirs().old_data_dir();
+        let data = journal.backup.as_ref().map_or(old, PathBuf::from);
+        let attachments = volume_attachments::of_lost_nodes(&data, &journal.without);
+        if !attachments.is_empty() {
+            console.show(Shown::Attachments(&attachments));
+        }
+    }
+    match (journal.operation, journal.next) {
+        (Operation::StandDown, _) => {
+            log(node, &journal, false, console);
+            console.print(
+                "This node is now fenced (--stand-down). Its control plane will remain stopped, \
+                 even after a reboot.\nNext, restore one control-plane node (this one or \
+                 another). To get the restore command, run:\n  etcd-lifeboat cluster-restore\nIf \
+                 you restore a different node, wait until etcd is serving on it, then rejoin this \
+                 node:\n  etcd-lifeboat cluster-restore --join\n",
+            );
+            Ok(())
+        }
+        (Operation::Join, Step::Continue) if !journal.was_stood_down => finish(&mut work),
+        (_, Step::Continue) if !waits_for_person(&journal) => finish(&mut work),
+        _ => {
+            console.print(&pause_text(node, &journal));
+            Ok(())
+        }
+    }
+}
+
+/// Starts what waited for a person, and ends.
+pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
+    let journal = node.journal.clone().filter(|journal| {
+        // One whose API server serves, but cannot be asked from here, must not keep the others stopped for ever.
+        matches!(journal.next, Step::Continue | Step::StartApiServer) && !journal.is_undone
+    });
+    let Some(journal) = journal else {
+        bail!(
+            "nothing to continue: no restore or join operation is paused on this node; run \
+             `etcd-lifeboat cluster-restore` to see the node's state"
+        );
+    };
+    node.lock()?;
+    let server = node.control_plane.part(Component::KubeApiserver);
+    if journal.next == Step::StartApiServer
+        && let Some(server) = server
+        && !node.parts.can_start(&server.started_by)
+    {
+        bail!(
+            "the API server has not been started yet; run `etcd-lifeboat cluster-restore --resume`"
+        );
+    }
+    finish(&mut Work {
+        node: &node,
+        journal,
+        console,
+    })
+}
+
+/// Whether the node has something that must not go on before a person has looked.
+fn waits_for_person(journal: &Journal) -> bool {
+    let mut stopped = journal.stopped.iter();
+    stopped.any(|stopped| {
+        matches!(
+            stopped.component,
+            Component::KubeControllerManager | Component::KubeScheduler
+        )
+    })
+}
+
+fn finish(work: &mut Work<'_>) -> Result<()> {
+    work.start_others()?;
+    let ended = work.node.journal_file.end(&work.journal)?;
+    log(work.node, &work.journal, false, work.console);
+    let aside = work.dirs();
+    let mut text = match waits_for_person(&work.journal) {
+        true => String::from(
+            "Done: all control-plane components on this node have been started. If you have not \
+             already done so, restart the kubelet to clear its cached state: systemctl restart \
+             kubelet\n",
+        ),
+        false => format!(
+            "Done: etcd on {} is serving. API servers that use it will reconnect \
+             automatically.\n{}",
+            work.node.name(),
+            text_for_others(work.node, &work.journal)
+        ),
+    };
+    if aside.has_old() {
+        text += &format!(
+            "This node's previous etcd data is retained in {}. Delete it once you are sure you \
+             no longer need it.\n",
+            aside.old_data_dir().display()
+        );
+    }
+    text += &format!(
+        "A record of this operation was saved to {}.\n",
+        ended.display()
+    );
+    work.console.print(&text);
+    Ok(())
+}

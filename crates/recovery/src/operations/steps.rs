@@ -1,0 +1,607 @@
+//! Does what the journal says, step by step. Each step can be done again.
+
+use crate::console::{Console, Shown};
+use crate::control_plane::{MemberDirs, processes};
+use crate::error::{RecoveryError, Result, bail, failed, problem};
+use crate::inspect::survey::{best_backup, survey_with};
+use crate::inspect::{component_logs, etcd_binary, recovery_options};
+use crate::journal::{Journal, Operation, Step, Stopped};
+use crate::node::Node;
+use crate::operations::member_plan::plan_of;
+use crate::preflight::checks::{check_others, without_reassurance};
+use crate::preflight::restore_diff::Changes;
+use etcd_client::MemberClient;
+use etcd_file::membership::StoredMember;
+use host::api_server_health;
+use jiff::Timestamp;
+use platform::control_plane::{Component, Part, StartedBy};
+use restore::{OldMember, Source, Survivor, is_locked, restore, restored_cluster};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use text::escape::counted;
+use text::shell::ShellCommand;
+
+/// How long the kubelet has to end the pods, and systemd to end its services. A pod has 30 s for that. A kubelet that has reached no API server since its
+/// start ends none.
+const SUPERVISOR_ENDS_WITHIN: Duration = Duration::from_secs(45);
+/// How long no process must be seen before the kubelet is believed to start none again.
+const SETTLES_WITHIN: Duration = Duration::from_secs(5);
+/// How long a process has to end after SIGTERM.
+const ENDS_WITHIN: Duration = Duration::from_secs(30);
+/// How long a pod has to start and to answer.
+const STARTS_WITHIN: Duration = Duration::from_secs(300);
+/// The same, which a test can set in a debug build.
+fn starts_within() -> Duration {
+    #[cfg(debug_assertions)]
+    if let Ok(seconds) = std::env::var("LIFEBOAT_TEST_STARTS_WITHIN_S") {
+        return Duration::from_secs(seconds.parse().unwrap_or(1));
+    }
+    STARTS_WITHIN
+}
+
+/// A kubelet that acts starts a static pod sooner.
+const KUBELET_ACTS_WITHIN: Duration = Duration::from_secs(30);
+/// After this time it is reported that others are waited for.
+const REPORTS_WAITING_AFTER: Duration = Duration::from_secs(5);
+/// How long the other members have, if several begin together.
+const OTHERS_START_WITHIN: Duration = Duration::from_secs(3600);
+pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The file with all changes, beside the old member.
+const CHANGES: &str = "changes.json";
+
+/// A change of this node that is at work.
+pub(super) struct Work<'n> {
+    pub(super) node: &'n Node,
+    pub(super) journal: Journal,
+    pub(super) console: &'n dyn Console,
+}
+
+impl Work<'_> {
+    /// Goes on until a person has to look, or until the end.
+    pub(super) async fn go_on(&mut self) -> Result<()> {
+        while !matches!(self.journal.next, Step::Continue | Step::Done) {
+            self.step(self.journal.next).await?;
+            self.journal.next = self.journal.after_next();
+            self.node.journal_file.write(&self.journal)?;
+        }
+        Ok(())
+    }
+
+    async fn step(&mut self, step: Step) -> Result<()> {
+        match step {
+            Step::Build => self.build(),
+            Step::Stop => {
+                self.check_others().await?;
+                self.stop().await
+            }
+            Step::MoveAside if self.journal.has_abandoned_member => {
+                if let Some(place) = self.dirs().abandon()? {
+                    self.console.report(&format!(
+                        "moved the etcd data left by the abandoned operation to {}; delete it \
+                         when you no longer need it",
+                        place.display()
+                    ));
+                }
+                Ok(())
+            }
+            Step::MoveAside => {
+                if self.dirs().has_member() {
+                    self.console.report("moving the existing etcd data aside");
+                }
+                Ok(self.dirs().move_aside()?)
+            }
+            Step::Compare => self.compare(),
+            Step::Rebuild => self.rebuild(),
+            Step::Place => Ok(self.dirs().place()?),
+            Step::AddMember => self.add_member().await,
+            Step::StartEtcd => self.start_etcd().await,
+            Step::Promote => self.promote().await,
+            Step::StartApiServer => self.start_api_server().await,
+            Step::Continue => self.start_others(),
+            Step::Done => Ok(()),
+        }
+    }
+
+    /// A restore may have waited for a person, or for power, while another node was restored.
+    pub(super) async fn check_others(&self) -> Result<()> {
+        match self.journal.operation {
+            Operation::Restore | Operation::RestoreFromDisk => {
+                let members = self.members_of_old_cluster();
+                let survey = survey_with(self.node, &members).await;
+                check_others(&survey, &self.journal).map_err(|error| {
+                    problem!(
+                        "cannot continue the restore: {}\nTo abandon the restore, run \
+                         `etcd-lifeboat cluster-restore --rollback`",
+                        without_reassurance(&error)
+                    )
+                })
+            }
+            Operation::StandDown | Operation::Join => Ok(()),
+        }
+    }
+
+    /// Those that the old data of this node and the backup know. The new member knows none of them.
+    fn members_of_old_cluster(&self) -> Vec<StoredMember> {
+        let dirs = match self.journal.from_earlier.as_deref() {
+            Some(earlier) => self.node.dirs(earlier),
+            None => self.dirs(),
+        };
+        let old = OldMember::salvage(&dirs.old_data_dir(), dirs.old_wal_dir().as_deref()).ok();
+        let mut members = old
+            .and_then(|(old, _)| old.facts.membership)
+            .map_or_else(Vec::new, |all| all.members);
+        let Some(backup) = self.journal.backup.as_deref() else {
+            return members;
+        };
+        match Source::open(Path::new(backup)).and_then(|backup| backup.members()) {
+            Ok(of_backup) => members.extend(of_backup),
+            // The new member was built from it already.
+            Err(error) => self.console.report(&format!(
+                "warning: cannot read the member list from the backup: {error}"
+            )),
+        }
+        members
+    }
+
+    /// Whether the member in the data directory is the one that is to be started: any other one would be another cluster.
+    fn check_place(&self) -> Result<()> {
+        let data_dir = self.node.data_dir();
+        let found = restored_cluster(data_dir);
+        match self.journal.operation {
+            Operation::Restore | Operation::RestoreFromDisk if found == self.journal.cluster_id => {
+                Ok(())
+            }
+            Operation::Join if !self.dirs().has_member() => Ok(()),
+            _ => bail!(
+                "refusing to start etcd: {}/member was modified during the {} operation and may \
+                 contain the wrong data. To abandon the operation, run `etcd-lifeboat \
+                 cluster-restore --rollback`",
+                data_dir.display(),
+                self.journal.operation.name()
+            ),
+        }
+    }
+
+    pub(super) fn dirs(&self) -> MemberDirs {
+        self.node.dirs(&self.journal.own_dir())
+    }
+
+    fn build(&mut self) -> Result<()> {
+        self.console
+            .report("building and verifying the new data directory (nothing has been stopped yet)");
+        let dirs = self.dirs();
+        // What is complete there is of a run that ended before it wrote down what it made.
+        dirs.discard_new(false)?;
+        let source = self.journal.backup.clone().unwrap_or_default();
+        self.build_from(Path::new(&source), false)
+    }
+
+    fn build_from(&mut self, source: &Path, is_raw: bool) -> Result<()> {
+        let plan = plan_of(self.node, &self.journal, source, is_raw)?;
+        let monitor = self.console.progress();
+        restore(&plan, Timestamp::now(), &*monitor)?;
+        monitor.finish();
+        self.dirs().give_new_to_owner()?;
+        self.journal.revision = Some(plan.revision());
+        self.journal.cluster_id = Some(format!("{:x}", plan.cluster_id));
+        Ok(())
+    }
+
+    /// Builds the new member from all that the old one has, now that nothing writes it any more.
+    fn rebuild(&mut self) -> Result<()> {
+        let dirs = self.dirs();
+        dirs.discard_new(false)?;
+        let earlier = self.journal.from_earlier.as_deref();
+        let from = earlier.map_or_else(|| dirs.clone(), |own| self.node.dirs(own));
+        let database = self.collect(&from).map_err(|error| {
+            problem!(
+                "cannot restore from this node's previous data: {error}\nRun `etcd-lifeboat \
+                 cluster-restore --rollback`, then run `etcd-lifeboat cluster-restore` to \
+                 see the remaining recovery options"
+            )
+        })?;
+        self.build_from(&database, true)?;
+        self.console.report(&format!(
+            "built and verified the new data directory; the cluster will start at revision {}",
+            self.journal.revision.unwrap_or_default()
+        ));
+        Ok(dirs.discard_replay()?)
+    }
+
+    /// The database with everything of the old member that the plan promised.
+    fn collect(&self, from: &MemberDirs) -> Result<PathBuf> {
+        self.console.report("recovering this node's etcd data");
+        let (dirs, monitor) = (self.dirs(), self.console.progress());
+        let accepted = recovery_options::accepted(self.node, Some(&self.journal));
+        let (data_dir, wal_dir) = (from.old_data_dir(), from.old_wal_dir());
+        let survivor = Survivor::open(&data_dir, wal_dir.as_deref(), accepted, &*monitor)?;
+        let (database, revision) = if self.journal.database_only {
+            (survivor.database().into(), survivor.revision)
+        } else {
+            let etcd = || {
+                let provided = etcd_binary::provide(self.node, &dirs.etcd_program());
+                provided.map_err(|error| error.to_string())
+            };
+            let survived = survivor.collect(&dirs.replay_dir(), &etcd, &*monitor)?;
+            (survived.db, survived.revision)
+        };
+        monitor.finish();
+        // Earlier versions recorded no recovery point, and promised at least the best backup.
+        let of_backup = || Some(best_backup(self.node)?.0.revision);
+        let promised = match (self.journal.recovery_point, &self.journal.from_earlier) {
+            (None, None) => of_backup(),
+            (planned, _) => planned,
+        };
+        match promised.filter(|promised| revision < *promised) {
+            Some(promised) => {
+                bail!("recovered data ends at revision {revision}, expected at least {promised}")
+            }
+            None => Ok(database),
+        }
+    }
+
+    async fn stop(&self) -> Result<()> {
+        match self.journal.operation {
+            // In case that the disk of this node is the one that is restored, also after another restore was given up.
+            Operation::StandDown | Operation::Restore | Operation::RestoreFromDisk => {
+                etcd_binary::keep_if_it_runs(self.node, &self.dirs(), self.console)
+            }
+            Operation::Join => {}
+        }
+        let has_kubelet = processes::kubelet_runs();
+        let mut all = self.journal.stopped.iter();
+        let has_pods = all.any(|all| matches!(all.started_by, StartedBy::Manifest(_)));
+        if has_pods && !has_kubelet {
+            self.console.report(
+                "the kubelet is not running on this node; sending SIGTERM directly to the \
+                 control-plane processes",
+            );
+        }
+        for stopped in self.journal.stopped.iter().rev() {
+            self.console
+                .report(&format!("stopping {}", stopped.component.name()));
+            self.node.parts.stop(&stopped.started_by)?;
+        }
+        self.wait_until_gone(has_kubelet).await
+    }
+
+    async fn wait_until_gone(&self, has_kubelet: bool) -> Result<()> {
+        let mut all = self.journal.stopped.iter();
+        let has_units = all.any(|all| matches!(all.started_by, StartedBy::Unit(_)));
+        // Both end a process themselves.
+        let waits = has_kubelet || has_units;
+        let (supervisor_within, settles_within) = match (waits, has_kubelet) {
+            (true, true) => (SUPERVISOR_ENDS_WITHIN, SETTLES_WITHIN),
+            (true, false) => (SUPERVISOR_ENDS_WITHIN, Duration::ZERO),
+            (false, _) => (Duration::ZERO, Duration::ZERO),
+        };
+        let started = Instant::now();
+        let mut gone_since = None;
+        let mut signals = 0;
+        let mut is_told = !waits;
+        loop {
+            let all = self.journal.stopped.iter();
+            let running: Vec<_> = all.filter(|stopped| self.is_running(stopped)).collect();
+            let is_locked = is_locked(self.node.data_dir());
+            let waited = started.elapsed();
+            let due = supervisor_within + ENDS_WITHIN * signals;
+            if running.is_empty() && !is_locked {
+                // A kubelet that just starts a container again has not seen yet that its manifest is gone.
+                let since = *gone_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= settles_within {
+                    return Ok(());
+                }
+            } else if let [only] = running.as_slice()
+                && only.component == Component::KubeApiserver
+                && !is_locked
+            {
+                // It waits for watches to end. Without its etcd it can finish nothing.
+                self.end(only, true)?;
+            } else if !is_told && waited >= REPORTS_WAITING_AFTER {
+                self.console
+                    .report("waiting up to 2 minutes for the components to stop");
+                is_told = true;
+            } else if waited >= due && signals < 2 {
+                for stopped in &running {
+                    let name = stopped.component.name();
+                    if waits {
+                        let seconds = waited.as_secs();
+                        self.console.report(&format!(
+                            "{name} is still running after {seconds}s; terminating it"
+                        ));
+                    }
+                    self.end(stopped, signals > 0)?;
+                }
+                if signals == 0 && has_kubelet && running.iter().any(|all| is_pod(all)) {
+                    self.restart_kubelet();
+                }
+                gone_since = None;
+                signals += 1;
+            } else if waited >= due {
+                let names: Vec<_> = running.iter().map(|all| all.component.name()).collect();
+                let names = if names.is_empty() {
+                    "the process that has the database open".into()
+                } else {
+                    names.join(", ")
+                };
+                bail!(
+                    "cannot stop {names}; the disk may be hung. Stop the remaining processes \
+                     manually, then run `etcd-lifeboat cluster-restore --resume` or `--rollback`"
+                );
+            } else {
+                gone_since = None;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Compares the old data with the backup, now that nothing writes it any more.
+    fn compare(&self) -> Result<()> {
+        let dirs = self.dirs();
+        if !dirs.has_old() {
+            return Ok(());
+        }
+        let (old_dir, old_wal) = (dirs.old_data_dir(), dirs.old_wal_dir());
+        match OldMember::read(&old_dir, old_wal.as_deref()) {
+            Ok(old)
+                if self
+                    .journal
+                    .revision
+                    .is_some_and(|begin| begin <= old.revision) =>
+            {
+                bail!(
+                    "cannot continue the restore because watches would miss updates. Clients may \
+                     have seen revisions up to {}, but the restored cluster would start at \
+                     revision {}. Run `etcd-lifeboat cluster-restore --rollback`, then retry the \
+                     restore to recalculate the revision bump",
+                    old.revision,
+                    self.journal.revision.unwrap_or_default()
+                )
+            }
+            Ok(_) => {}
+            Err(error) => {
+                self.console.report(&format!(
+                    "warning: cannot compare this node's previous data with the restored data: {}",
+                    error.cause()
+                ));
+                return Ok(());
+            }
+        }
+        let backup = match self.journal.later {
+            None => self.journal.backup.clone().unwrap_or_default().into(),
+            // Only the new member has what the change log added.
+            Some(_) => dirs.new_data_dir().join("member/snap/db"),
+        };
+        let path = old_dir.join(CHANGES);
+        let monitor = self.console.progress();
+        match Changes::read(
+            &old_dir,
+            old_wal.as_deref(),
+            &backup,
+            Some(&path),
+            &*monitor,
+        ) {
+            Ok(changes) => {
+                self.console.show(Shown::Concerns(&changes.concerns));
+                self.console.report(&format!(
+                    "wrote the full list of changes to {}",
+                    path.display()
+                ));
+            }
+            Err(error) => self.console.report(&format!(
+                "warning: cannot determine which objects will change: {error}"
+            )),
+        }
+        Ok(())
+    }
+
+    async fn start_etcd(&self) -> Result<()> {
+        self.check_others().await?;
+        // Once it was started, a member that joins has a directory.
+        if !self.node.etcd_can_start() {
+            self.check_place()?;
+        }
+        self.console.report("starting etcd");
+        self.start(Component::Etcd)?;
+        let member = self.node.own_member();
+        let is_join = self.journal.operation == Operation::Join;
+        let started = Instant::now();
+        let mut is_reported = false;
+        let mut stopped = self.journal.stopped.iter();
+        let is_pod = stopped.any(|all| all.component == Component::Etcd && is_pod(all));
+        let mut has_kubelet = is_pod && processes::kubelet_runs();
+        loop {
+            let last = match MemberClient::connect(&member).await {
+                Err(error) if error.is_wrong_password() => bail!(
+                    "etcd is serving but rejected the username or password; continue with \
+                     `etcd-lifeboat cluster-restore --resume --user root`"
+                ),
+                Err(error) => error.to_string(),
+                Ok(own) => match self.is_up(&own, is_join).await {
+                    Ok(None) => return Ok(()),
+                    Ok(Some(problem)) => problem,
+                    Err(RecoveryError::Member(error)) if error.needs_user() => bail!(
+                        "etcd is serving but requires authentication; continue with \
+                         `etcd-lifeboat cluster-restore --resume --user root`"
+                    ),
+                    Err(error) => format!("{error}"),
+                },
+            };
+            let runs = || self.node.etcd_processes().is_ok_and(|all| !all.is_empty());
+            if has_kubelet && started.elapsed() > KUBELET_ACTS_WITHIN && !runs() {
+                has_kubelet = false;
+                self.restart_kubelet();
+            }
+            // It answers only when most of them are there.
+            let waits_for_others = self.journal.together.is_some() && runs();
+            let within = if waits_for_others {
+                OTHERS_START_WITHIN
+            } else {
+                starts_within()
+            };
+            if waits_for_others && !is_reported && started.elapsed() > REPORTS_WAITING_AFTER {
+                is_reported = true;
+                self.console.report(
+                    "waiting for a majority of members to be restored; on each of the other \
+                     nodes, run the command shown in the restore plan",
+                );
+            }
+            if started.elapsed() > within {
+                let etcd = self.node.etcd().ok();
+                let or_else = match self.journal.operation {
+                    Operation::Join => {
+                        "To stop joining the cluster and leave this node's control plane \
+                         stopped, run `etcd-lifeboat cluster-restore --rollback`"
+                    }
+                    _ => {
+                        "If the restored data is unusable, run `etcd-lifeboat \
+                         cluster-restore --rollback` and start a new restore"
+                    }
+                };
+                return Err(not_started(etcd, within, &last, or_else));
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// `None` if the own member serves, or why it does not.
+    async fn is_up(&self, own: &MemberClient, is_join: bool) -> Result<Option<String>> {
+        let status = own.status().await?;
+        let cluster_id = format!("{:x}", status.cluster_id);
+        if let Some(expected) = &self.journal.cluster_id
+            && *expected != cluster_id
+        {
+            bail!("cluster ID mismatch: etcd reports {cluster_id}, expected {expected}");
+        }
+        if is_join {
+            return Ok(None);
+        }
+        let Some(revision) = own.agreed_revision().await? else {
+            return Ok(Some("no quorum yet".into()));
+        };
+        let members: Vec<_> = own.members().await?.iter().map(|peer| peer.id).collect();
+        let removed = own.remove_alarms_of_others(&members).await?;
+        if removed > 0 {
+            self.console.report(&format!(
+                "cleared {} raised by former members",
+                counted(removed, "alarm")
+            ));
+        }
+        self.console.report(&format!(
+            "etcd is serving cluster {cluster_id} at revision {revision}"
+        ));
+        Ok(None)
+    }
+
+    async fn start_api_server(&self) -> Result<()> {
+        let Some(connection) = self.node.api_server() else {
+            return Ok(());
+        };
+        self.console.report("starting the API server");
+        self.start(Component::KubeApiserver)?;
+        let started = Instant::now();
+        loop {
+            let last = match api_server_health::readiness(&connection).await {
+                Ok(None) => {
+                    self.console.report("the API server is ready");
+                    return Ok(());
+                }
+                // It serves, and this client may not ask.
+                Ok(Some(401 | 403)) => {
+                    self.console.report("the API server is responding");
+                    return Ok(());
+                }
+                Ok(Some(status)) => format!("/readyz returned HTTP {status}"),
+                Err(error) => error.to_string(),
+            };
+            if started.elapsed() > starts_within() {
+                let server = self.node.control_plane.part(Component::KubeApiserver);
+                let or_else = "If the restored data is unusable, fence this node with \
+                     `etcd-lifeboat cluster-restore --stand-down` and start a new restore";
+                return Err(not_started(server, starts_within(), &last, or_else));
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Starts what waited for a person.
+    pub(super) fn start_others(&self) -> Result<()> {
+        self.start(Component::KubeControllerManager)?;
+        self.start(Component::KubeScheduler)
+    }
+
+    fn start(&self, component: Component) -> Result<()> {
+        let mut stopped = self.journal.stopped.iter();
+        match stopped.find(|stopped| stopped.component == component) {
+            Some(stopped) => Ok(self.node.parts.start(&stopped.started_by)?),
+            None => Ok(()),
+        }
+    }
+
+    fn restart_kubelet(&self) {
+        // Without systemd, somebody else starts it.
+        if self.node.parts.restart_kubelet().is_ok() {
+            self.console.report(
+                "restarted the kubelet to apply the manifest change (it ignores static pod \
+                 changes until it has connected to an API server)",
+            );
+        }
+    }
+
+    fn is_running(&self, stopped: &Stopped) -> bool {
+        let Stopped {
+            started_by,
+            command,
+            ..
+        } = stopped;
+        let found = self.node.parts.processes(started_by, command);
+        // What cannot be listed is taken for running.
+        found.map_or(true, |pids| !pids.is_empty())
+    }
+
+    fn end(&self, stopped: &Stopped, is_killed: bool) -> Result<()> {
+        let Stopped {
+            started_by,
+            command,
+            component,
+        } = stopped;
+        let ended = self.node.parts.end(started_by, command, is_killed);
+        ended.map_err(failed(format!("cannot stop {}", component.name())))
+    }
+}
+
+/// `or_else` is the way out if it never serves.
+fn not_started(
+    part: Option<&Part>,
+    within: Duration,
+    problem: &str,
+    or_else: &str,
+) -> RecoveryError {
+    let name = part.map_or("the component", |part| part.component.name());
+    let look = match part.map(|part| &part.started_by) {
+        Some(StartedBy::Unit(unit)) => format!(
+            "Check the logs: {}",
+            ShellCommand::new("journalctl").option("-u", unit)
+        ),
+        _ if processes::kubelet_runs() => {
+            let logs = ShellCommand::new("crictl logs $(crictl ps -a")
+                .option("--name", name)
+                .flag("-q | head -1)");
+            format!("Check the logs: {logs}")
+        }
+        _ => "The kubelet is not running on this node; start it with `systemctl start kubelet`"
+            .into(),
+    };
+    let cause = part.and_then(component_logs::failure_of);
+    let cause = cause.map_or_else(String::new, |cause| format!(" Last fatal error: {cause}."));
+    problem!(
+        "{name} is still not serving after {}s: {problem}.{cause}\n{look}\nAfter fixing the \
+         problem, run `etcd-lifeboat cluster-restore --resume`.\n{or_else}",
+        within.as_secs()
+    )
+}
+
+/// Whether the kubelet starts it.
+fn is_pod(stopped: &Stopped) -> bool {
+    matches!(stopped.started_by, StartedBy::Manifest(_))
+}

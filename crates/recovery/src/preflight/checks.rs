@@ -1,0 +1,477 @@
+//! What is checked before a restore. Nothing was changed yet.
+
+use crate::compatibility::{Quota, above_quota, compare};
+use crate::control_plane::processes;
+use crate::diagnosis::{MemberState, PeerFacts, PeerState};
+use crate::error::{RecoveryError, Result, bail, failed};
+use crate::inspect::cluster_identity;
+use crate::inspect::survey::Survey;
+use crate::journal::Journal;
+use crate::node::Node;
+use disk::regular_file::{read_small, text_of};
+use etcd_client::MemberClient;
+use etcd_client::host_of;
+use host::addresses::is_here;
+use host::certificates::{CertificateProblem, has_expired, problem_of};
+use jiff::Timestamp;
+use platform::control_plane::{ControlPlane, StartedBy};
+use restore::options::ranking::{RecoveryOption, RecoverySource};
+use restore::{OldMember, Source, is_locked};
+use std::io;
+use std::path::Path;
+use text::escape::size;
+use text::shell::ShellCommand;
+
+/// Segments of the log have 64 MB, and etcd makes new ones.
+const REPLAY_BYTES: u64 = 512 << 20;
+/// A member makes two of them when it starts, and then writes.
+const LOG_BYTES: u64 = 192 << 20;
+
+/// Precedes a list of causes, each of which comes with its own remedy.
+const RESTORE_REFUSED: &str = "cannot restore on this node; no changes were made:\n  - ";
+
+/// The text of a failed check, for a context in which "no changes were made" does not apply.
+pub(crate) fn without_reassurance(error: &RecoveryError) -> String {
+    let text = error.to_string();
+    text.trim_start_matches(RESTORE_REFUSED)
+        .replace("; no changes were made", "")
+}
+
+/// Everything that is the same for each change of a node.
+pub(crate) fn check_node(node: &Node) -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        bail!(
+            "cluster-restore must be run as root because it stops and starts this node's \
+         control plane"
+        );
+    }
+    let etcd = node.etcd()?;
+    if let StartedBy::Unit(unit) = &etcd.started_by {
+        for dir in [Some(node.data_dir()), node.wal_dir().and_then(Path::parent)] {
+            // As root it would be of no use to a service with a user of its own.
+            if let Some(dir) = dir
+                && !dir.is_dir()
+            {
+                bail!(
+                    "{} does not exist. Create it and set its owner to the user that \
+                     {unit}.service runs as, for example:\n  {}",
+                    dir.display(),
+                    ShellCommand::new("install -d -m 0700 -o etcd -g etcd").arg(dir.display())
+                );
+            }
+        }
+    }
+    for url in node.peer_urls() {
+        if !is_here(&url) && !has_own_member(node) {
+            bail!(
+                "{} sets the peer URL of member {} to {url}. That URL does not match any address \
+                 of this node or the peer URL recorded in the data directory. Check whether the \
+                 configuration was copied from another node",
+                etcd.started_by.name(),
+                node.name()
+            );
+        }
+    }
+    if is_locked(node.data_dir()) && node.etcd_processes()?.is_empty() {
+        bail!(
+            "{} is in use by an etcd process that does not match the configuration in {}. Find \
+             out how that process was started and stop it",
+            node.data_dir().display(),
+            etcd.started_by.name()
+        );
+    }
+    Ok(())
+}
+
+/// Whether etcd runs here with these settings, or has run here with these URLs: then they are those of this node, also if they are names, or
+/// addresses of a machine in front of it.
+fn has_own_member(node: &Node) -> bool {
+    let (data_dir, wal_dir) = node.old_data();
+    if is_locked(&data_dir) {
+        return node.etcd_processes().is_ok_and(|pids| !pids.is_empty());
+    }
+    let Ok(old) = OldMember::read(&data_dir, wal_dir.as_deref()) else {
+        return false;
+    };
+    let members = old
+        .facts
+        .membership
+        .map_or_else(Vec::new, |all| all.members);
+    members.iter().any(|member| {
+        let mut urls = member.peer_urls.clone();
+        urls.sort();
+        Some(member.id) == old.member_id && urls == node.peer_urls()
+    })
+}
+
+/// Whether clients and other members will accept the certificates of this node. Gives warnings.
+pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<String>> {
+    let ControlPlane {
+        member, api_server, ..
+    } = &node.control_plane;
+    let mut served = Vec::new();
+    let peer_urls = node.peer_urls();
+    if let Some(certificate) = &member.certificate {
+        served.push((certificate, host_of(&node.found().endpoint)));
+    }
+    if let Some(certificate) = &member.peer_certificate {
+        served.extend(peer_urls.iter().map(|url| (certificate, host_of(url))));
+    }
+    if let Some(server) = api_server
+        && let Some(certificate) = &server.certificate
+    {
+        served.push((certificate, host_of(&server.url)));
+    }
+    let seconds = u64::try_from(now.as_second()).unwrap_or_default();
+    let (mut refusals, mut warnings) = (Vec::new(), Vec::new());
+    let has_pods = matches!(node.etcd()?.started_by, StartedBy::Manifest(_));
+    match expired_kubelet_certificate(Path::new("/"), seconds).filter(|_| has_pods) {
+        Some(problem) if processes::kubelet_runs() => warnings.push(problem),
+        Some(problem) => {
+            bail!(
+                "the control plane would not be able to start; no changes were made:\n  - {problem}"
+            )
+        }
+        None => {}
+    }
+    for (certificate, host) in served {
+        match problem_of(certificate, host, seconds) {
+            None => {}
+            Some(CertificateProblem::Refused(problem)) => refusals.push(problem),
+            Some(CertificateProblem::Unknown(problem)) => warnings.push(problem),
+        }
+    }
+    if refusals.is_empty() {
+        Ok(warnings)
+    } else {
+        bail!(
+            "found invalid certificates that would make etcd or the API server unreachable; no \
+             changes were made:\n  - {}\nRenew the certificates first (on kubeadm, run `kubeadm \
+             certs renew all`)",
+            refusals.join("\n  - ")
+        )
+    }
+}
+
+/// A kubelet with an expired client certificate and no bootstrap kubeconfig exits before it starts
+/// any static pod (`LoadClientConfig` in `pkg/kubelet/certificate/bootstrap/bootstrap.go`).
+/// `kubeadm certs renew all` skips this certificate; the steps are from kubeadm's troubleshooting
+/// guide, "Kubelet client certificate rotation fails".
+fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> {
+    const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
+    const BOOTSTRAP: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
+    const CERTIFICATE: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
+    const MAX_BYTES: u64 = 1 << 20;
+    let on_node = |path: &str| root.join(path.trim_start_matches('/'));
+    let kubeconfig = read_small(&on_node(KUBECONFIG), MAX_BYTES).ok()?;
+    let is_needed = text_of(kubeconfig).contains(CERTIFICATE) && !on_node(BOOTSTRAP).exists();
+    (is_needed && has_expired(on_node(CERTIFICATE).to_str()?, now_seconds)).then(|| {
+        let remove = ShellCommand::new("rm /var/lib/kubelet/pki/kubelet-client*");
+        let renew = ShellCommand::new("kubeadm kubeconfig user")
+            .option("--org", "system:nodes")
+            .option("--client-name", "system:node:NODE")
+            .redirect(KUBECONFIG);
+        format!(
+            "the kubelet cannot start because its client certificate {CERTIFICATE} has \
+             expired. `kubeadm certs renew all` does not renew this certificate. To replace \
+             it, run `{remove}` and `{renew}` (where NODE is this node's name), then \
+             restart the kubelet"
+        )
+    })
+}
+
+/// Whether the old cluster is really gone. The journal has the members that a person says are stood down or destroyed.
+pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
+    if let MemberState::Quorum { .. } = survey.facts.member {
+        bail!(
+            "cannot restore: etcd is running on this node and the cluster has quorum; no \
+             changes were made.\nTo revert the cluster to an earlier state:\n  1. Back up the \
+             current state with `etcd-lifeboat backup`.\n  2. Run `etcd-lifeboat \
+             cluster-restore --stand-down` on every control-plane node, ending with this \
+             one.\n  3. Retry the restore."
+        );
+    }
+    if let MemberState::Unknown { problem } = &survey.facts.member {
+        bail!(
+            "cannot determine whether etcd on this node has quorum: {problem}; no changes were \
+             made. If etcd requires authentication, pass --user"
+        );
+    }
+    check_others(survey, journal).map_err(failed("cannot restore"))?;
+    let peers = &survey.facts.peers;
+    let known: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
+    if let Some(unknown) = journal
+        .without
+        .iter()
+        .find(|name| !known.contains(&name.as_str()))
+    {
+        let known = if known.is_empty() {
+            "no other members are known".to_string()
+        } else {
+            format!("the other members are {}", known.join(", "))
+        };
+        bail!("--without {unknown}: no such peer; {known}");
+    }
+    Ok(())
+}
+
+/// The same without the node's own member, which may be of the restored cluster already.
+pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
+    let peers: Vec<_> = survey
+        .facts
+        .peers
+        .iter()
+        .filter(|peer| {
+            // One that has joined the restored cluster already, while this restore waited for a person.
+            let is_ours = survey.is_member_of(&peer.name, journal.cluster_id.as_deref());
+            !is_ours && !begins_together(survey, journal, peer)
+        })
+        .collect();
+    let with = |state| {
+        let names = peers.iter().filter(move |peer| peer.state == state);
+        names.map(|peer| peer.name.as_str()).collect::<Vec<_>>()
+    };
+    let quorum = with(PeerState::Quorum);
+    if !quorum.is_empty() {
+        bail!(
+            "a cluster with quorum is running on {}; no changes were made. To join this node to \
+             that cluster, run `etcd-lifeboat cluster-restore --join`",
+            quorum.join(", ")
+        );
+    }
+    let answers = with(PeerState::Answers);
+    if !answers.is_empty() {
+        bail!(
+            "etcd is still running on {}; no changes were made. To avoid split brain, first \
+             run `etcd-lifeboat cluster-restore --stand-down` on every node that is still \
+             running etcd",
+            answers.join(", ")
+        );
+    }
+    let known: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
+    let missing: Vec<_> = known
+        .iter()
+        .filter(|name| !journal.without.iter().any(|given| given == *name))
+        .copied()
+        .collect();
+    if !missing.is_empty() {
+        let all = peers.len() + 1;
+        let quorum = all / 2 + 1;
+        let danger = if missing.len() >= quorum {
+            " These members can form a quorum without this node, so the original cluster \
+             may still be running behind a network partition."
+        } else {
+            ""
+        };
+        bail!(
+            "the following members are not responding but could come back online: \
+             {}.{danger}\nTo avoid split brain, make sure that each one is permanently gone or \
+             has been fenced with `etcd-lifeboat cluster-restore --stand-down`. Then confirm \
+             this by retrying with {}",
+            missing.join(", "),
+            ShellCommand::fragment().option("--without", known.join(","))
+        );
+    }
+    Ok(())
+}
+
+/// Whether this member may begin again, together with others, from this backup. A member that has been at work in that cluster must not: it would
+/// have forgotten what it confirmed.
+pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u64) -> Result<()> {
+    let ended = node.journal_file.ended();
+    let id = format!("{cluster_id:x}");
+    let has_begun = ended
+        .iter()
+        .any(|journal| !journal.is_undone && journal.cluster_id.as_ref() == Some(&id));
+    let mut is_known = false;
+    let own_urls = node.peer_urls();
+    for endpoint in survey.with_quorum() {
+        if endpoint.cluster_id != cluster_id {
+            continue;
+        }
+        let member = MemberClient::connect(&node.member_at(&endpoint.url)).await?;
+        // One that has never started has not said yet where clients reach it.
+        is_known |= member.members().await?.iter().any(|peer| {
+            let is_own = peer.peer_urls.iter().any(|url| own_urls.contains(url));
+            is_own && !peer.client_urls.is_empty()
+        });
+    }
+    if has_begun || is_known {
+        bail!(
+            "cannot restore: this node has already run as a member of the restored cluster \
+             ({id}); no changes were made. Restoring it again would discard committed writes.\nTo \
+             rejoin the cluster, run:\n  etcd-lifeboat cluster-restore --join\nIf no other member \
+             is healthy, repeat the restore on all nodes to create a new cluster. Omit \
+             --restore-id on the first node."
+        );
+    }
+    Ok(())
+}
+
+/// Whether this member begins together with that of this node, and is not at work in another cluster.
+fn begins_together(survey: &Survey, journal: &Journal, peer: &PeerFacts) -> bool {
+    let is_expected = match peer.state {
+        // As long as it waits for the others, it does not say of which cluster it is.
+        PeerState::Stopped | PeerState::Answers => true,
+        PeerState::Quorum => survey.is_member_of(&peer.name, journal.cluster_id.as_deref()),
+        // It may be at work on the other side of a partition.
+        PeerState::Unreachable => false,
+    };
+    is_expected && journal.begins_with(&peer.name, &peer.urls)
+}
+
+/// Checks the space and the quota for a restore of this node's own member. Returns a warning.
+pub(crate) fn check_disk(node: &Node, option: &RecoveryOption) -> Result<Option<String>> {
+    let data_dir = node.old_data().0;
+    if option.source == RecoverySource::Database {
+        check_space_for_member(node, db_bytes(&data_dir))?;
+    } else {
+        check_space_for_replay(node, &data_dir)?;
+    }
+    check_quota(node, db_bytes(&data_dir))
+}
+
+fn db_bytes(data_dir: &Path) -> u64 {
+    std::fs::metadata(data_dir.join("member/snap/db")).map_or(0, |db| db.len())
+}
+
+/// Whether etcd can write to a database of this size. Gives a warning if it is nearly full.
+fn check_quota(node: &Node, db_bytes: u64) -> Result<Option<String>> {
+    let quota = node.control_plane.member.quota_backend_bytes.as_deref();
+    match above_quota(db_bytes, quota) {
+        Quota::Fits => Ok(None),
+        Quota::NearlyFull(text) => Ok(Some(text)),
+        Quota::Above(text) => bail!("{RESTORE_REFUSED}{text}"),
+    }
+}
+
+/// Whether there is space for a copy of the member in this data directory, in which its log is replayed, and for the new member.
+pub(crate) fn check_space_for_replay(node: &Node, data_dir: &Path) -> Result<()> {
+    let needed_bytes = db_bytes(data_dir)
+        .saturating_mul(2)
+        .saturating_add(REPLAY_BYTES);
+    check_space(node.data_dir(), needed_bytes)
+}
+
+/// Whether there is space for a new member beside the old one, so that etcd can also start from it.
+pub(crate) fn check_space_for_member(node: &Node, member_bytes: u64) -> Result<()> {
+    if let Some(wal_dir) = node.wal_dir() {
+        check_space(wal_dir, LOG_BYTES)?;
+    }
+    check_space(node.data_dir(), member_bytes.saturating_add(LOG_BYTES))
+}
+
+fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
+    // A directory that is not there yet is made below these.
+    let mut existing = dir.ancestors().filter(|dir| dir.exists());
+    let place = existing.next().unwrap_or(dir);
+    let space = rustix::fs::statvfs(place)
+        .map_err(io::Error::from)
+        .map_err(failed("cannot determine free space"))?;
+    let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
+    if needed_bytes > free_bytes {
+        bail!(
+            "not enough free space in {} ({} available, {} required); no changes were made. \
+             The new database and WAL must fit alongside the existing data. Free up space \
+             and try again",
+            dir.display(),
+            size(free_bytes),
+            size(needed_bytes)
+        );
+    }
+    Ok(())
+}
+
+/// Whether the backup fits this node. Gives warnings.
+pub(crate) async fn check_backup(
+    node: &Node,
+    survey: &Survey,
+    source: &Source,
+    now: Timestamp,
+) -> Result<Vec<String>> {
+    let misfits = compare(
+        &cluster_identity::of_node(node, &survey.facts.member, survey.old.as_ref()).await,
+        &cluster_identity::of_backup(node, source, true)?,
+    );
+    let mut refusals = misfits.refusals;
+    let mut warnings = misfits.warnings;
+    warnings.extend(check_certificates(node, now)?);
+    warnings.extend(check_quota(node, source.data_bytes)?);
+    if let Some(record) = &source.record
+        && record.finished_at > now
+    {
+        refusals.push(format!(
+            "the system clock ({now}) is behind the backup's timestamp ({}). Correct the clock \
+             before restoring, because certificates and leases depend on it",
+            record.finished_at
+        ));
+    }
+    if let (Some(best), Some(record)) = (&survey.facts.backup, &source.record)
+        && best.revision > record.snapshot.revision
+    {
+        warnings.push(format!(
+            "a newer verified backup exists: {} (revision {})",
+            best.name, best.revision
+        ));
+    }
+    if let Some(old) = &survey.old {
+        if let Some(target) = &old.facts.downgrade {
+            warnings.push(format!(
+                "a downgrade to etcd {target} was in progress on this node; it will not resume \
+                 after the restore"
+            ));
+        }
+        if old.facts.has_no_space {
+            warnings.push(
+                "this node's existing database exceeded its quota (NOSPACE alarm); the restored \
+                 database may fill up too unless you fix the cause"
+                    .into(),
+            );
+        }
+    }
+    if refusals.is_empty() {
+        Ok(warnings)
+    } else {
+        bail!("{RESTORE_REFUSED}{}", refusals.join("\n  - "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use test_support::pki::{CertificateAuthority, Subject};
+
+    #[test]
+    fn an_expired_kubelet_certificate_matters_only_if_the_kubelet_depends_on_it() {
+        const NOW: u64 = 1_800_000_000;
+        const YEAR_4100: u64 = 67_200_000_000;
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        let (certificate, key) = CertificateAuthority::new().issue(Subject {
+            name: "system:node:node1",
+            organization: Some("system:nodes"),
+            hosts: &[],
+        });
+        let pem = "var/lib/kubelet/pki/kubelet-client-current.pem";
+        write(pem, &(certificate + &key));
+        let problem = |now| expired_kubelet_certificate(root.path(), now);
+        write("etc/kubernetes/kubelet.conf", "client-certificate-data: x");
+        assert_eq!(problem(YEAR_4100), None);
+        write(
+            "etc/kubernetes/kubelet.conf",
+            &format!("client-certificate: /{pem}"),
+        );
+        assert_eq!(problem(NOW), None);
+        assert!(
+            problem(YEAR_4100)
+                .unwrap()
+                .contains("kubeadm kubeconfig user")
+        );
+        write("etc/kubernetes/bootstrap-kubelet.conf", "");
+        assert_eq!(problem(YEAR_4100), None);
+    }
+}

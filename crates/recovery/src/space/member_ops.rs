@@ -1,0 +1,61 @@
+//! What is done to one member, with a person and without.
+
+use super::error::Result;
+use crate::error::{bail, failed, problem};
+use etcd_client::MemberClient;
+use std::time::{Duration, Instant};
+
+const ELECTED_WITHIN: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// What a defragmentation has won.
+#[derive(Debug, Clone, Copy)]
+pub struct Shrunk {
+    pub before_bytes: u64,
+    pub after_bytes: u64,
+    pub took: Duration,
+}
+
+/// Defragments a member.
+pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> {
+    let before = member.status().await?;
+    let since = Instant::now();
+    member
+        .defragment()
+        .await
+        .map_err(|error| match error.is_full_disk() {
+            true => problem!(
+                "cannot defragment {name} because its disk is full: {error}. Free up space on \
+             that disk, restart the member, and try again"
+            ),
+            false => failed(format!(
+                "defragmentation of {name} did not complete (check the member with \
+                 `etcd-lifeboat space` before retrying)"
+            ))(error),
+        })?;
+    let took = since.elapsed();
+    let after = member.status().await?;
+    Ok(Shrunk {
+        before_bytes: before.db_bytes,
+        after_bytes: after.db_bytes,
+        took,
+    })
+}
+
+/// Makes another member the leader, and waits until one is elected.
+pub(super) async fn move_leader(leader: &MemberClient, from: u64, to: u64) -> Result<()> {
+    let moved = leader.move_leader(to).await;
+    moved.map_err(failed("leadership transfer failed (safe to retry)"))?;
+    let deadline = Instant::now() + ELECTED_WITHIN;
+    while Instant::now() < deadline {
+        let status = leader.status().await?;
+        if status.leader != 0 && status.leader != from {
+            return Ok(());
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    bail!(
+        "leadership transfer timed out after {}s; try again",
+        ELECTED_WITHIN.as_secs()
+    )
+}

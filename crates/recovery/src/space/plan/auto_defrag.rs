@@ -1,0 +1,144 @@
+//! Defragmentation without a person: whether the member of a node needs it, and what forbids it.
+//!
+//! The servers of a cluster agree without a message. Each member has minutes of its own, and begins only if it sees that no other one is defragmented. So two at
+//! once would need wrong clocks and a start at the same moment.
+
+use super::facts::{Facts, Serving, can_win};
+use super::refusal::{Refusal, is_before, of_state};
+use super::steps::{Done, Pause, next_leader};
+use jiff::Timestamp;
+use policy::quota::thresholds::is_nearly_full;
+use text::escape::size;
+
+/// What etcd has if nobody sets a quota.
+const USUAL_QUOTA_BYTES: u64 = 2 << 30;
+/// Controllers exit if their API server does not answer for longer, and kubeadm's knows only its own member.
+const MAX_PAUSE_S: u64 = 10;
+
+/// What the server of this node does next for its member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Turn {
+    /// It has room, or a person has to act.
+    None,
+    /// Another member leads first, so that clients keep their leases.
+    MoveLeader {
+        from: u64,
+        to: u64,
+    },
+    Defragment,
+}
+
+/// Why a member is not defragmented, although it needs that.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(
+        "cannot tell whether a snapshot is in progress. Defragmenting during a snapshot would \
+         stall the member. Make sure that etcd metrics are enabled, and upgrade etcd if it is \
+         version 3.6.0 to 3.6.5. To defragment manually, run `etcd-lifeboat space --free`"
+    )]
+    Unmonitored,
+    #[error(
+        "cannot check the health of the other members, because they accept client connections \
+         only on localhost. To defragment manually, run `etcd-lifeboat space --free` on each \
+         node, one at a time"
+    )]
+    LoopbackOnly,
+    #[error(
+        "the member could be unresponsive for {longest_s}s, which exceeds the \
+         {MAX_PAUSE_S}s limit for automatic defragmentation. Run `etcdctl defrag` manually \
+         during a quiet period"
+    )]
+    TooLong { longest_s: u64 },
+    #[error(
+        "defragmentation needs {} free on the etcd data disk, plus a safety margin. The disk is \
+         too full, or its free space could not be determined. Check the disk and free up space \
+         if needed", size(*.needed_bytes)
+    )]
+    LittleRoom { needed_bytes: u64 },
+    #[error(
+        "etcd {version} can corrupt its data if a member receives a snapshot from the leader \
+         during defragmentation. Upgrade etcd to the latest patch release"
+    )]
+    OldVersion { version: String },
+}
+
+impl Obstacle {
+    /// Whether it can pass by itself within seconds.
+    #[must_use]
+    pub fn can_pass(&self) -> bool {
+        matches!(self, Obstacle::Refused(refusal) if refusal.can_pass() && !refusal.is_restart())
+    }
+}
+
+fn is_worth_it(serving: &Serving) -> bool {
+    let quota = serving.quota_bytes.unwrap_or(USUAL_QUOTA_BYTES);
+    is_nearly_full(serving.size_bytes, quota) && can_win(serving.size_bytes, serving.in_use_bytes)
+}
+
+/// What to do for the member of this node. `reserve_bytes` of its disk must stay free.
+///
+/// # Errors
+/// It needs a defragmentation, and something forbids it.
+pub fn own_turn(facts: &Facts, reserve_bytes: u64) -> Result<Turn, Vec<Obstacle>> {
+    let own = facts.serving().find(|(member, _)| member.is_here);
+    // Only a compaction frees space in a full etcd, and a person decides.
+    let own = own.filter(|(_, serving)| !facts.is_out_of_space() && is_worth_it(serving));
+    let Some((member, serving)) = own else {
+        return Ok(Turn::None);
+    };
+    let refusals = of_state(facts, &Done::default()).into_iter();
+    let unknown = |refusal: &Refusal| matches!(refusal, Refusal::UnknownQuota { .. });
+    let mut obstacles: Vec<_> = refusals
+        .filter(|refusal| !unknown(refusal))
+        .map(Obstacle::Refused)
+        .collect();
+    if serving.is_unmonitored {
+        obstacles.push(Obstacle::Unmonitored);
+    }
+    if facts.loopback_only().next().is_some() {
+        obstacles.push(Obstacle::LoopbackOnly);
+    }
+    let needed_bytes = facts.remaining_bytes(serving);
+    let free_bytes = serving.free_disk_bytes.unwrap_or_default();
+    if free_bytes < needed_bytes.saturating_add(reserve_bytes) {
+        obstacles.push(Obstacle::LittleRoom { needed_bytes });
+    }
+    let longest_s = Pause::of(needed_bytes).longest_s;
+    if longest_s > MAX_PAUSE_S {
+        obstacles.push(Obstacle::TooLong { longest_s });
+    }
+    // etcd-io/etcd: `CHANGELOG`.
+    if is_before(&serving.version, [38, 23, 5]) {
+        let version = serving.version.clone();
+        obstacles.push(Obstacle::OldVersion { version });
+    }
+    if !obstacles.is_empty() {
+        return Err(obstacles);
+    }
+    Ok(match next_leader(facts, member.id) {
+        Some(next) if serving.is_leader => Turn::MoveLeader {
+            from: member.id,
+            to: next.id,
+        },
+        _ => Turn::Defragment,
+    })
+}
+
+/// Whether now is the time of this member among all: each has a part of a round, and begins only in the first half of it.
+#[must_use]
+pub fn is_own_time(members: &[u64], own: u64, part_s: u32, now: Timestamp) -> bool {
+    let mut order = members.to_vec();
+    order.sort_unstable();
+    order.dedup();
+    let Some(rank) = order.iter().position(|id| *id == own) else {
+        return false;
+    };
+    let part_ms = i64::from(part_s.max(1)) * 1000;
+    let now = now.as_millisecond();
+    let parts = now.div_euclid(part_ms);
+    let count = i64::try_from(order.len()).unwrap_or(i64::MAX);
+    i64::try_from(rank).is_ok_and(|rank| parts.rem_euclid(count) == rank)
+        && now.rem_euclid(part_ms) * 2 < part_ms
+}

@@ -1,0 +1,63 @@
+//! What an administrator must know before confirming a plan, because it cannot be checked from here.
+
+use super::facts::Facts;
+use super::steps::Step;
+use platform::Platform;
+
+/// RKE2 probes `/health?serializable=true` without `exclude=NOSPACE` (rancher/rke2:
+/// `pkg/podtemplate/spec.go`). The probes run every 10 s, so these settings allow an hour.
+pub(super) const RKE2_PROBES: &str = "RKE2 restarts etcd repeatedly while the NOSPACE alarm is \
+     active, because the health probes fail. If this happens, relax the probes on one server at \
+     a time. Add `control-plane-probe-configuration: [etcd-liveness-failure-threshold=360, \
+     etcd-startup-failure-threshold=360]` to /etc/rancher/rke2/config.yaml, then restart \
+     rke2-server";
+
+/// The caveats of these steps, each without its final full stop.
+#[must_use]
+pub fn caveats(facts: &Facts, steps: &[Step]) -> Vec<String> {
+    let is_defragmented = |member| {
+        let mut steps = steps.iter();
+        steps.any(|step| matches!(step, Step::Defragment { id, .. } if *id == member))
+    };
+    let mut unmonitored = Vec::new();
+    let mut assumed = Vec::new();
+    for (member, serving) in facts.serving() {
+        if serving.is_unmonitored && is_defragmented(member.id) {
+            unmonitored.push(facts.name_of(member.id));
+        }
+        if serving.is_quota_assumed {
+            assumed.push(facts.name_of(member.id));
+        }
+    }
+    let unreachable = facts.loopback_only();
+    let unreachable: Vec<_> = unreachable.map(|one| facts.name_of(one.id)).collect();
+
+    let mut caveats = Vec::new();
+    if !unmonitored.is_empty() {
+        caveats.push(format!(
+            "Cannot tell whether a snapshot is in progress on {}. Make sure that no other backup \
+             tool is running. Defragmenting during a snapshot blocks the member until the \
+             snapshot finishes",
+            unmonitored.join(", ")
+        ));
+    }
+    if !assumed.is_empty() {
+        caveats.push(format!(
+            "Cannot read the quota of {}; assuming the same quota as the local member. If \
+             the quotas differ, pass --quota BYTES",
+            assumed.join(", ")
+        ));
+    }
+    if !unreachable.is_empty() {
+        caveats.push(format!(
+            "This plan covers only the local member, because {} cannot be reached from this \
+             node. Afterward, run `etcd-lifeboat space --free` on each of the other nodes, \
+             one at a time",
+            unreachable.join(", ")
+        ));
+    }
+    if facts.platform == Platform::Rke2 && facts.is_out_of_space() {
+        caveats.push(RKE2_PROBES.into());
+    }
+    caveats
+}

@@ -1,0 +1,227 @@
+//! Which objects can be deleted if the live data does not fit into etcd any more: only those of which nothing is lost but a history. Their writers make them
+//! again, or they expire. With all others, a person decides about single objects: some operators delete data with their custom resources.
+
+/// A kind whose objects can be deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deletion {
+    /// Empty for the kinds that Kubernetes had first.
+    pub group: &'static str,
+    pub plural: &'static str,
+    /// Who writes them, and the command that stops it.
+    pub writer: Option<(&'static str, &'static str)>,
+    /// Whether it makes sense to bring them back.
+    pub comes_back: bool,
+}
+
+struct Group {
+    name: &'static str,
+    plurals: &'static [&'static str],
+    writer: Option<(&'static str, &'static str)>,
+}
+
+const KYVERNO: Option<(&str, &str)> = Some((
+    "Kyverno",
+    "kubectl -n kyverno scale deployment kyverno-reports-controller --replicas=0",
+));
+const TRIVY: Option<(&str, &str)> = Some((
+    "Trivy",
+    "kubectl -n trivy-system scale deployment trivy-operator --replicas=0",
+));
+
+const GROUPS: [Group; 5] = [
+    Group {
+        name: "wgpolicyk8s.io",
+        plurals: &["policyreports", "clusterpolicyreports"],
+        writer: KYVERNO,
+    },
+    Group {
+        name: "reports.kyverno.io",
+        plurals: &["ephemeralreports", "clusterephemeralreports"],
+        writer: KYVERNO,
+    },
+    Group {
+        name: "kyverno.io",
+        plurals: &[
+            "admissionreports",
+            "clusteradmissionreports",
+            "backgroundscanreports",
+            "clusterbackgroundscanreports",
+        ],
+        writer: KYVERNO,
+    },
+    // `clustercompliancereports` are settings.
+    Group {
+        name: "aquasecurity.github.io",
+        plurals: &[
+            "vulnerabilityreports",
+            "clustervulnerabilityreports",
+            "configauditreports",
+            "clusterconfigauditreports",
+            "exposedsecretreports",
+            "rbacassessmentreports",
+            "clusterrbacassessmentreports",
+            "infraassessmentreports",
+            "clusterinfraassessmentreports",
+            "sbomreports",
+            "clustersbomreports",
+        ],
+        writer: TRIVY,
+    },
+    Group {
+        name: "",
+        plurals: &["events"],
+        writer: None,
+    },
+];
+
+/// Why all objects of a kind stay.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Stays {
+    #[error(
+        "cannot delete {0} while etcd is full, because Kubernetes must update these objects \
+         before removing them. Delete them with kubectl once etcd accepts writes again"
+    )]
+    Later(String),
+    #[error("refusing to delete {0}: doing so could break the cluster or destroy data")]
+    Never(String),
+    #[error(
+        "refusing to delete {0} in bulk: this resource type is not known to be safe to delete. \
+         If you meant Kyverno or Trivy reports, include the API group (for example, \
+         policyreports.wgpolicyk8s.io). Otherwise, delete individual objects with kubectl. \
+         Objects without finalizers can be deleted even while etcd is full"
+    )]
+    Unknown(String),
+}
+
+/// They need a write before they go.
+const LATER: [&str; 3] = ["pods", "namespaces", "persistentvolumeclaims"];
+const NEVER: [&str; 9] = [
+    "persistentvolumes",
+    "nodes",
+    "leases",
+    "leases.coordination.k8s.io",
+    "minions",
+    "customresourcedefinitions",
+    "customresourcedefinitions.apiextensions.k8s.io",
+    "apiservices.apiregistration.k8s.io",
+    "volumeattachments.storage.k8s.io",
+];
+
+/// Whether the objects of a kind can be deleted. Its name is that of kubectl, such as `policyreports.wgpolicyk8s.io`, or that of the table of what fills etcd, such as
+/// `wgpolicyk8s.io/policyreports`.
+///
+/// # Errors
+/// Why they stay.
+pub fn deletion(kind: &str) -> Result<Deletion, Stays> {
+    let kind = kind.trim().to_lowercase();
+    let (group, plural) = match kind.split_once('/') {
+        Some((group, plural)) => (group, plural),
+        None => match kind.split_once('.') {
+            Some((plural, group)) => (group, plural),
+            None => ("", kind.as_str()),
+        },
+    };
+    // The same objects have two names.
+    let group = match (group, plural) {
+        ("events.k8s.io" | "v1", "events") => "",
+        (group, _) => group,
+    };
+    let found = GROUPS.iter().find_map(|known| {
+        let plural = known.plurals.iter().find(|known| **known == plural)?;
+        (known.name == group).then_some(Deletion {
+            group: known.name,
+            plural,
+            writer: known.writer,
+            comes_back: !known.name.is_empty(),
+        })
+    });
+    let name = match group {
+        "" => plural.to_string(),
+        group => format!("{plural}.{group}"),
+    };
+    found.ok_or_else(|| {
+        let is_in = |all: &[&str]| all.contains(&name.as_str());
+        match (is_in(&LATER), is_in(&NEVER)) {
+            (true, _) => Stays::Later(name),
+            (_, true) => Stays::Never(name),
+            _ => Stays::Unknown(name),
+        }
+    })
+}
+
+impl Deletion {
+    /// The kind as kubectl takes it.
+    #[must_use]
+    pub fn kind(&self) -> String {
+        match self.group {
+            "" => self.plural.into(),
+            group => format!("{}.{group}", self.plural),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use policy::quota::advice::advice;
+
+    #[test]
+    fn a_kind_is_meant_by_its_name_in_kubectl_and_in_the_table() {
+        for (names, kind) in [
+            (
+                [
+                    "policyreports.wgpolicyk8s.io",
+                    "wgpolicyk8s.io/policyreports",
+                ],
+                "policyreports.wgpolicyk8s.io",
+            ),
+            (["events", "events.events.k8s.io"], "events"),
+        ] {
+            for name in names {
+                assert_eq!(deletion(name).unwrap().kind(), kind, "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_holds_the_cluster_or_its_data_stays() {
+        for (kind, told) in [
+            ("pods", "while etcd is full"),
+            ("namespaces", "while etcd is full"),
+            ("PersistentVolumeClaims", "while etcd is full"),
+            ("persistentvolumes", "destroy data"),
+            ("nodes", "destroy data"),
+            ("leases.coordination.k8s.io", "destroy data"),
+            (
+                "apiextensions.k8s.io/customresourcedefinitions",
+                "destroy data",
+            ),
+            ("secrets", "not known to be safe"),
+            ("configmaps", "not known to be safe"),
+            ("clusters.postgresql.cnpg.io", "not known to be safe"),
+            (
+                "clustercompliancereports.aquasecurity.github.io",
+                "not known to be safe",
+            ),
+            ("", "not known to be safe"),
+            ("../events", "not known to be safe"),
+        ] {
+            let problem = deletion(kind).unwrap_err().to_string();
+            assert!(problem.contains(told), "{kind}: {problem}");
+        }
+    }
+
+    #[test]
+    fn each_kind_that_can_be_deleted_has_advice_in_the_table() {
+        for group in &GROUPS {
+            for plural in group.plurals {
+                let resource = match group.name {
+                    "" => (*plural).to_string(),
+                    name => format!("{name}/{plural}"),
+                };
+                assert!(advice(&resource).is_some(), "{resource}");
+            }
+        }
+    }
+}

@@ -1,0 +1,354 @@
+//! What forbids to free space now, and what to do about it.
+
+use super::caveats::RKE2_PROBES;
+use super::facts::{Absence, Facts, Serving, State};
+use super::steps::{Done, Pause, Step, steps};
+use platform::Platform;
+use policy::quota::thresholds::is_full;
+use text::escape::size;
+use text::shell::ShellCommand;
+
+/// What the person allows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// How long one member may stand still.
+    pub max_pause_s: u64,
+    /// Whether the person has looked at the disks that are not visible here, and each has room for a defragmentation.
+    pub disks_have_room: bool,
+}
+
+/// Why nothing more is done.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refusal {
+    #[error(
+        "the cluster has no quorum. Start the stopped members first; if they cannot be \
+         recovered, run `etcd-lifeboat cluster-restore`"
+    )]
+    NoQuorum,
+    #[error(
+        "member {member} has a CORRUPT alarm: etcd has detected corrupt or inconsistent data. Run \
+         `etcd-lifeboat cluster-restore` for a diagnosis and recovery steps"
+    )]
+    Corrupt { member: String },
+    #[error(
+        "member {member} is not responding: {problem}. Start it or, if it is permanently \
+        lost, remove it from the cluster"
+    )]
+    Away { member: String, problem: String },
+    #[error(
+        "member {member} is not running: {problem}. The member is probably restarting, so \
+         do not remove it. {RKE2_PROBES}"
+    )]
+    Restarting { member: String, problem: String },
+    #[error(
+        "member {member} is not running: {problem}. Start it, or wait for the kubelet to restart it"
+    )]
+    Stopped { member: String, problem: String },
+    #[error(
+        "member {member} has a NOSPACE alarm but accepts client connections only on localhost. To \
+         clear the alarm, run `etcd-lifeboat space --free` on that member's node"
+    )]
+    AlarmElsewhere { member: String },
+    #[error(
+        "member {member} is not responding: {problem}. The member may just be busy, so do \
+         not remove it. Check its disk, logs and network"
+    )]
+    Silent { member: String, problem: String },
+    #[error(
+        "cannot reach member {member} from this machine: {problem}. The member may be \
+         healthy, so do not remove it. Restart it with --advertise-client-urls set to an \
+         address that this machine can reach"
+    )]
+    Elsewhere { member: String, problem: String },
+    #[error(
+        "member {member} is lagging behind the other members. Wait for it to catch up; if \
+         that takes more than a few minutes, check its disk and network"
+    )]
+    Behind { member: String },
+    #[error("member {member} is still a learner; wait until it is promoted, or remove it")]
+    Learner { member: String },
+    #[error("member {member} is being defragmented; wait for that to finish")]
+    Defragments { member: String },
+    #[error(
+        "member {member} runs etcd {version}, which has known bugs. It may reject deletions when \
+         full, or lose data if it crashes during defragmentation. Upgrade all members to the \
+         latest patch release first. You can upgrade even while etcd is full"
+    )]
+    OldVersion { member: String, version: String },
+    #[error(
+        "OpenShift defragments etcd automatically. On OpenShift, etcd-lifeboat defragments only \
+         if etcd is rejecting writes or the DefragControllerDisabled condition on etcd/cluster \
+         is True. To check the etcd operator, run `oc get clusteroperator etcd`"
+    )]
+    OpenShift,
+    #[error(
+        "cannot determine the quota of member {member}: its metrics are unavailable. Pass \
+         --quota BYTES with the member's --quota-backend-bytes value (2147483648 by default)"
+    )]
+    UnknownQuota { member: String },
+    #[error(
+        "member {member} has {} of free disk space, but defragmentation needs {} for the \
+         new database file; free up space on that disk", size(*.free_bytes), size(*.needed_bytes)
+    )]
+    DiskFull {
+        member: String,
+        free_bytes: u64,
+        needed_bytes: u64,
+    },
+    #[error(
+        "cannot check free disk space on member {member} from this machine. etcd {version} \
+         crashes if the disk fills up during defragmentation. Run `df` on that node to confirm \
+         that at least {} is free. If every member has enough space, pass --disks-have-room", size(*.needed_bytes)
+    )]
+    UnknownDisk {
+        member: String,
+        version: String,
+        needed_bytes: u64,
+    },
+    #[error(
+        "member {member} could be unresponsive for {longest_s}s during defragmentation, which \
+         exceeds the {allowed_s}s limit. If your applications can tolerate that pause, pass {}", ShellCommand::fragment().option("--max-pause", .longest_s)
+    )]
+    TooLong {
+        member: String,
+        longest_s: u64,
+        allowed_s: u64,
+    },
+    #[error(
+        "compaction cannot free enough space: live data ({}) takes up at least 90% of the {} \
+         quota on member {member}. Delete unneeded objects and try again, or increase the quota \
+         on all members. Deletions work even when etcd is full", size(*.live_bytes), size(*.quota_bytes)
+    )]
+    LiveData {
+        member: String,
+        live_bytes: u64,
+        quota_bytes: u64,
+    },
+    #[error(
+        "cannot clear the NOSPACE alarm: member {member} still uses {} of its {} quota after \
+         defragmentation. Usage must be below 90%. Delete unneeded objects and try again, or \
+         increase the quota on all members. Deletions work even when etcd is full", size(*.size_bytes), size(*.quota_bytes)
+    )]
+    StillFull {
+        member: String,
+        size_bytes: u64,
+        quota_bytes: u64,
+    },
+}
+
+impl Refusal {
+    /// Whether it can pass by itself within seconds, as after a defragmentation.
+    #[must_use]
+    pub fn can_pass(&self) -> bool {
+        matches!(
+            self,
+            Refusal::NoQuorum
+                | Refusal::Silent { .. }
+                | Refusal::Restarting { .. }
+                | Refusal::Behind { .. }
+                | Refusal::Defragments { .. }
+        )
+    }
+
+    /// Whether a member waits for the kubelet to start it again, which can take minutes.
+    #[must_use]
+    pub fn is_restart(&self) -> bool {
+        matches!(self, Refusal::Restarting { .. })
+    }
+
+    /// The refusal for a member that is not running. `may_be_full` is false if etcd is known to
+    /// have no NOSPACE alarm.
+    #[must_use]
+    pub fn member_down(
+        platform: Platform,
+        may_be_full: bool,
+        member: String,
+        problem: String,
+    ) -> Self {
+        match platform {
+            Platform::Rke2 if may_be_full => Refusal::Restarting { member, problem },
+            // It can still be in back-off after an alarm, so its removal is never advised.
+            Platform::Rke2 => Refusal::Stopped { member, problem },
+            _ => Refusal::Away { member, problem },
+        }
+    }
+
+    /// Whether also nothing may be deleted. A platform that frees space itself needs less in etcd, too.
+    #[must_use]
+    pub fn forbids_deletion(&self) -> bool {
+        matches!(
+            self,
+            Refusal::NoQuorum
+                | Refusal::Corrupt { .. }
+                | Refusal::Away { .. }
+                | Refusal::Stopped { .. }
+                | Refusal::Restarting { .. }
+                | Refusal::Behind { .. }
+                | Refusal::Learner { .. }
+                | Refusal::Defragments { .. }
+                | Refusal::OldVersion { .. }
+        )
+    }
+
+    /// Whether only fewer or smaller objects help.
+    #[must_use]
+    pub fn is_of_live_data(&self) -> bool {
+        matches!(self, Refusal::LiveData { .. } | Refusal::StillFull { .. })
+    }
+}
+
+/// All that forbids the next step.
+#[must_use]
+pub fn refusals(facts: &Facts, done: &Done, limits: Limits) -> Vec<Refusal> {
+    let mut all = of_state(facts, done);
+    let steps = steps(facts, done);
+    if steps.is_empty() {
+        let alarms = facts.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
+        all.extend(alarms.map(|alarm| Refusal::AlarmElsewhere {
+            member: facts.name_of(alarm.member_id),
+        }));
+    }
+    // Before the backup, how much remains may be unknown.
+    if done.is_backed_up || facts.live.is_some_and(|live| live.is_current) {
+        all.extend(steps.into_iter().find_map(|step| match step {
+            Step::Defragment { id, .. } => of_defragmentation(facts, id, limits),
+            _ => None,
+        }));
+    }
+    all
+}
+
+/// All that forbids any step in this state of the cluster.
+pub(super) fn of_state(facts: &Facts, done: &Done) -> Vec<Refusal> {
+    let mut all = Vec::new();
+    // Its operator neither compacts nor clears an alarm, so a full etcd would stay full.
+    if facts.platform == Platform::OpenShift && facts.defragments_itself && !facts.is_out_of_space()
+    {
+        all.push(Refusal::OpenShift);
+    }
+    if facts.revision.is_none() {
+        all.push(Refusal::NoQuorum);
+    }
+    let corrupt = facts.alarms.iter().filter(|alarm| alarm.kind != "NOSPACE");
+    all.extend(corrupt.map(|alarm| Refusal::Corrupt {
+        member: facts.name_of(alarm.member_id),
+    }));
+    // Alarms are unknown without a quorum.
+    let may_be_full = facts.is_out_of_space() || facts.revision.is_none();
+    for member in &facts.members {
+        let name = facts.name_of(member.id);
+        match &member.state {
+            State::Away { problem, absence } => {
+                let (member, problem) = (name, problem.clone());
+                all.push(match absence {
+                    Absence::LoopbackOnly => continue,
+                    Absence::Down => {
+                        Refusal::member_down(facts.platform, may_be_full, member, problem)
+                    }
+                    Absence::Silent => Refusal::Silent { member, problem },
+                    Absence::Elsewhere => Refusal::Elsewhere { member, problem },
+                    Absence::Defragments => Refusal::Defragments { member },
+                });
+            }
+            State::Serves(serving) => {
+                let is_done = done.defragmented.contains(&member.id);
+                all.extend(of_member(name, serving, is_done));
+            }
+        }
+    }
+    // The quorum returns with the members, so advice to restore the cluster would be harmful.
+    if all.iter().any(Refusal::is_restart) {
+        all.retain(|refusal| *refusal != Refusal::NoQuorum);
+    }
+    all
+}
+
+fn of_member(member: String, serving: &Serving, is_defragmented: bool) -> Option<Refusal> {
+    if serving.is_learner {
+        return Some(Refusal::Learner { member });
+    }
+    if serving.is_defragmenting {
+        return Some(Refusal::Defragments { member });
+    }
+    if serving.is_behind {
+        return Some(Refusal::Behind { member });
+    }
+    if is_old(&serving.version) {
+        let version = serving.version.clone();
+        return Some(Refusal::OldVersion { member, version });
+    }
+    let Some(quota_bytes) = serving.quota_bytes else {
+        return Some(Refusal::UnknownQuota { member });
+    };
+    (is_defragmented && serving.is_full()).then_some(Refusal::StillFull {
+        member,
+        size_bytes: serving.size_bytes,
+        quota_bytes,
+    })
+}
+
+/// What forbids to defragment a member.
+fn of_defragmentation(facts: &Facts, id: u64, limits: Limits) -> Option<Refusal> {
+    let (_, serving) = facts.serving().find(|(member, _)| member.id == id)?;
+    let member = facts.name_of(id);
+    if let (Some(live), Some(quota_bytes)) = (facts.live, serving.quota_bytes)
+        && live.is_current
+        && is_full(live.bytes, quota_bytes)
+    {
+        return Some(Refusal::LiveData {
+            member,
+            live_bytes: live.bytes,
+            quota_bytes,
+        });
+    }
+    // The old and the new file are there together for a while.
+    let needed_bytes = facts.remaining_bytes(serving);
+    if let Some(free_bytes) = serving.free_disk_bytes.filter(|free| *free < needed_bytes) {
+        return Some(Refusal::DiskFull {
+            member,
+            free_bytes,
+            needed_bytes,
+        });
+    }
+    if serving.free_disk_bytes.is_none()
+        && !limits.disks_have_room
+        && crashes_on_full_disk(&serving.version)
+    {
+        return Some(Refusal::UnknownDisk {
+            member,
+            version: serving.version.clone(),
+            needed_bytes,
+        });
+    }
+    let longest_s = Pause::of(needed_bytes).longest_s;
+    (longest_s > limits.max_pause_s).then_some(Refusal::TooLong {
+        member,
+        longest_s,
+        allowed_s: limits.max_pause_s,
+    })
+}
+
+/// Before 3.4.20 and 3.5.7, a full etcd refuses to delete objects of Kubernetes. In 3.5.0 to 3.5.6, members can differ after a crash in a defragmentation
+/// (etcd-io/etcd: `CHANGELOG`). A version that cannot be read is no old one.
+fn is_old(version: &str) -> bool {
+    is_before(version, [20, 7, 0])
+}
+
+/// Before 3.4.35 and 3.5.17, a member ends when its disk becomes full in a defragmentation (the same files).
+fn crashes_on_full_disk(version: &str) -> bool {
+    is_before(version, [35, 17, 0])
+}
+
+/// Whether a version is older than these patch releases of 3.4, 3.5 and 3.6.
+pub(super) fn is_before(version: &str, [of_3_4, of_3_5, of_3_6]: [u32; 3]) -> bool {
+    let mut parts = version.trim_start_matches('v').split(['.', '-', '+']);
+    let mut part = || parts.next()?.parse::<u32>().ok();
+    match (part(), part(), part()) {
+        (Some(3), Some(4), Some(patch)) => patch < of_3_4,
+        (Some(3), Some(5), Some(patch)) => patch < of_3_5,
+        (Some(3), Some(6), Some(patch)) => patch < of_3_6,
+        (Some(major), Some(minor), _) => (major, minor) < (3, 4),
+        _ => false,
+    }
+}

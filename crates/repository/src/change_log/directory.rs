@@ -1,0 +1,213 @@
+//! The segments on the disk. Their names say what they have, so a look at the directory is enough for most questions.
+
+use super::error::ChangeLogError;
+use super::events::{ChangeLogEvent, Listener};
+use crate::directory::{Repository, lock_file};
+use change_log::compaction::{Stored, without_replaced};
+use change_log::key_index::{Places, Table};
+use change_log::{History, Life, Segment, SegmentError, SegmentName};
+use disk::regular_file::{LocalFile, OpenError};
+use jiff::Timestamp;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const DIR: &str = ".changes";
+const LOCK_FILE: &str = ".lock";
+pub(super) const PLACES: &str = "places";
+pub(super) const RECENT_PLACES: &str = "places.recent";
+
+/// The change log of a repository.
+#[derive(Debug, Clone)]
+pub struct ChangeLog {
+    dir: PathBuf,
+    /// Keys that begin with one of these are not taken into the log. `None`: it goes on as before.
+    pub left_out: Option<Vec<String>>,
+    listener: Option<Listener>,
+}
+
+/// From when to when the history of the newest life of the cluster reaches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reach {
+    pub since: Timestamp,
+    pub until: Timestamp,
+    /// How often changes are missing between.
+    pub gaps: u64,
+    /// The disk space of all segments, also of earlier lives.
+    pub bytes: u64,
+}
+
+impl ChangeLog {
+    #[must_use]
+    pub fn of(repository: &Repository) -> Self {
+        ChangeLog {
+            dir: repository.root().join(DIR),
+            left_out: None,
+            listener: None,
+        }
+    }
+
+    /// From now on, keys that begin with one of these are left out, also of what is there when it is merged.
+    #[must_use]
+    pub fn without(self, left_out: Option<Vec<String>>) -> Self {
+        ChangeLog { left_out, ..self }
+    }
+
+    /// Passes what a person should know to `listener`.
+    #[must_use]
+    pub fn reporting_to(self, listener: Arc<dyn Fn(ChangeLogEvent) + Send + Sync>) -> Self {
+        ChangeLog {
+            listener: Some(Listener(listener)),
+            ..self
+        }
+    }
+
+    pub fn report(&self, event: ChangeLogEvent) {
+        if let Some(Listener(listener)) = &self.listener {
+            listener(event);
+        }
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Takes the right to change the log, until the file is closed.
+    pub(super) fn lock(&self) -> Result<File, ChangeLogError> {
+        let path = self.dir.join(LOCK_FILE);
+        let lock = lock_file::lock(&path).map_err(io::Error::other);
+        let lock = lock.map_err(ChangeLogError::io("lock", &path))?;
+        lock.ok_or(ChangeLogError::Locked)
+    }
+
+    /// All segments, in their order. Without those that another one replaces.
+    ///
+    /// # Errors
+    /// The directory cannot be read. If it does not exist, there are no segments.
+    pub fn stored(&self) -> Result<Vec<Stored>, ChangeLogError> {
+        Ok(without_replaced(self.all()?).0)
+    }
+
+    pub(super) fn all(&self) -> Result<Vec<Stored>, ChangeLogError> {
+        let failed = || ChangeLogError::io("list", &self.dir);
+        let entries = match std::fs::read_dir(&self.dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(failed())?,
+        };
+        let mut all = Vec::new();
+        for entry in entries {
+            let entry = entry.map_err(failed())?;
+            let name = entry.file_name().into_string().unwrap_or_default();
+            let Ok(name) = name.parse::<SegmentName>() else {
+                continue;
+            };
+            // It can be removed meanwhile.
+            if let Ok(metadata) = entry.metadata() {
+                let bytes = metadata.len();
+                all.push(Stored { name, bytes });
+            }
+        }
+        Ok(all)
+    }
+
+    /// From when to when the history reaches. `None` if there is none.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn reach(&self) -> Result<Option<Reach>, ChangeLogError> {
+        let stored = self.stored()?;
+        let Some(newest) = stored.last().map(|one| one.name) else {
+            return Ok(None);
+        };
+        let of_life: Vec<_> = stored
+            .iter()
+            .map(|one| one.name)
+            .filter(|name| name.life == newest.life)
+            .collect();
+        let follow = of_life.iter().zip(of_life.iter().skip(1));
+        let gaps = follow.filter(|(one, next)| !one.is_followed_by(next));
+        Ok(Some(Reach {
+            since: of_life.first().map_or(newest.since, |name| name.since),
+            until: newest.until,
+            gaps: gaps.count() as u64,
+            bytes: stored.iter().map(|one| one.bytes).sum(),
+        }))
+    }
+
+    /// Opens a segment.
+    ///
+    /// # Errors
+    /// It cannot be read, or is damaged.
+    pub fn segment(&self, name: &SegmentName) -> Result<Segment<'static>, ChangeLogError> {
+        let path = self.dir.join(name.to_string());
+        let opened = LocalFile::open(&path).map_err(|error| {
+            SegmentError::Read(match error {
+                OpenError::Open { source, .. } => source,
+                error => io::Error::other(error),
+            })
+        });
+        let segment = opened.and_then(|opened| Segment::open(name, Box::new(opened)));
+        segment.map_err(|source| ChangeLogError::Segment {
+            name: name.to_string(),
+            source,
+        })
+    }
+
+    /// Compares all checksums of a segment.
+    ///
+    /// # Errors
+    /// It cannot be read, or is corrupt.
+    pub fn verify(&self, name: &SegmentName) -> Result<(), ChangeLogError> {
+        let verified = self.segment(name)?.verify();
+        verified.map_err(|source| ChangeLogError::Segment {
+            name: name.to_string(),
+            source,
+        })
+    }
+
+    /// The life of the cluster with a number.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn life(&self, number: u64) -> Result<Option<Life>, ChangeLogError> {
+        let mut lives = self.stored()?.into_iter().map(|one| one.name.life);
+        Ok(lives.find(|life| life.number == number))
+    }
+
+    /// Everything that the log knows about one life of the cluster, or about the newest one. Also returns what cannot be read, which then counts as
+    /// missing.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn history(
+        &self,
+        life: Option<Life>,
+    ) -> Result<(History<'static>, Vec<ChangeLogError>), ChangeLogError> {
+        let stored = self.stored()?;
+        let life = life.or(stored.last().map(|one| one.name.life));
+        let names = stored.iter().map(|one| &one.name);
+        Ok(self.history_of(names.filter(|name| Some(name.life) == life)))
+    }
+
+    /// What these segments know. Also returns what cannot be read, which then counts as missing.
+    pub fn history_of<'n>(
+        &self,
+        names: impl Iterator<Item = &'n SegmentName>,
+    ) -> (History<'static>, Vec<ChangeLogError>) {
+        let mut problems = Vec::new();
+        let opened = names.map(|name| self.segment(name));
+        let segments = opened.filter_map(|one| one.map_err(|problem| problems.push(problem)).ok());
+        (History::of(segments), problems)
+    }
+
+    /// Where the newest record of each key is. `None` if that is not known.
+    #[must_use]
+    pub fn places(&self) -> Option<Places<'static>> {
+        let table = |name: &str| {
+            let file = LocalFile::open(&self.dir.join(name)).ok()?;
+            Table::open(Box::new(file)).ok()
+        };
+        Places::open(table(PLACES)?, table(RECENT_PLACES)).ok()
+    }
+}

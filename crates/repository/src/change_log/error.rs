@@ -1,0 +1,115 @@
+//! Why the change log cannot be read or written.
+
+use change_log::{Discontinuity, EdgeError, SegmentError};
+use disk::DiskHangs;
+use etcd_client::MemberError;
+use etcd_client::watch::WatchError;
+use std::io;
+use std::path::{Path, PathBuf};
+use text::size::mib;
+
+/// Why the change log cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChangeLogError {
+    #[error("cannot {what} {path}: {source}")]
+    Io {
+        what: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("the change log is locked by another process")]
+    Locked,
+    #[error("cannot use change log segment {name}: {source}")]
+    Segment { name: String, source: SegmentError },
+    #[error(transparent)]
+    Database(#[from] EdgeError),
+    #[error("a new snapshot is needed to resume recording changes")]
+    NeedsSnapshot,
+    #[error("the watch has fallen behind etcd")]
+    FellBehind,
+    #[error("the watch was interrupted because this process was paused")]
+    Paused,
+    #[error(transparent)]
+    Discontinuity(#[from] Discontinuity),
+    #[error(
+        "the member is lagging: its data is older than the most recent entry in the change log"
+    )]
+    MemberBehind,
+    #[error("the member cannot reach a quorum and may be missing recent changes")]
+    NoQuorum,
+    #[error(
+        "not enough disk space to record new changes: only {} is available for the change \
+         log. Free up space on the backup disk",
+        mib(*.max_bytes)
+    )]
+    NoRoom { max_bytes: u64 },
+    #[error("stopped")]
+    Stopped,
+    #[error(transparent)]
+    DiskHangs(#[from] DiskHangs),
+    #[error("member {0:x} is a learner and cannot serve watches")]
+    Learner(u64),
+    #[error(transparent)]
+    Watch(#[from] WatchError),
+    #[error("cannot take a snapshot to bring the change log up to date: {cause}")]
+    Snapshot {
+        cause: Box<dyn std::error::Error + Send + Sync>,
+        is_too_slow: bool,
+    },
+}
+
+impl From<MemberError> for ChangeLogError {
+    fn from(error: MemberError) -> Self {
+        ChangeLogError::Watch(error.into())
+    }
+}
+
+impl ChangeLogError {
+    /// Whether a new watch would fail in the same way, so that only a snapshot can continue the log.
+    #[must_use]
+    pub fn requires_snapshot(&self) -> bool {
+        matches!(
+            self,
+            ChangeLogError::NeedsSnapshot
+                | ChangeLogError::FellBehind
+                | ChangeLogError::Discontinuity(_)
+                | ChangeLogError::Watch(
+                    WatchError::TooLarge | WatchError::Compacted | WatchError::Invalid(_)
+                )
+        )
+    }
+
+    /// Whether another snapshot would fail in the same way, and only add load to etcd.
+    #[must_use]
+    pub fn is_lasting(&self) -> bool {
+        match self {
+            ChangeLogError::NoRoom { .. } => true,
+            ChangeLogError::Snapshot { is_too_slow, .. } => *is_too_slow,
+            ChangeLogError::Database(error) => error.is_damage(),
+            _ => false,
+        }
+    }
+
+    /// Whether the watch is still open, but the member has no quorum or does not answer in time, for
+    /// example during a defragmentation.
+    #[must_use]
+    pub fn is_stalled_member(&self) -> bool {
+        matches!(
+            self,
+            ChangeLogError::NoQuorum
+                | ChangeLogError::Watch(WatchError::Member(MemberError::NoAnswer { .. }))
+        )
+    }
+
+    /// Whether etcd is not running.
+    #[must_use]
+    pub fn is_refused_connection(&self) -> bool {
+        matches!(self, ChangeLogError::Watch(WatchError::Member(error)) if error.is_refused_connection())
+    }
+
+    pub fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        let path = path.to_path_buf();
+        move |source| ChangeLogError::Io { what, path, source }
+    }
+}

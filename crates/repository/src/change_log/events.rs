@@ -1,0 +1,73 @@
+//! What happens to the change log that a person should know.
+
+use jiff::Timestamp;
+use std::fmt;
+use std::sync::Arc;
+use text::escape::counted;
+use text::size::mib;
+
+/// Something that a person should know.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ChangeLogEvent {
+    /// A segment cannot be read, and is no part of the log for a while.
+    SetAside { segment: String, problem: String },
+    /// A segment that was set aside can be read again.
+    Readable { segment: String },
+    /// A segment that was set aside still cannot be read, and was removed.
+    Lost { segment: String, problem: String },
+    /// Changes were removed before their time, because the log can have no more of the disk.
+    Shortened {
+        /// When the log begins now.
+        since: Timestamp,
+        max_bytes: u64,
+    },
+    /// Changes were written without the TTL of this many leases.
+    LeasesUnknown { count: usize, problem: String },
+}
+
+impl fmt::Display for ChangeLogEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ChangeLogEvent::SetAside { segment, problem } => write!(
+                f,
+                "skipping change log segment {segment}: {problem}. Its changes may be \
+                 unavailable for point-in-time recovery. The segment will be read again in 1h. \
+                 Check the backup disk"
+            ),
+            ChangeLogEvent::Readable { segment } => write!(
+                f,
+                "change log segment {segment} is readable again and is back in use"
+            ),
+            ChangeLogEvent::Lost { segment, problem } => write!(
+                f,
+                "removed change log segment {segment} because it is still unusable: {problem}. \
+                 Point-in-time recovery may no longer be possible for the period it covered. \
+                 Check the backup disk"
+            ),
+            ChangeLogEvent::Shortened { since, max_bytes } => write!(
+                f,
+                "removed change log entries older than {since} to stay within the {} limit for \
+                 this disk, which shortens the point-in-time recovery window. To retain seven \
+                 days of changes, free up space or use a larger disk",
+                mib(*max_bytes)
+            ),
+            ChangeLogEvent::LeasesUnknown { count, problem } => write!(
+                f,
+                "cannot record the TTL of {} in the change log: {problem}. After a point-in-time \
+                 restore, the attached keys may expire within a minute. If this error persists, \
+                 check the health of the etcd leader",
+                counted(count, "new lease")
+            ),
+        }
+    }
+}
+
+/// Receives the events.
+#[derive(Clone)]
+pub(super) struct Listener(pub(super) Arc<dyn Fn(ChangeLogEvent) + Send + Sync>);
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Listener")
+    }
+}

@@ -1,0 +1,131 @@
+//! Lets a command ask the running server for the newest changes, which it otherwise writes to disk only
+//! once a minute.
+//!
+//! A wish is an empty file beside the segments, which the command keeps locked while it waits. The
+//! server removes the file when the log is up to date, or writes into it why it is not. Nothing else
+//! may remove the file of a waiting command, which would take that for success.
+
+use super::directory::ChangeLog;
+use crate::directory::{Repository, RepositoryError, Seat, lock_file};
+use disk::durable_file;
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+const WISH: &str = ".wish-";
+/// The server answers within about a second, unless it has to catch up from a snapshot.
+pub const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+/// How often the command looks for the answer.
+const LOOK_EVERY: Duration = Duration::from_millis(30);
+
+/// Whether the log has the newest changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Newest {
+    /// All that etcd had when it was asked.
+    Known,
+    /// No server keeps a log here.
+    NoServer,
+    /// Why they are not known.
+    Unknown(String),
+}
+
+/// What commands have asked for.
+#[derive(Debug, Default)]
+pub struct Wishes(Vec<PathBuf>);
+
+impl ChangeLog {
+    /// Removes answers that no command is waiting for anymore.
+    pub(super) fn remove_abandoned_answers(&self) {
+        for (path, bytes) in self.wish_files() {
+            if bytes > 0 && lock_file::is_locked(&path).is_ok_and(|is_locked| !is_locked) {
+                let _ = durable_file::remove_file(&path);
+            }
+        }
+    }
+
+    /// The requests that have not been answered.
+    #[must_use]
+    pub fn wishes(&self) -> Wishes {
+        let unanswered = self.wish_files().filter(|(_, bytes)| *bytes == 0);
+        Wishes(unanswered.map(|(path, _)| path).collect())
+    }
+
+    /// The path and size of each wish.
+    fn wish_files(&self) -> impl Iterator<Item = (PathBuf, u64)> {
+        let entries = std::fs::read_dir(self.dir()).into_iter().flatten();
+        entries.flatten().filter_map(|entry| {
+            let name = entry.file_name();
+            let is_wish = name.as_encoded_bytes().starts_with(WISH.as_bytes());
+            let metadata = is_wish.then(|| entry.metadata().ok())??;
+            Some((entry.path(), metadata.len()))
+        })
+    }
+
+    /// Asks the server to read the newest changes, and waits for it.
+    #[must_use]
+    pub fn read_now(&self, repository: &Repository, within: Duration) -> Newest {
+        let unknown = |error: &dyn std::error::Error| Newest::Unknown(error.to_string());
+        match Seat::is_taken(repository.root()) {
+            Ok(true) => {}
+            Ok(false) => return Newest::NoServer,
+            Err(error) => return unknown(&error),
+        }
+        let id = match disk::random::random_bytes() {
+            Ok(bytes) => text::hex::hex(&bytes),
+            Err(error) => return unknown(&error),
+        };
+        let wish = self.dir().join(format!("{WISH}{id}"));
+        let _lock = match lock_file::lock(&wish) {
+            Ok(lock) => lock,
+            // The first backup creates the log.
+            Err(RepositoryError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                return Newest::NoServer;
+            }
+            Err(error) => return unknown(&error),
+        };
+        let asked = Instant::now();
+        let answer = loop {
+            match std::fs::read_to_string(&wish) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Newest::Known,
+                Err(error) => break error.to_string(),
+                Ok(problem) if problem == "\0" => break "the backup disk is not writable".into(),
+                Ok(problem) if !problem.is_empty() => break problem,
+                Ok(_) if asked.elapsed() >= within => {
+                    break format!(
+                        "the backup server did not respond within {}s",
+                        within.as_secs()
+                    );
+                }
+                Ok(_) => std::thread::sleep(LOOK_EVERY),
+            }
+        };
+        let _ = durable_file::remove_file(&wish);
+        Newest::Unknown(answer)
+    }
+}
+
+impl Wishes {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Reports that the log is up to date, or the problem that prevents it.
+    pub fn answer(&self, problem: Option<&str>) {
+        for wish in &self.0 {
+            let Some(problem) = problem else {
+                let _ = durable_file::remove_file(wish);
+                continue;
+            };
+            // The command may have given up already.
+            let file = wish.exists().then(|| durable_file::open_to_append(wish));
+            if let Some(Ok(mut file)) = file
+                && durable_file::append(&mut file, problem.as_bytes()).is_err()
+            {
+                // A full disk has no room for the text, but a hole needs none. Any partial text goes first.
+                let _ =
+                    durable_file::set_len(&file, 0).and_then(|()| durable_file::set_len(&file, 1));
+            }
+        }
+    }
+}

@@ -1,0 +1,488 @@
+//! Writes new segments.
+
+use super::directory::{ChangeLog, PLACES, RECENT_PLACES};
+use super::error::ChangeLogError;
+use crate::change_log::disk_budget::Share;
+use change_log::key_index::{Places, PlacesError, Table};
+use change_log::{
+    Database, EdgeError, Head, Life, Position, Segment, SegmentName, Start, Writing, build_places,
+};
+use disk::durable_file;
+use disk::durable_file::SYNCED_EVERY_BYTES;
+use disk::progress::SharedMonitor;
+use disk::regular_file::LocalFile;
+use disk::scratch_file;
+use etcd_file::ReadAt;
+use jiff::Timestamp;
+use std::cell::Cell;
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+pub const NEW: &str = ".new-";
+pub(super) const LEVEL: i32 = 3;
+
+/// The right to change a change log, until it is dropped or the process ends.
+pub struct Writer {
+    pub(super) log: ChangeLog,
+    pub(super) monitor: SharedMonitor,
+    pub(super) share: Share,
+    /// When it got this right.
+    pub(super) now: Timestamp,
+    _lock: File,
+}
+
+/// A reading of a database.
+#[derive(Debug, Clone, Copy)]
+pub struct Reading {
+    pub cluster_id: u64,
+    /// When the database was as it is read.
+    pub at: Timestamp,
+}
+
+/// Segments that are on the disk and do not count yet.
+#[must_use]
+#[derive(Debug)]
+pub struct Staged {
+    pub(super) files: Vec<(PathBuf, PathBuf)>,
+    pub(super) taken: Taken,
+    /// The snapshot's revision, and where the log continues after it. `None` if the log is ahead of it.
+    pub next: Option<(i64, Start)>,
+}
+
+/// Names of objects must not be chosen so that they collide.
+fn secret() -> [u64; 2] {
+    let random = RandomState::new();
+    [random.hash_one(0u8), random.hash_one(1u8)]
+}
+
+/// What was new in a database.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Taken {
+    pub records: u64,
+    /// Between these two revisions, changes are missing.
+    pub gap: Option<(i64, i64)>,
+    /// Whether this is another life of the cluster than before.
+    pub is_new_life: bool,
+}
+
+impl Taken {
+    /// Describes `records` that were written from `start`, when `newest` was the newest segment.
+    pub(super) fn new(newest: Option<&(SegmentName, Head)>, start: &Start, records: u64) -> Self {
+        let newest = newest.map(|(name, _)| name);
+        let gap = newest.filter(|name| name.life == start.life && name.to < start.after);
+        Taken {
+            records,
+            gap: gap.map(|name| (name.to.main(), start.after.main())),
+            is_new_life: newest.is_some_and(|name| name.life != start.life),
+        }
+    }
+
+    pub fn add(&mut self, later: &Taken) {
+        self.records += later.records;
+        self.gap = self.gap.or(later.gap);
+        self.is_new_life |= later.is_new_life;
+    }
+}
+
+/// The error of making places. Those that exist are not read for that, so nothing is wrong with them.
+fn not_read(error: EdgeError, failed: impl FnOnce(io::Error) -> ChangeLogError) -> ChangeLogError {
+    match error {
+        EdgeError::Places(PlacesError::Read(error) | PlacesError::Write(error)) => failed(error),
+        error => error.into(),
+    }
+}
+
+/// How much new files may still have together.
+pub(super) struct Allowance {
+    max_bytes: u64,
+    left_bytes: Cell<u64>,
+    is_exceeded: Cell<bool>,
+}
+
+impl Allowance {
+    pub(super) fn of(bytes: u64) -> Rc<Self> {
+        Rc::new(Allowance {
+            max_bytes: bytes,
+            left_bytes: Cell::new(bytes),
+            is_exceeded: Cell::new(false),
+        })
+    }
+}
+
+/// A new file, which reports its progress, and does not outgrow the log.
+pub(super) struct NewFile {
+    file: File,
+    unsynced_bytes: u64,
+    allowance: Rc<Allowance>,
+    monitor: SharedMonitor,
+}
+
+impl Write for NewFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let len = bytes.len() as u64;
+        let Some(left) = self.allowance.left_bytes.get().checked_sub(len) else {
+            self.allowance.is_exceeded.set(true);
+            return Err(io::ErrorKind::QuotaExceeded.into());
+        };
+        self.allowance.left_bytes.set(left);
+        durable_file::append(&mut self.file, bytes)?;
+        self.unsynced_bytes += len;
+        if self.unsynced_bytes >= SYNCED_EVERY_BYTES {
+            durable_file::sync_data(&self.file)?;
+            self.unsynced_bytes = 0;
+        }
+        if self.monitor.advance(len).is_break() {
+            return Err(io::Error::other("stopped"));
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl ChangeLog {
+    /// Takes the right to write. Creates the directory if it does not exist, and removes what a crash left in it.
+    ///
+    /// # Errors
+    /// Another process has it, or the disk cannot be written.
+    pub fn writer(
+        &self,
+        reserve_bytes: Option<u64>,
+        now: Timestamp,
+        monitor: SharedMonitor,
+    ) -> Result<Writer, ChangeLogError> {
+        let dir = self.dir();
+        durable_file::create_dir_all(dir).map_err(ChangeLogError::io("create", dir))?;
+        let lock = self.lock()?;
+        let writer = Writer {
+            log: self.clone(),
+            monitor,
+            share: Share::of(self, reserve_bytes, now)?,
+            now,
+            _lock: lock,
+        };
+        writer.sweep()?;
+        self.remove_abandoned_answers();
+        Ok(writer)
+    }
+}
+
+impl Writer {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.log.dir().join(name)
+    }
+
+    /// Removes what a crash left.
+    fn sweep(&self) -> Result<(), ChangeLogError> {
+        let dir = self.log.dir();
+        let entries = std::fs::read_dir(dir).map_err(ChangeLogError::io("list", dir))?;
+        for entry in entries.flatten() {
+            if entry
+                .file_name()
+                .as_encoded_bytes()
+                .starts_with(NEW.as_bytes())
+            {
+                self.remove(&entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(&self, path: &Path) -> Result<(), ChangeLogError> {
+        match durable_file::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(ChangeLogError::io("remove", path)(error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A new file that gets its name later.
+    pub(super) fn create(
+        &self,
+        name: &str,
+        allowance: &Rc<Allowance>,
+    ) -> io::Result<(PathBuf, NewFile)> {
+        let path = self.path(&format!("{NEW}{name}"));
+        let file = NewFile {
+            file: durable_file::create(&path)?,
+            unsynced_bytes: 0,
+            allowance: allowance.clone(),
+            monitor: self.monitor.clone(),
+        };
+        Ok((path, file))
+    }
+
+    /// The newest segment. Those that are lost are skipped: perhaps the database still has their changes.
+    pub(super) fn newest(&self) -> Result<Option<(SegmentName, Head)>, ChangeLogError> {
+        for one in self.log.stored()?.into_iter().rev() {
+            if let Some(segment) = self.open(&one.name)? {
+                return Ok(Some((one.name, segment.head().clone())));
+            }
+        }
+        Ok(None)
+    }
+
+    fn table(&self, name: &str) -> Result<Table<'static>, PlacesError> {
+        let file = LocalFile::open(&self.path(name)).map_err(io::Error::other)?;
+        Table::open(Box::new(file))
+    }
+
+    /// The places, if they fit. Whatever is wrong with them, they can be made again.
+    pub(super) fn places(&self, fits: impl Fn(&Places<'_>) -> bool) -> Option<Places<'static>> {
+        let places = Places::open(self.table(PLACES).ok()?, self.table(RECENT_PLACES).ok()).ok()?;
+        fits(&places).then_some(places)
+    }
+
+    /// Makes the places in a pass over a whole snapshot.
+    fn build_places(
+        &self,
+        database: &Database<'_>,
+        life: Life,
+        up_to: Position,
+    ) -> Result<Places<'static>, ChangeLogError> {
+        let allowance = Allowance::of(self.share.for_places_bytes(&self.log)?);
+        let failed = || ChangeLogError::io("write", &self.path(PLACES));
+        let (path, file) = self.create(PLACES, &allowance).map_err(failed())?;
+        let mut file = BufWriter::with_capacity(1 << 16, file);
+        let dir = self.log.dir().to_path_buf();
+        let scratch = move || scratch_file::create_beside(&dir);
+        let built = build_places(
+            database,
+            life,
+            up_to,
+            secret(),
+            &scratch,
+            &mut |bytes| self.monitor.advance(bytes),
+            &mut file,
+        );
+        let built = built.map_err(|error| not_read(error, failed()));
+        let written = built.and_then(|()| file.flush().map_err(failed()));
+        written.map_err(|error| self.explained(error, &allowance))?;
+        self.put(&path, PLACES).map_err(failed())?;
+        self.remove(&self.path(RECENT_PLACES))?;
+        let places = self.table(PLACES).and_then(|all| Places::open(all, None));
+        Ok(places.map_err(EdgeError::from)?)
+    }
+
+    /// Gives a new file its name, and makes both durable.
+    pub(super) fn put(&self, new: &Path, name: &str) -> io::Result<()> {
+        durable_file::sync(&File::open(new)?)?;
+        durable_file::rename(new, &self.path(name))?;
+        durable_file::sync_dir(self.log.dir())
+    }
+
+    /// Reads what is new in a database. It counts only when it is published.
+    ///
+    /// # Errors
+    /// The database or the log cannot be read, or the disk cannot be written. Then nothing has changed, except that files which cannot be read are set aside.
+    pub fn stage(
+        &self,
+        database: &dyn ReadAt,
+        reading: &Reading,
+    ) -> Result<Staged, ChangeLogError> {
+        match self.stage_once(database, reading) {
+            Err(ChangeLogError::Database(EdgeError::Places(_))) => {
+                self.forget_places()?;
+                self.stage_once(database, reading)
+            }
+            staged => staged,
+        }
+    }
+
+    /// Removes places that cannot be read. The next snapshot rebuilds them.
+    pub(super) fn forget_places(&self) -> Result<(), ChangeLogError> {
+        self.remove(&self.path(PLACES))?;
+        self.remove(&self.path(RECENT_PLACES))?;
+        self.sweep()
+    }
+
+    /// The key prefixes that the segment after `newest` omits.
+    pub(super) fn left_out(&self, newest: Option<&(SegmentName, Head)>) -> Vec<String> {
+        let as_before = newest.map(|(_, head)| &head.left_out);
+        let left_out = self.log.left_out.as_ref().or(as_before);
+        left_out.cloned().unwrap_or_default()
+    }
+
+    fn stage_once(
+        &self,
+        database: &dyn ReadAt,
+        reading: &Reading,
+    ) -> Result<Staged, ChangeLogError> {
+        let newest = self.newest()?;
+        let database = Database::open(database)?;
+        if self.is_earlier(&database, reading, newest.as_ref())? {
+            return Ok(Staged {
+                files: Vec::new(),
+                taken: Taken::default(),
+                next: None,
+            });
+        }
+        let start = Start::of(&database, reading.cluster_id, newest.as_ref())?;
+        let mut places = match self.places(|places| start.fits(places)) {
+            Some(places) => places,
+            None => self.build_places(&database, start.life, start.after)?,
+        };
+        let stored_up_to = places.up_to();
+        let allowance = Allowance::of(self.share.for_new_bytes(&self.log)?);
+        let mut new = Vec::new();
+        let mut create = || {
+            let (path, file) = self.create(&new.len().to_string(), &allowance)?;
+            new.push(path);
+            Ok(file)
+        };
+        let heads = start.take(
+            (&database, reading.at),
+            &mut places,
+            Writing {
+                left_out: &self.left_out(newest.as_ref()),
+                level: LEVEL,
+            },
+            &|| scratch_file::create_beside(self.log.dir()),
+            &mut |bytes| self.monitor.advance(bytes),
+            &mut create,
+        );
+        let heads = heads.map_err(|error| self.explained(error.into(), &allowance));
+        let heads = heads.inspect_err(|_| self.discard(&new))?;
+        let revision = database.revision()?;
+        let (taken, next) = match heads.last().and_then(|head| Some((head.name()?, head))) {
+            Some((name, head)) => {
+                let records = heads.iter().map(|head| head.records).sum();
+                let taken = Taken::new(newest.as_ref(), &start, records);
+                (taken, Start::after_segment(&name, head))
+            }
+            // A gap or a new cluster is reported with the next change.
+            None => (Taken::default(), start.unchanged_at(revision, reading.at)),
+        };
+        let mut files: Vec<_> = heads
+            .iter()
+            .filter_map(Head::name)
+            .zip(new)
+            .map(|(name, path)| (path, self.path(&name.to_string())))
+            .collect();
+        if places.up_to() != stored_up_to {
+            files.push(self.write_places(&places)?);
+        }
+        let next = Some((revision, next));
+        Ok(Staged { files, taken, next })
+    }
+
+    /// Whether the log has all of this database: the member was read after the snapshot of a backup, and before that was complete.
+    fn is_earlier(
+        &self,
+        database: &Database<'_>,
+        reading: &Reading,
+        newest: Option<&(SegmentName, Head)>,
+    ) -> Result<bool, ChangeLogError> {
+        let revision = database.revision()?;
+        let Some((newest, _)) = newest.filter(|(newest, _)| {
+            newest.life.cluster_id == reading.cluster_id && revision < newest.to.main()
+        }) else {
+            return Ok(false);
+        };
+        let stored = self.log.stored()?;
+        let of_life: Vec<_> = stored
+            .iter()
+            .filter(|one| one.name.life == newest.life)
+            .collect();
+        let Some(index) = of_life
+            .iter()
+            .position(|one| one.name.to.main() >= revision)
+        else {
+            return Ok(false);
+        };
+        let all_of_it = Position::end_of(revision);
+        let found = of_life.get(index);
+        if found.is_some_and(|one| one.name.after >= all_of_it) {
+            // Nothing can be compared. In a gap, newer databases show whether the log goes on. Before its beginning, only a database that is newer than
+            // the log is of another life. Others are from before its oldest changes were removed.
+            return Ok(index > 0 || reading.at < newest.until);
+        }
+        let segment = |index: usize| match of_life.get(index) {
+            Some(one) => self.open(&one.name),
+            None => Ok(None),
+        };
+        let before = index.checked_sub(1).map(segment).transpose()?.flatten();
+        let before = before.as_ref().map(Segment::head);
+        // The same if it is lost now.
+        let Some(segment) = segment(index)? else {
+            return Ok(true);
+        };
+        match database.is_earlier(before, &segment) {
+            Err(EdgeError::Segment(problem)) => {
+                let name = of_life.get(index).map_or(newest, |one| &one.name);
+                self.set_aside(name, problem).map(|()| true)
+            }
+            is_earlier => Ok(is_earlier?),
+        }
+    }
+
+    pub(super) fn discard(&self, files: &[PathBuf]) {
+        for path in files {
+            // What stays is removed by the next writer.
+            let _ = self.remove(path);
+        }
+    }
+
+    /// Why writing failed, as the log sees it.
+    pub(super) fn explained(&self, error: ChangeLogError, allowance: &Allowance) -> ChangeLogError {
+        if allowance.is_exceeded.get() {
+            let max_bytes = allowance.max_bytes;
+            ChangeLogError::NoRoom { max_bytes }
+        } else if self.monitor.advance(0).is_break() {
+            ChangeLogError::Stopped
+        } else {
+            error
+        }
+    }
+
+    /// Writes what has changed of the places, or all of them.
+    pub(super) fn write_places(
+        &self,
+        places: &Places<'_>,
+    ) -> Result<(PathBuf, PathBuf), ChangeLogError> {
+        let name = if places.is_long() {
+            PLACES
+        } else {
+            RECENT_PLACES
+        };
+        let allowance = Allowance::of(self.share.for_places_bytes(&self.log)?);
+        let failed = || ChangeLogError::io("write", &self.path(name));
+        let (path, file) = self.create(name, &allowance).map_err(failed())?;
+        let mut file = BufWriter::with_capacity(1 << 16, file);
+        let written = match places.is_long() {
+            true => places.write_all(&mut file).map_err(|error| match error {
+                PlacesError::Write(error) => failed()(error),
+                error => EdgeError::from(error).into(),
+            }),
+            false => places.write_recent(&mut file).map_err(failed()),
+        };
+        let written = written.and_then(|()| file.flush().map_err(failed()));
+        written.map_err(|error| self.explained(error, &allowance))?;
+        Ok((path, self.path(name)))
+    }
+
+    /// Makes new segments a part of the log.
+    ///
+    /// # Errors
+    /// The disk cannot be written. Some of the segments may count then, and the next reading continues after them.
+    pub fn publish(&self, staged: Staged) -> Result<Taken, ChangeLogError> {
+        let dir = self.log.dir();
+        for (new, _) in &staged.files {
+            let synced = File::open(new).and_then(|file| durable_file::sync(&file));
+            synced.map_err(ChangeLogError::io("write", new))?;
+        }
+        // The places come last: they must not know more than the log.
+        for (new, place) in &staged.files {
+            durable_file::rename(new, place).map_err(ChangeLogError::io("rename", new))?;
+            durable_file::sync_dir(dir).map_err(ChangeLogError::io("sync", dir))?;
+        }
+        self.share.keep(&self.log);
+        Ok(staged.taken)
+    }
+}

@@ -1,0 +1,114 @@
+//! An opened backup. Only this module decides which files belong to a backup.
+
+use super::names::{RECORD_FILE, snapshot_file};
+use crate::directory::block_hashes;
+use crate::directory::block_hashes::Hashes;
+use disk::regular_file::read_small;
+use policy::metadata::{Record, is_origin};
+use ring::digest::{SHA256, digest};
+use std::path::{Path, PathBuf};
+use text::hex::hex;
+
+/// A record is a few KiB. A larger file is not one of ours.
+pub const MAX_RECORD_BYTES: u64 = 1 << 20;
+
+/// A backup whose record was read, and whose files exist and have the recorded length. Their content was not read.
+#[derive(Debug, Clone)]
+pub struct Backup {
+    name: String,
+    dir: PathBuf,
+    /// Its record, as it was read from the disk.
+    pub record: Record,
+}
+
+impl Backup {
+    /// Reads the record of the backup `name` in the directory `dir`, which has another name while the backup is not published.
+    /// Its other files may be damaged or missing.
+    pub fn read(dir: &Path, name: &str) -> Result<Self, String> {
+        let json = read_small(&dir.join(RECORD_FILE), MAX_RECORD_BYTES)
+            .map_err(|error| format!("{RECORD_FILE}: {error}"))?;
+        let record = Record::from_json(&json).map_err(|error| format!("{RECORD_FILE}: {error}"))?;
+        if !is_origin(&record.origin) {
+            return Err(format!(
+                "{RECORD_FILE}: origin {:?} is not a valid name for a Backup resource",
+                record.origin
+            ));
+        }
+        if let Some(file) = record.sha256.keys().find(|file| file.contains('/')) {
+            return Err(format!(
+                "{RECORD_FILE} lists {file:?}, which is not a file in the same directory"
+            ));
+        }
+        Ok(Backup {
+            name: name.into(),
+            dir: dir.into(),
+            record,
+        })
+    }
+
+    /// Reads the record, and checks that the other files exist and that the snapshot has the recorded length.
+    pub(crate) fn open(dir: &Path, name: &str) -> Result<Self, String> {
+        let backup = Backup::read(dir, name)?;
+        let found_bytes = std::fs::metadata(backup.snapshot())
+            .map_err(|error| format!("cannot read the snapshot: {error}"))?
+            .len();
+        let expected_bytes = backup.record.snapshot.file_bytes().ok_or_else(|| {
+            let bytes = backup.record.snapshot.size_bytes;
+            format!("{RECORD_FILE} records an invalid snapshot size of {bytes} bytes")
+        })?;
+        if expected_bytes != found_bytes {
+            return Err(format!(
+                "snapshot size mismatch: found {found_bytes} bytes, expected {expected_bytes}"
+            ));
+        }
+        for file in backup.record.sha256.keys() {
+            let metadata = dir.join(file).symlink_metadata();
+            if !metadata.is_ok_and(|metadata| metadata.is_file()) {
+                return Err(format!("file {file:?} is missing"));
+            }
+        }
+        Ok(backup)
+    }
+
+    /// Its name, which is a UTC time such as `2026-11-22_031500`.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    #[must_use]
+    pub fn snapshot(&self) -> PathBuf {
+        self.dir.join(snapshot_file(&self.name))
+    }
+
+    /// The content of `blocks.b3`, as it was written.
+    ///
+    /// # Errors
+    /// It is missing or damaged.
+    pub fn block_hashes(&self) -> Result<Vec<u8>, String> {
+        let snapshot_bytes = self.record.snapshot.file_bytes().unwrap_or_default();
+        let hashes = read_small(
+            &self.path(block_hashes::FILE),
+            block_hashes::max_bytes(snapshot_bytes),
+        )
+        .map_err(|error| format!("{}: {error}", block_hashes::FILE))?;
+        if self.record.sha256.get(block_hashes::FILE)
+            != Some(&hex(digest(&SHA256, &hashes).as_ref()))
+        {
+            return Err(format!("{} is corrupt", block_hashes::FILE));
+        }
+        Hashes::parse(&hashes)?;
+        Ok(hashes)
+    }
+
+    /// The names of its files, the record first. No other file belongs to it.
+    pub fn files(&self) -> impl Iterator<Item = &str> {
+        let others = self.record.sha256.keys().map(String::as_str);
+        std::iter::once(RECORD_FILE).chain(others)
+    }
+
+    #[must_use]
+    pub fn path(&self, file: &str) -> PathBuf {
+        self.dir.join(file)
+    }
+}

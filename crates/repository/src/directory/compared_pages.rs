@@ -1,0 +1,65 @@
+//! A snapshot of which a few pages are compared with other data. It notes which ones, because what a disk has damaged looks like another life of the cluster.
+
+use super::backup::Backup;
+use crate::directory::block_hashes::{BLOCK_BYTES, Hashes};
+use disk::regular_file::LocalFile;
+use etcd_file::ReadAt;
+use rustix::fs::Advice;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+pub(crate) struct ComparedSnapshot {
+    file: LocalFile,
+    /// The blocks of which something was read.
+    read: RefCell<BTreeSet<usize>>,
+}
+
+impl ComparedSnapshot {
+    pub(crate) fn open(path: &Path) -> Option<Self> {
+        let file = LocalFile::open(path).ok()?;
+        // Only a few pages are needed, and etcd needs the disk.
+        let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
+        let read = RefCell::default();
+        Some(ComparedSnapshot { file, read })
+    }
+
+    /// Which of the parts that were read differs from what was written. `dir` is that of its backup.
+    pub(crate) fn damage(&self, dir: &Path, progress: &dyn Fn()) -> Option<String> {
+        let backup = Backup::read(dir, dir.file_name()?.to_str()?).ok()?;
+        let hashes = backup.block_hashes().ok()?;
+        let hashes = Hashes::parse(&hashes).ok()?;
+        let mut buf = Vec::new();
+        let is_damaged = |block: &usize| {
+            progress();
+            // An error can pass.
+            matches!(hashes.is_whole(&self.file, *block, &mut buf), Ok(false))
+        };
+        let read = self.read.borrow();
+        let place = hashes.place(read.range(..hashes.len()).copied().find(is_damaged)?);
+        Some(format!(
+            "snapshot checksum mismatch at offsets {} to {}",
+            place.start, place.end
+        ))
+    }
+
+    /// Frees the memory of what was read: etcd needs it, too.
+    pub(super) fn forget(&self) {
+        let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
+    }
+}
+
+impl ReadAt for ComparedSnapshot {
+    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buf, offset)?;
+        let start = usize::try_from(offset).map_err(io::Error::other)?;
+        let blocks = start / BLOCK_BYTES..(start + buf.len()).div_ceil(BLOCK_BYTES);
+        self.read.borrow_mut().extend(blocks);
+        Ok(())
+    }
+
+    fn size_bytes(&self) -> io::Result<u64> {
+        ReadAt::size_bytes(&self.file)
+    }
+}

@@ -1,0 +1,43 @@
+//! Why a repository cannot be used.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Why a repository cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RepositoryError {
+    #[error("cannot {what} {path}: {source}")]
+    Io {
+        what: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("{root} is not a directory: either the path is wrong or no backup has been taken yet")]
+    NotADirectory { root: PathBuf },
+    #[error(
+        "{path} is in use by another process; try again later. Only one operation can use a \
+         backup directory at a time"
+    )]
+    Locked { path: PathBuf },
+    #[error(
+        "backup {name:?} not found in {root}; run `etcd-lifeboat list` to see the available backups"
+    )]
+    NoBackup { root: PathBuf, name: String },
+}
+
+impl RepositoryError {
+    pub fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| RepositoryError::Io {
+            what,
+            path: path.into(),
+            source,
+        }
+    }
+
+    /// Whether an operation failed because the disk is full.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self, RepositoryError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+    }
+}

@@ -1,0 +1,142 @@
+//! Tells the backups that were made in a repository from those that were put there.
+//!
+//! Nothing in etcd's data shows this: node names change, and clusters that are set up alike have
+//! the same cluster ID. So a repository has a random ID, and each run writes it into the metadata
+//! of its backup. The ID belongs to the directory and survives a restore or a new node name.
+
+use disk::durable_file;
+use disk::regular_file::read_small;
+use policy::metadata::Record;
+use ring::rand::{SecureRandom, SystemRandom};
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::Path;
+use text::hex::hex;
+
+pub(super) const FILE: &str = ".repository.json";
+const MAX_BYTES: u64 = 1 << 20;
+/// Keeps the file small. The oldest sources are dropped first.
+const MAX_SOURCES: usize = 256;
+/// The repository ID of an exported backup whose metadata had none. No repository has this ID.
+pub(crate) const UNKNOWN_REPOSITORY: &str = "unknown";
+
+/// How a backup came to be in a repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Provenance {
+    /// It was made here.
+    Local,
+    /// It was downloaded from an off-site destination.
+    Downloaded,
+    /// It was made in another directory, and exported or copied to this one.
+    Copied,
+}
+
+impl Provenance {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Provenance::Local => "local",
+            Provenance::Downloaded => "downloaded",
+            Provenance::Copied => "copied",
+        }
+    }
+
+    /// `identity` is `None` until the first run that records one, and while it is unreadable.
+    pub(super) fn of(record: &Record, identity: Option<&Identity>) -> Self {
+        if record.is_brought {
+            return Provenance::Downloaded;
+        }
+        let is_local = match (&record.repository_id, identity) {
+            (Some(id), Some(identity)) => *id == identity.id || identity.previous_ids.contains(id),
+            (Some(_), None) => false,
+            (None, Some(identity)) => identity.sources.contains(&Source::of(record)),
+            // Older versions recorded nothing, and an upgrade must not stop their uploads.
+            (None, None) => true,
+        };
+        if is_local {
+            Provenance::Local
+        } else {
+            Provenance::Copied
+        }
+    }
+}
+
+/// The content of [`FILE`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Identity {
+    id: String,
+    /// An administrator adds IDs here to adopt the backups of a directory that lost this file.
+    #[serde(default)]
+    previous_ids: Vec<String>,
+    /// What has been backed up here. This identifies backups without a repository ID: an older
+    /// version does not write it, and drops it when it rewrites metadata.
+    #[serde(default)]
+    sources: Vec<Source>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Source {
+    node: String,
+    cluster_id: String,
+}
+
+impl Source {
+    fn of(record: &Record) -> Self {
+        Source {
+            node: record.node.clone(),
+            cluster_id: record.member.cluster_id.clone(),
+        }
+    }
+}
+
+impl Identity {
+    /// Returns `None` if the file is missing. A corrupt file is an error, so that it is reported
+    /// and left for repair instead of being replaced by a new ID.
+    pub(super) fn read(root: &Path) -> io::Result<Option<Self>> {
+        match read_small(&root.join(FILE), MAX_BYTES) {
+            Ok(json) => serde_json::from_slice(&json).map(Some).map_err(|error| {
+                io::Error::other(format!(
+                    "the file is corrupt ({error}); repair or remove it"
+                ))
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn generate() -> io::Result<Self> {
+        let mut bytes = [0; 16];
+        let filled = SystemRandom::new().fill(&mut bytes);
+        filled.map_err(|_| io::Error::other("cannot generate random bytes"))?;
+        Ok(Identity {
+            id: hex(&bytes),
+            previous_ids: Vec::new(),
+            sources: Vec::new(),
+        })
+    }
+
+    /// Records that `new` is made in this repository, and returns the repository ID. `local` are
+    /// the backups that have counted as local so far, oldest first. The caller holds the lock.
+    pub(super) fn register<'r>(
+        root: &Path,
+        local: impl Iterator<Item = &'r Record>,
+        new: &'r Record,
+    ) -> io::Result<String> {
+        let stored = Identity::read(root)?;
+        let mut identity = stored.clone().map_or_else(Identity::generate, Ok)?;
+        for source in local.chain([new]).map(Source::of) {
+            if !identity.sources.contains(&source) {
+                identity.sources.push(source);
+            }
+        }
+        let excess = identity.sources.len().saturating_sub(MAX_SOURCES);
+        identity.sources.drain(..excess);
+        if stored.as_ref() != Some(&identity) {
+            let mut json = serde_json::to_vec(&identity)?;
+            json.push(b'\n');
+            durable_file::replace(&root.join(FILE), &json)?;
+        }
+        Ok(identity.id)
+    }
+}

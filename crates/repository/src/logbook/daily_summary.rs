@@ -1,0 +1,252 @@
+//! All lines of a day as one. It has a limited size, whatever happened how often.
+
+use super::event::{At, Backup, Copied, CopyFailure, DAY, Event, Failure, line_of};
+use crate::logbook::resource_sizes::{NAMED, Sizes};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The line of a day is at most this long. With the days that stay, this limits the file.
+pub const MAX_BYTES: usize = 9 << 10;
+const MAX_EVENTS: usize = 16;
+/// Those of later versions can have any length.
+const MAX_EVENT_BYTES: usize = 512;
+const MAX_REASONS: usize = 32;
+/// Reasons that no longer fit.
+const OTHER_REASON: &str = "other";
+
+/// A line as it was read, with everything that a later version has added.
+pub type Object = serde_json::Map<String, Value>;
+
+/// What happened on a day, in UTC.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Day {
+    #[serde(skip_serializing_if = "is_default")]
+    pub backups: Backups,
+    #[serde(skip_serializing_if = "is_default")]
+    pub failures: Failures,
+    #[serde(skip_serializing_if = "is_default")]
+    pub copies: Copies,
+    /// The last ones of the day.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sizes: Option<At<Sizes>>,
+    /// Lines of kinds that are rare, as they were written. Also those of later versions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub events: Vec<Object>,
+    /// How many more of them there were.
+    #[serde(skip_serializing_if = "is_default")]
+    pub more_events: u64,
+    /// How many lines could not be read.
+    #[serde(skip_serializing_if = "is_default")]
+    pub damaged_lines: u64,
+    /// Fields of later versions.
+    #[serde(flatten)]
+    pub other: Object,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Backups {
+    pub count: u64,
+    /// All of them together.
+    pub took_ms: u64,
+    pub longest_ms: u64,
+    /// All of them together.
+    pub written_bytes: u64,
+    pub last: Option<At<Backup>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Failures {
+    pub count: u64,
+    /// How often there was each reason.
+    pub reasons: BTreeMap<String, u64>,
+    pub last: Option<At<Failure>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Copies {
+    pub count: u64,
+    /// All of them together.
+    pub sent_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last: Option<At<Copied>>,
+    pub failures: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_failure: Option<At<CopyFailure>>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn add(sum: &mut u64, more: u64) {
+    *sum = sum.saturating_add(more);
+}
+
+/// Keeps the later one of two.
+fn keep_last<T>(last: &mut Option<At<T>>, other: Option<At<T>>) {
+    let at = |one: &Option<At<T>>| one.as_ref().map(|one| one.at);
+    if at(&other) >= at(last) {
+        *last = other;
+    }
+}
+
+impl Day {
+    /// Adds a line of this day, which can be a day itself. A line that cannot be understood stays as it is.
+    pub fn add(&mut self, line: Object) {
+        let value = Value::Object(line);
+        if value.get("kind").is_some_and(|kind| kind == DAY) {
+            match Day::deserialize(&value) {
+                Ok(day) => self.merge(day),
+                Err(_) => add(&mut self.damaged_lines, 1),
+            }
+            return;
+        }
+        match At::<Event>::deserialize(&value) {
+            Ok(At { at, what }) if self.count(at, &what) => {}
+            _ => {
+                if let Value::Object(line) = value {
+                    self.add_event(line);
+                }
+            }
+        }
+    }
+
+    /// Counts what happens often. Returns whether it did.
+    fn count(&mut self, at: Timestamp, event: &Event) -> bool {
+        match event.clone() {
+            Event::Backup(what) => {
+                let backups = &mut self.backups;
+                add(&mut backups.count, 1);
+                add(&mut backups.took_ms, what.took_ms);
+                add(&mut backups.written_bytes, what.written_bytes);
+                backups.longest_ms = backups.longest_ms.max(what.took_ms);
+                keep_last(&mut backups.last, Some(At { at, what }));
+            }
+            Event::Failure(what) => {
+                add(&mut self.failures.count, 1);
+                self.failures.add_reason(what.reason.clone(), 1);
+                keep_last(&mut self.failures.last, Some(At { at, what }));
+            }
+            Event::Copy(what) => {
+                add(&mut self.copies.count, 1);
+                add(&mut self.copies.sent_bytes, what.sent_bytes);
+                keep_last(&mut self.copies.last, Some(At { at, what }));
+            }
+            Event::CopyFailure(what) => {
+                add(&mut self.copies.failures, 1);
+                keep_last(&mut self.copies.last_failure, Some(At { at, what }));
+            }
+            Event::Sizes(what) => keep_last(&mut self.sizes, Some(At { at, what })),
+            Event::Life(_) | Event::Restore(_) | Event::Version(_) => return false,
+        }
+        true
+    }
+
+    fn add_event(&mut self, line: Object) {
+        let bytes = serde_json::to_vec(&line).map_or(usize::MAX, |json| json.len());
+        if self.events.len() < MAX_EVENTS && bytes <= MAX_EVENT_BYTES {
+            self.events.push(line);
+        } else {
+            add(&mut self.more_events, 1);
+        }
+    }
+
+    fn merge(&mut self, other: Day) {
+        let (backups, failures, copies) = (other.backups, other.failures, other.copies);
+        add(&mut self.backups.count, backups.count);
+        add(&mut self.backups.took_ms, backups.took_ms);
+        add(&mut self.backups.written_bytes, backups.written_bytes);
+        self.backups.longest_ms = self.backups.longest_ms.max(backups.longest_ms);
+        keep_last(&mut self.backups.last, backups.last);
+        add(&mut self.failures.count, failures.count);
+        for (reason, count) in failures.reasons {
+            self.failures.add_reason(reason, count);
+        }
+        keep_last(&mut self.failures.last, failures.last);
+        add(&mut self.copies.count, copies.count);
+        add(&mut self.copies.sent_bytes, copies.sent_bytes);
+        keep_last(&mut self.copies.last, copies.last);
+        add(&mut self.copies.failures, copies.failures);
+        keep_last(&mut self.copies.last_failure, copies.last_failure);
+        keep_last(&mut self.sizes, other.sizes);
+        for event in other.events {
+            self.add_event(event);
+        }
+        add(&mut self.more_events, other.more_events);
+        add(&mut self.damaged_lines, other.damaged_lines);
+        let later = other.other.into_iter();
+        self.other
+            .extend(later.filter(|(name, _)| name != "at" && name != "kind"));
+    }
+
+    /// The line of this day. What is least important is left out until it is short enough.
+    #[must_use]
+    pub fn line(mut self, start: Timestamp) -> Vec<u8> {
+        if let Some(sizes) = &mut self.sizes {
+            sizes.what.name_only(NAMED);
+        }
+        let mut line = self.json(start);
+        while line.len() > MAX_BYTES {
+            // A long name has so many bytes with its numbers.
+            let too_many = (line.len() - MAX_BYTES).div_ceil(100);
+            let named = self.sizes.as_ref().map(|one| one.what.resources.len());
+            if let (Some(sizes), Some(named @ 1..)) = (&mut self.sizes, named) {
+                sizes.what.name_only(named.saturating_sub(too_many));
+            } else if self.events.pop().is_some() {
+                add(&mut self.more_events, 1);
+            } else {
+                // Only a damaged file has longer texts than we write.
+                self = self.numbers();
+                return self.json(start);
+            }
+            line = self.json(start);
+        }
+        line
+    }
+
+    fn json(&self, start: Timestamp) -> Vec<u8> {
+        let line = At {
+            at: start,
+            what: Kind {
+                kind: DAY,
+                day: self,
+            },
+        };
+        line_of(&line)
+    }
+
+    fn numbers(self) -> Day {
+        let mut day = self;
+        day.backups.last = None;
+        day.failures.last = None;
+        day.failures.reasons.clear();
+        day.copies.last = None;
+        day.copies.last_failure = None;
+        day.other.clear();
+        day
+    }
+}
+
+#[derive(Serialize)]
+struct Kind<'d> {
+    kind: &'static str,
+    #[serde(flatten)]
+    day: &'d Day,
+}
+
+impl Failures {
+    fn add_reason(&mut self, reason: String, count: u64) {
+        let is_known = self.reasons.contains_key(&reason);
+        let reason = match is_known || self.reasons.len() < MAX_REASONS {
+            true => reason,
+            false => OTHER_REASON.into(),
+        };
+        add(self.reasons.entry(reason).or_default(), count);
+    }
+}

@@ -1,0 +1,301 @@
+//! The logbook of a repository on the disk: lines are appended, and the lines of finished days become one line each. `backup_plan::logbook` has
+//! the format.
+//!
+//! Nothing waits for the logbook, and nothing fails because of it: who writes gets at most one warning.
+
+use crate::directory::{Repository, RepositoryError, lock_file};
+use crate::logbook::event::line_of;
+use crate::logbook::event::{At, Event};
+use crate::logbook::format::{END_BYTES, End, date_of, days, end, folded};
+use crate::logbook::resource_sizes::Sizes;
+use disk::durable_file;
+use disk::regular_file::{LocalFile, OpenError};
+use disk::run_without_runtime;
+use etcd_file::ReadAt;
+use jiff::Timestamp;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// Its name beside the backups, and in a backup that came back from a copy off the node.
+pub const FILE: &str = ".logbook.jsonl";
+const LOCK_FILE: &str = ".logbook.lock";
+/// No logbook of ours has so much. Of a larger file, the end counts.
+const MAX_BYTES: u64 = 16 << 20;
+/// Others write for a moment only.
+const PATIENCE: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// Whether this process has said that the logbook cannot be written. Otherwise each run would.
+static IS_REPORTED: AtomicBool = AtomicBool::new(false);
+
+/// What has happened on this node, for 13 months.
+#[derive(Debug, Clone)]
+pub struct Logbook {
+    path: PathBuf,
+    lock: PathBuf,
+}
+
+/// Writes an event into the logbook beside the backups in `root`, if there are any. Waits for the disk at most 30 s. Returns a warning as
+/// [`Logbook::note`] does.
+#[must_use]
+pub fn note_in(root: &Path, event: Event) -> Option<String> {
+    let root = root.to_path_buf();
+    let writing = move || {
+        let repository = Repository::open_own(&root).ok()?;
+        Logbook::of(&repository).note(Timestamp::now(), |_| vec![event])
+    };
+    let written = run_without_runtime("writing the logbook", writing);
+    written.unwrap_or_else(|hangs| Some(hangs.to_string()))
+}
+
+impl Logbook {
+    #[must_use]
+    pub fn of(repository: &Repository) -> Self {
+        Logbook {
+            path: repository.root().join(FILE),
+            lock: repository.root().join(LOCK_FILE),
+        }
+    }
+
+    /// The lines, oldest first. Empty if nothing was written yet.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn read(&self) -> Result<Vec<u8>, RepositoryError> {
+        self.last(MAX_BYTES)
+    }
+
+    /// What the next line must know of those before.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn end(&self, now: Timestamp) -> Result<End, RepositoryError> {
+        Ok(end(&self.last(END_BYTES)?, now))
+    }
+
+    /// What each resource had on each of the last days, the oldest first.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn sizes(&self, now: Timestamp) -> Result<Vec<At<Sizes>>, RepositoryError> {
+        let days = days(&self.last(END_BYTES)?, date_of(now)).into_values();
+        // A later time is of a wrong clock.
+        let sizes = days.filter_map(|day| day.sizes);
+        Ok(sizes.filter(|sizes| sizes.at <= now).collect())
+    }
+
+    /// Writes the events that `events` returns. It gets what is known of those before. Returns a warning if that fails, and this process has not
+    /// reported it yet.
+    pub fn note(&self, now: Timestamp, events: impl FnOnce(&End) -> Vec<Event>) -> Option<String> {
+        match self.write(now, events) {
+            Ok(()) => {
+                IS_REPORTED.store(false, Ordering::Relaxed);
+                None
+            }
+            Err(problem) => {
+                let is_new = !IS_REPORTED.swap(true, Ordering::Relaxed);
+                is_new.then(|| {
+                    format!(
+                        "cannot write to the logbook: {problem}. Backups are not affected. Until \
+                         this is fixed, logbook reports and database growth forecasts will not \
+                         include new events"
+                    )
+                })
+            }
+        }
+    }
+
+    /// Writes events as [`Logbook::note`] does.
+    ///
+    /// # Errors
+    /// Why they are not written, or why finished days could not be made one line each.
+    pub fn write(
+        &self,
+        now: Timestamp,
+        events: impl FnOnce(&End) -> Vec<Event>,
+    ) -> Result<(), RepositoryError> {
+        let _lock = self.lock()?;
+        let mut end = self.end(now)?;
+        let mut fold = Ok(());
+        if end.must_fold {
+            fold = self.fold(now);
+            match &fold {
+                Ok(()) => end.is_torn = false,
+                // Without a limit, it would fill the disk.
+                Err(_) if self.bytes() > MAX_BYTES => return fold,
+                Err(_) => {}
+            }
+        }
+        let mut text = Vec::new();
+        if end.is_torn {
+            text.push(b'\n');
+        }
+        let at = Timestamp::from_second(now.as_second()).unwrap_or(now);
+        let events = events(&end);
+        let is_nothing = events.is_empty();
+        text.extend(
+            events
+                .into_iter()
+                .flat_map(|what| line_of(&At { at, what })),
+        );
+        if !is_nothing {
+            self.append(&text)
+                .map_err(RepositoryError::io("write", &self.path))?;
+        }
+        fold
+    }
+
+    fn append(&self, text: &[u8]) -> io::Result<()> {
+        let is_new = !self.path.exists();
+        let mut file = durable_file::open_to_append(&self.path)?;
+        let before = file.metadata()?.len();
+        if let Err(error) = durable_file::append(&mut file, text) {
+            // What a full disk has taken is no line. If this fails, readers skip it.
+            let _ = durable_file::set_len(&file, before);
+            return Err(error);
+        }
+        durable_file::sync(&file)?;
+        match self.path.parent() {
+            Some(parent) if is_new => durable_file::sync_dir(parent),
+            _ => Ok(()),
+        }
+    }
+
+    fn fold(&self, now: Timestamp) -> Result<(), RepositoryError> {
+        let text = folded(&self.read()?, now);
+        durable_file::replace(&self.path, &text).map_err(RepositoryError::io("write", &self.path))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.path.metadata().map_or(0, |file| file.len())
+    }
+
+    /// The end of the file, which may begin within a line.
+    fn last(&self, max_bytes: u64) -> Result<Vec<u8>, RepositoryError> {
+        let failed = || RepositoryError::io("read", &self.path);
+        let file = match LocalFile::open(&self.path) {
+            Ok(file) => file,
+            Err(OpenError::Open { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                return Ok(Vec::new());
+            }
+            Err(error) => return Err(failed()(io::Error::other(error))),
+        };
+        let bytes = file.size_bytes().min(max_bytes);
+        let mut text = vec![0; usize::try_from(bytes).unwrap_or_default()];
+        file.read_exact_at(&mut text, file.size_bytes() - bytes)
+            .map_err(failed())?;
+        Ok(text)
+    }
+
+    fn lock(&self) -> Result<File, RepositoryError> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            if let Some(file) = lock_file::lock(&self.lock)? {
+                return Ok(file);
+            }
+            if Instant::now() >= deadline {
+                let busy = io::ErrorKind::ResourceBusy.into();
+                return Err(RepositoryError::io("lock", &self.lock)(busy));
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logbook::event::{Failure, Version};
+    use jiff::SignedDuration;
+    use std::os::unix::fs::MetadataExt;
+
+    fn failure(problem: &str) -> Event {
+        Event::Failure(Failure {
+            reason: "member".into(),
+            problem: problem.into(),
+        })
+    }
+
+    fn logbook() -> (tempfile::TempDir, Logbook) {
+        let dir = tempfile::tempdir().unwrap();
+        let logbook = Logbook::of(&Repository::open(dir.path()).unwrap());
+        (dir, logbook)
+    }
+
+    fn failures(logbook: &Logbook) -> u64 {
+        let text = logbook.read().unwrap();
+        let days = days(&text, date_of(Timestamp::UNIX_EPOCH));
+        assert!(days.values().all(|day| day.damaged_lines == 0));
+        days.values().map(|day| day.failures.count).sum()
+    }
+
+    #[test]
+    fn no_line_is_lost_when_several_write_while_days_end() {
+        let (_dir, logbook) = logbook();
+        let start: Timestamp = "2026-11-22T00:00:00Z".parse().unwrap();
+        std::thread::scope(|scope| {
+            for writer in 0..4 {
+                let logbook = &logbook;
+                scope.spawn(move || {
+                    for run in 0..50 {
+                        // Each has a clock of its own, so nearly every line ends a day.
+                        let now = start + SignedDuration::from_hours(24 * (run + writer));
+                        // The lock is not fair, so a writer can time out on a slow disk.
+                        while let Err(error) = logbook.write(now, |_| vec![failure("x")]) {
+                            let is_busy = matches!(error, RepositoryError::Io { what: "lock", .. });
+                            assert!(is_busy, "{error}");
+                        }
+                    }
+                });
+            }
+        });
+        assert_eq!(failures(&logbook), 200);
+    }
+
+    #[test]
+    fn a_line_after_a_torn_one_is_whole_and_only_the_owner_can_read_it() {
+        let (_dir, logbook) = logbook();
+        let now = Timestamp::now();
+        logbook.write(now, |_| vec![failure("x")]).unwrap();
+        let mut text = logbook.read().unwrap();
+        text.extend(b"{\"at\":\"2026-");
+        std::fs::write(&logbook.path, &text).unwrap();
+        logbook.write(now, |_| vec![failure("y")]).unwrap();
+        let days = days(&logbook.read().unwrap(), date_of(now));
+        let day = days.values().next().unwrap();
+        assert_eq!((day.failures.count, day.damaged_lines), (2, 1));
+        assert_eq!(logbook.path.metadata().unwrap().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn what_cannot_be_written_is_reported_once() {
+        let (_dir, logbook) = logbook();
+        std::fs::create_dir(&logbook.path).unwrap();
+        let note = || logbook.note(Timestamp::now(), |_| vec![failure("x")]);
+        let problem = note().unwrap();
+        assert!(problem.contains("cannot write to the logbook"), "{problem}");
+        assert_eq!(note(), None);
+        std::fs::remove_dir(&logbook.path).unwrap();
+        assert_eq!(note(), None);
+        assert_eq!(failures(&logbook), 1);
+    }
+
+    #[test]
+    fn nothing_is_written_when_there_is_nothing_to_say() {
+        let (_dir, logbook) = logbook();
+        logbook.write(Timestamp::now(), |_| Vec::new()).unwrap();
+        assert!(!logbook.path.exists());
+        let version = |_: &_| {
+            vec![Event::Version(Version {
+                of: "etcd".into(),
+                from: "3.5.1".into(),
+                to: "3.6.0".into(),
+            })]
+        };
+        logbook.write(Timestamp::now(), version).unwrap();
+        assert!(logbook.read().unwrap().ends_with(b"\"to\":\"3.6.0\"}\n"));
+    }
+}

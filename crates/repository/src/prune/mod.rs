@@ -1,0 +1,256 @@
+//! Retention in a repository.
+//!
+//! The newest incomplete backup is kept: it may be all that there is, and it shows what went wrong.
+
+use crate::directory::disk_use::SharedSpace;
+use crate::directory::{Entry, Locked, Repository, RepositoryError, Space};
+use disk::progress::Monitor;
+use policy::metadata::Record;
+use policy::retention::rules;
+use policy::retention::rules::{Candidate, NotForgotten, Policy, Removal, forgotten};
+use policy::retention::tiers::{Cost, Decision, Keep, decide};
+
+/// The result of applying retention.
+#[derive(Debug, Default)]
+pub struct Pruned {
+    /// The removed backups.
+    pub removed: Vec<Removal>,
+    /// The names of the backups that are history from now on.
+    pub taken_over: Vec<String>,
+    /// The backups that could not be removed, and why.
+    pub failed: Vec<String>,
+}
+
+/// Removes backups of this origin, or of all, according to the policy, oldest first. If one cannot be removed, the others still are. Some of
+/// an origin become history instead.
+pub fn prune(
+    repository: &Locked,
+    keep: Keep,
+    origin: Option<&str>,
+    monitor: &dyn Monitor,
+) -> Result<Pruned, RepositoryError> {
+    let mut pruned = Pruned::default();
+    if keep.policy == Policy::None {
+        return Ok(pruned);
+    }
+    // Reports progress only. Retention is short, so a request to stop does not interrupt it.
+    let progress = || {
+        let _ = monitor.advance(0);
+    };
+    let decision = plan(repository, keep, origin, &progress)?;
+    for name in decision.taken_over {
+        progress();
+        match repository.make_history(&name) {
+            Ok(()) => pruned.taken_over.push(name),
+            Err(error) => pruned.failed.push(error.to_string()),
+        }
+    }
+    let removed = remove_all(repository, decision.removals, &progress);
+    pruned.removed = removed.removed;
+    pruned.failed.extend(removed.failed);
+    Ok(pruned)
+}
+
+/// Local backups are judged as if there were no imported ones, so that those never displace them.
+/// Imported backups are judged together with the local ones, so that they expire too.
+fn plan(
+    repository: &Repository,
+    keep: Keep,
+    origin: Option<&str>,
+    progress: &dyn Fn(),
+) -> Result<Decision, RepositoryError> {
+    let all = repository.entries()?;
+    let (imported, local): (Vec<_>, Vec<_>) =
+        all.iter().cloned().partition(|entry| entry.is_secondary);
+    let mut decision = plan_among(repository, &local, keep, origin, progress)?;
+    if !imported.is_empty() {
+        let is_imported = |name: &String| imported.iter().any(|entry| entry.name == *name);
+        let Decision {
+            removals,
+            taken_over,
+        } = plan_among(repository, &all, keep, origin, progress)?;
+        decision
+            .removals
+            .extend(removals.into_iter().filter(|one| is_imported(&one.name)));
+        decision
+            .taken_over
+            .extend(taken_over.into_iter().filter(is_imported));
+    }
+    Ok(decision)
+}
+
+fn plan_among(
+    repository: &Repository,
+    entries: &[Entry],
+    keep: Keep,
+    origin: Option<&str>,
+    progress: &dyn Fn(),
+) -> Result<Decision, RepositoryError> {
+    let candidates = repository.candidates(entries, progress);
+    let removals = removals(
+        repository,
+        entries,
+        &candidates,
+        keep.policy,
+        origin,
+        progress,
+    );
+    if let Some(origin) = origin
+        && let space = repository.space()?
+        && let cost = history_cost(entries, origin, space)
+        && let newest = entries.iter().find_map(Entry::record)
+        && let newest_bytes = newest.map_or(0, |newest| newest.snapshot.size_bytes)
+        && let has_space = space.has_room_for_history(newest_bytes)
+        && let Some(rules) = keep.history.rules(keep.policy, cost, has_space)
+    {
+        return Ok(decide(&candidates, removals, origin, rules));
+    }
+    Ok(Decision {
+        removals,
+        taken_over: Vec::new(),
+    })
+}
+
+/// Removes older backups that have the origin and the kind of flaw of a new one. They never count for
+/// retention, so they would fill the disk for as long as the member has the problem.
+pub fn prune_flawed(repository: &Locked, newest: &Record) -> Result<Pruned, RepositoryError> {
+    let is_incomplete = newest.incomplete.is_some();
+    let (older_retained, reason) = match is_incomplete {
+        true => (0, "only the newest incomplete backup is retained"),
+        false => (1, "only the two newest unrestorable backups are retained"),
+    };
+    let mut older = repository.local_entries()?;
+    older.retain(|entry| {
+        entry.record().is_some_and(|record| {
+            record.flaw().is_some()
+                && record.incomplete.is_some() == is_incomplete
+                && record.origin == newest.origin
+                && record.sequence < newest.sequence
+        })
+    });
+    older.sort_by_key(|entry| std::cmp::Reverse(entry.record().map(|record| record.sequence)));
+    let mut pruned = Pruned::default();
+    let removable = older.into_iter().filter(|entry| !entry.held);
+    for entry in removable.skip(older_retained) {
+        let Some(candidate) = entry.candidate() else {
+            continue;
+        };
+        match repository.remove(&entry.name) {
+            Ok(true) => pruned.removed.push(Removal {
+                name: entry.name,
+                reason: reason.into(),
+                disk_bytes: candidate.disk_bytes,
+                is_history: false,
+            }),
+            Ok(false) => {}
+            Err(error) => pruned.failed.push(error.to_string()),
+        }
+    }
+    Ok(pruned)
+}
+
+/// The backups of the former cluster that one of them names.
+///
+/// # Errors
+/// The repository cannot be read, or the backup is not of a former cluster.
+pub fn planned_forgetting(
+    repository: &Repository,
+    name: &str,
+) -> Result<Result<Vec<Removal>, NotForgotten>, RepositoryError> {
+    let candidates = repository.candidates_local_newest(&repository.entries()?, &|| ());
+    Ok(forgotten(&candidates, name))
+}
+
+/// Removes these backups. If one cannot be removed, the others still are.
+#[must_use]
+pub fn remove_all(repository: &Locked, removals: Vec<Removal>, progress: &dyn Fn()) -> Pruned {
+    let mut pruned = Pruned::default();
+    for removal in removals {
+        progress();
+        match repository.remove(&removal.name) {
+            Ok(true) => pruned.removed.push(removal),
+            // The backup was held in the meantime.
+            Ok(false) => {}
+            Err(error) => pruned.failed.push(error.to_string()),
+        }
+    }
+    pruned
+}
+
+/// The backups that [`prune`] would remove, without history.
+pub fn planned_removals(
+    repository: &Repository,
+    policy: Policy,
+    origin: Option<&str>,
+) -> Result<Vec<Removal>, RepositoryError> {
+    Ok(plan(repository, Keep::newest(policy), origin, &|| ())?.removals)
+}
+
+/// What history costs, by the newest backups of an origin. `entries` begins with the newest one.
+#[must_use]
+pub fn history_cost(entries: &[Entry], origin: &str, space: Space) -> Cost {
+    // A single one may have found its base damaged.
+    const NEWEST: usize = 3;
+    let is_own = |entry: &&Entry| entry.record().is_some_and(|record| record.origin == origin);
+    let local = entries.iter().filter(|entry| !entry.is_imported());
+    let mut newest = local.filter(is_own).take(NEWEST);
+    let largest = newest.clone().filter_map(Entry::candidate);
+    let largest = largest.map(|candidate| candidate.disk_bytes).max();
+    let shares_pages = |entry: &Entry| {
+        let record = entry.record();
+        record.is_some_and(|record| record.shares_pages_with.is_some())
+    };
+    if newest.any(shares_pages) {
+        return Cost::SharedPages;
+    }
+    Cost::WholeBackups {
+        fitting: space.fitting_history(largest.unwrap_or_default()),
+    }
+}
+
+fn removals(
+    repository: &Repository,
+    entries: &[Entry],
+    candidates: &[Candidate],
+    policy: Policy,
+    origin: Option<&str>,
+    progress: &dyn Fn(),
+) -> Vec<Removal> {
+    let mut together = Together::default();
+    rules::removals(candidates, policy, origin, |names| {
+        together.used_by(repository, entries, names, progress)
+    })
+}
+
+/// The space of more and more backups, of which only the new ones are read.
+#[derive(Default)]
+struct Together {
+    names: Vec<String>,
+    space: SharedSpace,
+}
+
+impl Together {
+    fn used_by(
+        &mut self,
+        repository: &Repository,
+        entries: &[Entry],
+        names: &[&str],
+        progress: &dyn Fn(),
+    ) -> u64 {
+        if !names
+            .iter()
+            .zip(&self.names)
+            .all(|(one, other)| one == other)
+            || self.names.len() > names.len()
+        {
+            *self = Together::default();
+        }
+        for name in names.iter().skip(self.names.len()) {
+            if let Some(entry) = entries.iter().find(|entry| entry.name == **name) {
+                self.space.add(repository, entry, progress);
+            }
+            self.names.push((*name).to_string());
+        }
+        self.space.bytes()
+    }
+}

@@ -1,0 +1,193 @@
+//! Everything on the disk that knows something about the past.
+
+use super::error::TimelineError;
+use crate::change_log::{ChangeLog, taken_at};
+use crate::directory::{Entry, Repository};
+use crate::timeline::incarnation::{KnownBackup, Life, Moment};
+use crate::timeline::segment_links::{Groups, Link, link};
+use change_log::{History, Life as LogLife, SegmentName};
+use jiff::Timestamp;
+use policy::metadata::Level;
+use std::collections::BTreeMap;
+
+/// All lives of the cluster that the backups and the change log of a node know.
+pub struct Timeline {
+    pub log: ChangeLog,
+    /// In the order in which they were read, with their lives.
+    pub(super) segments: Vec<(SegmentName, usize)>,
+    /// By their time.
+    pub(super) backups: Vec<KnownBackup>,
+}
+
+fn known_of(repository: &Repository, entries: &[Entry]) -> Vec<KnownBackup> {
+    let candidates = repository.candidates(entries, &|| ());
+    let candidates: BTreeMap<_, _> = candidates
+        .iter()
+        .map(|one| (one.name.as_str(), one))
+        .collect();
+    let proven = entries.iter().filter_map(|entry| {
+        let record = entry.record()?;
+        if !record.verified.contains(&Level::Content) {
+            return None;
+        }
+        let candidate = candidates.get(entry.name.as_str());
+        let recorded = candidate.and_then(|one| one.recorded_life.as_ref());
+        Some(KnownBackup {
+            path: repository.root().join(&entry.name),
+            // One whose life is unknown is of none that others are of.
+            life: candidate.and_then(|one| one.life).unwrap_or(usize::MAX),
+            began: recorded.map(|life| life.since),
+            revision: record.snapshot.reached_revision(),
+            at: taken_at(record),
+            cluster_id: u64::from_str_radix(&record.member.cluster_id, 16).unwrap_or_default(),
+            order: record.sequence,
+            is_secondary: entry.is_secondary,
+            cluster: record.cluster.clone(),
+            keys: record.snapshot.total_keys,
+        })
+    });
+    proven.collect()
+}
+
+impl Timeline {
+    /// What the backups among `entries` and the change log know.
+    ///
+    /// # Errors
+    /// The change log cannot be read.
+    pub fn of(repository: &Repository, entries: &[Entry]) -> Result<Self, TimelineError> {
+        let log = ChangeLog::of(repository);
+        let names: Vec<_> = log.stored()?.into_iter().map(|one| one.name).collect();
+        let mut backups = known_of(repository, entries);
+        let mut groups = Groups::of(&backups, &names);
+        let chunks = || names.chunk_by(|one, next| one.life == next.life);
+        for (chunk, segments) in chunks().enumerate() {
+            let links = groups.of_backups().into_iter().map(|group| {
+                let of_group = backups.iter().filter(|one| groups.is_of(one, group));
+                let mut newest_first: Vec<_> = of_group.collect();
+                newest_first.sort_by_key(|backup| std::cmp::Reverse(backup.order));
+                (link(&log, segments, &newest_first), group)
+            });
+            let links: Vec<_> = links.collect();
+            let best = links.iter().map(|(link, _)| *link).max();
+            for (link, group) in links {
+                if Some(link) == best && link != Link::Different {
+                    groups.join(chunk, group);
+                }
+            }
+        }
+        let segments = chunks().enumerate().flat_map(|(chunk, segments)| {
+            let life = groups.life_of_chunk(chunk);
+            segments.iter().map(move |name| (*name, life))
+        });
+        let segments = segments.collect();
+        for backup in &mut backups {
+            backup.life = groups.life_of(backup);
+        }
+        backups.sort_by_key(|backup| (backup.at, backup.revision));
+        Ok(Timeline {
+            log,
+            segments,
+            backups,
+        })
+    }
+
+    /// The proven backups, by their time.
+    #[must_use]
+    pub fn backups(&self) -> &[KnownBackup] {
+        &self.backups
+    }
+
+    /// The parts of the change log of a life, each without another life between, as the log counts them.
+    pub fn logged(&self, life: usize) -> Vec<Vec<SegmentName>> {
+        let of_life = self.segments.iter().filter(|(_, of)| *of == life);
+        let names: Vec<_> = of_life.map(|(name, _)| *name).collect();
+        let chunks = names.chunk_by(|one, next| one.life == next.life);
+        chunks.map(<[_]>::to_vec).collect()
+    }
+
+    /// All parts of the change log in their order, each with its life.
+    pub fn parts(&self) -> Vec<(usize, Vec<SegmentName>)> {
+        let parts = self
+            .segments
+            .chunk_by(|(one, _), (next, _)| one.life == next.life);
+        let parts = parts.filter_map(|part| {
+            let (_, life) = part.first()?;
+            Some((*life, part.iter().map(|(name, _)| *name).collect()))
+        });
+        parts.collect()
+    }
+
+    /// The number of a life that the log counts so.
+    pub fn life_in_log(&self, life: LogLife) -> Option<usize> {
+        let mut segments = self.segments.iter();
+        let (_, found) = segments.find(|(name, _)| name.life == life)?;
+        Some(*found)
+    }
+
+    /// Everything that the change log knows about some of its segments. What cannot be read counts as missing.
+    pub fn history_of(&self, names: &[SegmentName]) -> History<'static> {
+        self.log.history_of(names.iter()).0
+    }
+
+    /// The lives by their numbers, the newest one first.
+    #[must_use]
+    pub fn lives(&self) -> Vec<(usize, Life)> {
+        let running = self.running();
+        let mut lives: BTreeMap<usize, Life> = BTreeMap::new();
+        let mut see = |life, since: Timestamp, until: Timestamp| {
+            let known = lives.entry(life).or_insert(Life {
+                is_running: running == Some(life),
+                since,
+                until,
+                created_at: None,
+                keys: None,
+                newest: None,
+            });
+            known.since = known.since.min(since);
+            known.until = known.until.max(until);
+        };
+        for backup in &self.backups {
+            let since = backup.began.unwrap_or(backup.at).min(backup.at);
+            see(backup.life, since, backup.at);
+        }
+        for (name, life) in &self.segments {
+            see(*life, name.since, name.until);
+        }
+        for backup in &self.backups {
+            if let Some(life) = lives.get_mut(&backup.life) {
+                life.keys = Some(backup.keys);
+                let name = backup.path.file_name();
+                life.newest = name.map(|name| name.to_string_lossy().into_owned());
+                let created_at = backup.cluster.as_ref().and_then(|one| one.created_at);
+                life.created_at = created_at.or(life.created_at);
+            }
+        }
+        let mut lives: Vec<_> = lives.into_iter().collect();
+        lives.sort_by_key(|(_, life)| std::cmp::Reverse((life.until, life.since)));
+        lives
+    }
+
+    /// The life of a moment, if it is not the running one.
+    #[must_use]
+    pub fn life_of(&self, moment: &Moment) -> Option<Life> {
+        let mut lives = self.lives().into_iter();
+        let (_, life) = lives.find(|(number, _)| *number == moment.life)?;
+        Some(life).filter(|life| !life.is_running)
+    }
+
+    /// The life that runs now: that of the newest backup, whatever the clock said, or one that began since.
+    #[must_use]
+    pub fn running(&self) -> Option<usize> {
+        // An imported backup may be of another cluster, so it counts only if there is no local one.
+        let backup = self
+            .backups
+            .iter()
+            .max_by_key(|one| (!one.is_secondary, one.order));
+        let has_backup = |life| self.backups.iter().any(|one| one.life == life);
+        let since = self.segments.last().filter(|(name, life)| {
+            !has_backup(*life) && backup.is_none_or(|backup| backup.at <= name.until)
+        });
+        let since = since.map(|(_, life)| *life);
+        since.or(backup.map(|backup| backup.life))
+    }
+}

@@ -1,0 +1,414 @@
+//! Sending a backup to another machine: a tar archive of its directory, with the record first. The receiver accepts only
+//! the files that the record lists. The backup gets its name after it is complete and verified again.
+
+use super::error::TransferError;
+use crate::directory::names::RECORD_FILE;
+use crate::directory::time_of_name;
+use crate::directory::{Backup, Entry, MAX_RECORD_BYTES, Repository, Staging};
+use crate::directory::{UNKNOWN_REPOSITORY, describe_imported};
+use crate::transfer::incoming::Arrived;
+use crate::verify::digest::Hashed;
+use disk::direct_read::DeviceFile;
+use disk::durable_file;
+use disk::progress::Monitor;
+use disk::regular_file::read_small;
+use policy::metadata::Record;
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+const FILE_MODE: u32 = 0o600;
+/// A backup has only a few files.
+const MAX_FILES: usize = 32;
+
+/// Writes a backup as a tar archive; without a name, the newest proven one. The backup may be removed in the meantime.
+///
+/// # Errors
+/// The backup does not exist, cannot be read, or cannot be written to `out`.
+pub fn send(
+    repository: &Repository,
+    name: Option<&str>,
+    out: impl Write,
+) -> Result<(), TransferError> {
+    // Unlike `chosen`, this also accepts the copies that make up a volume.
+    let backup = choose(repository, name, |entry| entry.is_secondary)?;
+    let send_error = |source| TransferError::Send {
+        name: backup.name().into(),
+        source,
+    };
+    let mut files = Vec::new();
+    for file in backup.files() {
+        files.push((file, DeviceFile::open(&backup.path(file))?));
+    }
+    let mut tar = tar::Builder::new(out);
+    for (file, opened) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(opened.size_bytes);
+        header.set_mode(FILE_MODE);
+        header.set_mtime(u64::try_from(backup.record.finished_at.as_second()).unwrap_or_default());
+        let path = format!("{}/{file}", backup.name());
+        // As a run reads it: etcd waits for the same disk, and its own files must stay in the page cache.
+        tar.append_data(&mut header, path, opened.into_reader())
+            .map_err(send_error)?;
+    }
+    let mut out = tar.into_inner().map_err(send_error)?;
+    out.flush().map_err(send_error)
+}
+
+/// A backup by its name; without a name, the newest verified one that is not imported.
+///
+/// # Errors
+/// There is no such backup, or the repository cannot be read.
+pub fn chosen(repository: &Repository, name: Option<&str>) -> Result<Backup, TransferError> {
+    choose(repository, name, Entry::is_imported)
+}
+
+fn choose(
+    repository: &Repository,
+    name: Option<&str>,
+    is_skipped: fn(&Entry) -> bool,
+) -> Result<Backup, TransferError> {
+    let entries = repository.entries()?;
+    let wanted = |entry: &&Entry| match (name, entry.candidate()) {
+        (Some(name), Some(candidate)) => candidate.name == name,
+        (None, Some(candidate)) => candidate.verified && !is_skipped(entry),
+        (_, None) => false,
+    };
+    let found = entries.iter().find(wanted);
+    if let Some(backup) = found.and_then(Entry::backup) {
+        return Ok(backup.clone());
+    }
+    let root = repository.root().to_path_buf();
+    let Some(name) = name else {
+        // If the ID is unreadable, that is why the backups appear to be imported.
+        repository.has_identity()?;
+        return Err(match describe_imported(&entries) {
+            Some(imported) => TransferError::OnlyImported { root, imported },
+            None => TransferError::NoneProven { root },
+        });
+    };
+    let backups = entries.iter().filter(|entry| entry.record().is_some());
+    let there: Vec<_> = backups.map(|entry| entry.name.as_str()).collect();
+    Err(TransferError::NoBackup {
+        root,
+        name: name.into(),
+        there: if there.is_empty() {
+            "none".into()
+        } else {
+            there.join(", ")
+        },
+    })
+}
+
+/// Receives a backup into a new directory below `dir`.
+///
+/// # Errors
+/// The received data is not a complete backup, or there is not enough space. Nothing is left behind then.
+pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arrived, TransferError> {
+    let broken = |error: io::Error| TransferError::Broken(error.to_string());
+    let mut tar = tar::Archive::new(input);
+    // Raw entries: otherwise the library reads a long name into memory, whatever length the sender claims.
+    let mut entries = tar.entries().map_err(broken)?.raw(true);
+    let first = entries.next().transpose().map_err(broken)?;
+    let mut first = first.ok_or_else(|| TransferError::Cut("no data was received".into()))?;
+    let (name, file) = names_of(&first)?;
+    if file != RECORD_FILE || time_of_name(&name).is_none() {
+        return Err(TransferError::Broken(format!(
+            "expected {RECORD_FILE} as the first file, found {name:?}/{file:?}"
+        )));
+    }
+    if first.size() > MAX_RECORD_BYTES {
+        return Err(TransferError::Broken(format!(
+            "{RECORD_FILE} is too large: {} bytes (limit {MAX_RECORD_BYTES})",
+            first.size()
+        )));
+    }
+    let mut json = Vec::new();
+    first.read_to_end(&mut json).map_err(broken)?;
+    let record = Record::from_json(&json)
+        .map_err(|error| TransferError::Broken(format!("{RECORD_FILE}: {error}")))?;
+    if record.sha256.len() > MAX_FILES {
+        return Err(TransferError::Broken(format!(
+            "{RECORD_FILE} lists too many files: {} (limit {MAX_FILES})",
+            record.sha256.len()
+        )));
+    }
+    let mut missing = record.sha256.clone();
+    let mut arrived = Arrived::begin(dir, &name, record)?;
+    if arrived.record.repository_id.is_some() {
+        arrived.write(RECORD_FILE, |path| durable_file::write(path, &json))?;
+    } else {
+        // An older version made it. Without an ID, it could pass as a local backup.
+        arrived.record.repository_id = Some(UNKNOWN_REPOSITORY.into());
+        arrived.write_record()?;
+    }
+    for entry in entries {
+        let mut entry = entry.map_err(|error| match error.kind() {
+            // These are the errors of the library for a truncated header.
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::Other => {
+                TransferError::Cut(error.to_string())
+            }
+            _ => broken(error),
+        })?;
+        let (name, file) = names_of(&entry)?;
+        let expected = missing.remove(&file).filter(|_| name == arrived.name());
+        let Some(expected) = expected else {
+            return Err(TransferError::Broken(format!(
+                "{name}/{file} does not belong to backup {}",
+                arrived.name()
+            )));
+        };
+        arrived.has_room_for(&file, entry.size())?;
+        monitor.step("copying", entry.size());
+        let size_bytes = entry.size();
+        let mut hashed = Hashed::new(io::sink());
+        let bytes = arrived.copy(&file, &mut entry, &mut hashed, monitor)?;
+        if bytes < size_bytes {
+            return Err(TransferError::Cut(format!(
+                "{file} ended after {bytes} of {size_bytes} bytes"
+            )));
+        }
+        let found = hashed.hex();
+        if found != expected {
+            return Err(TransferError::Broken(format!(
+                "{file}: SHA-256 mismatch: found {found}, expected {expected}"
+            )));
+        }
+    }
+    match missing.keys().next() {
+        Some(file) => Err(TransferError::Cut(format!(
+            "the stream ended before {file} was received"
+        ))),
+        None => Ok(arrived),
+    }
+}
+
+/// Copies the backup of this name from a repository on this machine. Its content is compared with the record when it is proven.
+pub(crate) fn take_from(
+    repository: &Repository,
+    staging: Staging,
+    monitor: &dyn Monitor,
+) -> Result<Arrived, TransferError> {
+    let backup = chosen(repository, Some(staging.name()))?;
+    // It may be removed in the meantime.
+    let mut files = Vec::new();
+    for file in backup.record.sha256.keys() {
+        files.push((file, DeviceFile::open(&backup.path(file))?));
+    }
+    let broken = |error: String| TransferError::Broken(format!("{RECORD_FILE}: {error}"));
+    let json = read_small(&backup.path(RECORD_FILE), MAX_RECORD_BYTES)
+        .map_err(|error| broken(error.to_string()))?;
+    let arrived = Arrived {
+        record: Record::from_json(&json).map_err(|error| broken(error.to_string()))?,
+        staging,
+    };
+    arrived.write(RECORD_FILE, |path| durable_file::write(path, &json))?;
+    for (file, opened) in files {
+        arrived.has_room_for(file, opened.size_bytes)?;
+        monitor.step("copying", opened.size_bytes);
+        // The kernel could share the blocks on one filesystem. But then the disk would damage both copies at once.
+        arrived.copy(file, &mut opened.into_reader(), &mut io::sink(), monitor)?;
+    }
+    Ok(arrived)
+}
+
+/// The names of the backup and the file. All other paths are refused.
+fn names_of(entry: &tar::Entry<'_, impl Read>) -> Result<(String, String), TransferError> {
+    let bytes = entry.path_bytes();
+    let path = String::from_utf8_lossy(&bytes).into_owned();
+    match path.split_once('/') {
+        Some((name, file))
+            if entry.header().entry_type().is_file()
+                && !name.starts_with('.')
+                && !file.is_empty()
+                && !file.starts_with('.')
+                && !file.contains('/') =>
+        {
+            Ok((name.into(), file.into()))
+        }
+        _ => Err(TransferError::Broken(format!(
+            "{path:?} is not a valid backup file"
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use disk::progress::Silent;
+    use ring::digest::{SHA256, digest};
+    use serde_json::{Value, json};
+    use text::hex::hex;
+
+    const NAME: &str = "2026-11-22_031500";
+    const RECORD: &str = include_str!("../../../policy/tests/records/version-1.json");
+
+    fn files() -> Vec<(String, Vec<u8>)> {
+        vec![
+            (format!("snapshot_{NAME}.db"), vec![7; 5000]),
+            ("blocks".into(), b"hashes".to_vec()),
+        ]
+    }
+
+    fn record(files: &[(String, Vec<u8>)]) -> Vec<u8> {
+        let mut record: Value = serde_json::from_str(RECORD).unwrap();
+        let digests = files
+            .iter()
+            .map(|(name, bytes)| (name.clone(), json!(hex(digest(&SHA256, bytes).as_ref()))));
+        record["sha256"] = Value::Object(digests.collect());
+        serde_json::to_vec(&record).unwrap()
+    }
+
+    fn archive(files: &[(String, Vec<u8>)]) -> Vec<u8> {
+        let mut tar = tar::Builder::new(Vec::new());
+        for (path, bytes) in files {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(bytes.len() as u64);
+            // An invalid path can only be written directly into the header.
+            let place = header.as_gnu_mut().unwrap();
+            place.name[..path.len()].copy_from_slice(path.as_bytes());
+            header.set_cksum();
+            tar.append(&header, bytes.as_slice()).unwrap();
+        }
+        tar.into_inner().unwrap()
+    }
+
+    fn sent(files: &[(String, Vec<u8>)]) -> Vec<(String, Vec<u8>)> {
+        let record = (RECORD_FILE.to_string(), record(files));
+        std::iter::once(record)
+            .chain(files.iter().cloned())
+            .map(|(file, bytes)| (format!("{NAME}/{file}"), bytes))
+            .collect()
+    }
+
+    fn refused(bytes: &[u8], why: &str) {
+        let dir = tempfile::tempdir().unwrap();
+        let Err(error) = take(bytes, dir.path(), &Silent) else {
+            panic!("it was taken, and should not be: {why}");
+        };
+        assert!(error.to_string().contains(why), "{error}: expected {why}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{why}");
+    }
+
+    #[test]
+    fn what_was_sent_is_taken_as_it_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let arrived = take(&*archive(&sent(&files())), dir.path(), &Silent).unwrap();
+        assert_eq!(arrived.name(), NAME);
+        for (file, bytes) in files() {
+            assert_eq!(std::fs::read(arrived.staging.path(&file)).unwrap(), bytes);
+        }
+        // It was not proven.
+        drop(arrived);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn what_ends_too_soon_is_not_taken_wherever_it_ends() {
+        let whole = archive(&sent(&files()));
+        // After the last file there are only zeros, so nothing is lost without them.
+        let needed = whole.len() - 2 * 512;
+        let last_padding = 512 - 6;
+        for end in (0..needed - last_padding).step_by(61) {
+            refused(&whole[..end], "the received backup is");
+        }
+    }
+
+    #[test]
+    fn a_file_that_ends_too_soon_is_not_told_as_one_with_another_digest() {
+        let whole = archive(&sent(&files()));
+        // In the middle of the snapshot: three headers and the record are before it.
+        let head = whole.len() - archive(&sent(&files())[1..]).len() + 512;
+        let dir = tempfile::tempdir().unwrap();
+        let taken = take(&whole[..head + 1000], dir.path(), &Silent);
+        let Err(TransferError::Cut(problem)) = taken else {
+            panic!("{:?}", taken.err());
+        };
+        let expected = format!("snapshot_{NAME}.db ended after 1000 of 5000 bytes");
+        assert_eq!(problem, expected);
+    }
+
+    #[test]
+    fn only_what_the_record_names_is_taken() {
+        let mut more = sent(&files());
+        more.push((format!("{NAME}/more"), Vec::new()));
+        refused(&archive(&more), "more does not belong");
+        let mut elsewhere = sent(&files());
+        elsewhere[2].0 = "2026-11-22_031501/blocks".into();
+        refused(&archive(&elsewhere), "does not belong");
+        for path in [
+            "../blocks",
+            "/etc/passwd",
+            "a/../b",
+            "x",
+            ".x/y",
+            "x/.y",
+            "x/",
+        ] {
+            let mut all = sent(&files());
+            all[1].0 = path.into();
+            refused(&archive(&all), "is not a valid backup file");
+        }
+        let mut twice = sent(&files());
+        twice.push(twice[2].clone());
+        refused(&archive(&twice), "does not belong");
+        let mut without = sent(&files());
+        without.pop();
+        refused(&archive(&without), "the stream ended before blocks");
+        let mut other = sent(&files());
+        other[2].1[0] ^= 1;
+        refused(&archive(&other), "SHA-256 mismatch");
+        let first = sent(&files()).split_off(1);
+        refused(&archive(&first), "expected backup.json as the first file");
+        let mut named = sent(&files());
+        named[0].0 = "somewhere/backup.json".into();
+        refused(&archive(&named), "expected backup.json as the first file");
+        let mut large = sent(&files());
+        large[0].1 = vec![b' '; (MAX_RECORD_BYTES + 1) as usize];
+        refused(&archive(&large), "backup.json is too large");
+        refused(b"no archive at all", "the received backup is");
+    }
+
+    #[test]
+    fn a_byte_that_is_another_is_refused_or_changes_nothing() {
+        let whole = archive(&sent(&files()));
+        for at in (0..whole.len()).step_by(19) {
+            let mut changed = whole.clone();
+            changed[at] ^= 1 << (at % 8);
+            let dir = tempfile::tempdir().unwrap();
+            let Ok(arrived) = take(&*changed, dir.path(), &Silent) else {
+                assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+                continue;
+            };
+            for (file, bytes) in files() {
+                assert_eq!(std::fs::read(arrived.staging.path(&file)).unwrap(), bytes);
+            }
+        }
+    }
+
+    #[test]
+    fn a_name_that_is_said_to_be_long_is_not_read() {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::GNULongName);
+        header.set_path("././@LongLink").unwrap();
+        header.set_size(1 << 40);
+        header.set_cksum();
+        let name = header.as_bytes().chain(std::io::repeat(b'x'));
+        let dir = tempfile::tempdir().unwrap();
+        let Err(error) = take(name, dir.path(), &Silent) else {
+            panic!("a name of a terabyte was taken");
+        };
+        assert!(
+            error.to_string().contains("is not a valid backup file"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn nothing_that_is_there_is_written_over() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join(NAME)).unwrap();
+        let taken = take(&*archive(&sent(&files())), dir.path(), &Silent);
+        assert!(matches!(taken, Err(TransferError::There { .. })));
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+}

@@ -1,0 +1,507 @@
+//! Snapshots as people store them: compressed with gzip or zstd, in a tar or zip archive, or both. They are unpacked into a temporary file without a name.
+//!
+//! The checks read pages in any order, so a stream is not enough. What a file is, its first bytes say, and not its name. The free space limits each
+//! layer, so a small file cannot fill the disk.
+
+use crate::directory::Space;
+use crate::verify::zip;
+use disk::regular_file::{LocalFile, OpenError};
+use disk::scratch_file;
+use etcd_file::ReadAt;
+use etcd_file::snapshot_file::Trailer;
+use flate2::read::MultiGzDecoder;
+use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::Path;
+
+/// Enough for the first meta page, and for the header of a tar archive.
+const HEAD_BYTES: usize = 512;
+/// Such as a compressed snapshot in a compressed archive.
+const MAX_LAYERS: u32 = 4;
+const PIECE_BYTES: usize = 1 << 18;
+/// A file that unpacks to more than this is no database that can be checked.
+const MAX_BYTES: u64 = 256 << 30;
+
+/// What a file is, by its first bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Format {
+    /// A database of bbolt, as the first of its two metas shows.
+    Database,
+    Gzip,
+    Zstd,
+    Tar,
+    Zip,
+    /// One that this program does not read: what it is, and what to do.
+    Other(&'static str),
+    Unknown,
+}
+
+const AS_TEXT: &str = "appears to have been corrupted by a text-mode transfer, such as `kubectl \
+    exec -t` or PowerShell redirection; copy it again in binary mode";
+const TEXT: &str = "is a text file, not a snapshot: it may be a server error message, a Git LFS pointer, or \
+ base64-encoded data";
+
+impl Format {
+    fn of(head: &[u8]) -> Format {
+        const MAGIC: [u8; 4] = 0xED0C_DAEDu32.to_le_bytes();
+        let at = |start: usize, bytes: &[u8]| {
+            head.get(start..)
+                .is_some_and(|rest| rest.starts_with(bytes))
+        };
+        let magic = at(16, &MAGIC) || at(16, &[MAGIC[3], MAGIC[2], MAGIC[1], MAGIC[0]]);
+        if magic {
+            return Format::Database;
+        }
+        // Its first byte above 0x7f became a replacement character.
+        if at(16, "\u{fffd}".as_bytes()) {
+            return Format::Other(AS_TEXT);
+        }
+        if at(257, b"ustar") {
+            return Format::Tar;
+        }
+        // Also a frame that a reader skips, with which some programs begin.
+        if at(0, &[0x28, 0xb5, 0x2f, 0xfd]) || at(1, &[0x2a, 0x4d, 0x18]) {
+            return Format::Zstd;
+        }
+        let others: [(&[u8], &str); 12] = [
+            (
+                b"\xfd7zXZ\0",
+                "is compressed with xz; decompress it first with `xz -dk`",
+            ),
+            (
+                b"BZh",
+                "is compressed with bzip2; decompress it first with `bzip2 -dk`",
+            ),
+            (
+                b"\x04\x22\x4d\x18",
+                "is compressed with lz4; decompress it first with `lz4 -dk`",
+            ),
+            (
+                b"7z\xbc\xaf\x27\x1c",
+                "is a 7z archive; extract it first with `7z x`",
+            ),
+            (
+                b"LZIP",
+                "is compressed with lzip; decompress it first with `lzip -dk`",
+            ),
+            (
+                b"\x1f\x9d",
+                "is in Unix compress (.Z) format; decompress it first with `uncompress`",
+            ),
+            (
+                b"age-encryption.org/",
+                "is encrypted with age; decrypt it first with `age -d`",
+            ),
+            (
+                b"-----BEGIN AGE",
+                "is encrypted with age; decrypt it first with `age -d`",
+            ),
+            (
+                b"-----BEGIN PGP",
+                "is encrypted with PGP; decrypt it first with `gpg -d`",
+            ),
+            (
+                b"Salted__",
+                "is encrypted with OpenSSL; decrypt it first with `openssl enc -d`",
+            ),
+            (b"\xff\xfe", AS_TEXT),
+            (b"\xef\xbb\xbf", AS_TEXT),
+        ];
+        if at(0, &[0x1f, 0x8b]) {
+            return Format::Gzip;
+        }
+        if at(0, zip::FILE) {
+            return Format::Zip;
+        }
+        let found = others.iter().find(|(start, _)| at(0, start));
+        let is_text = |byte: &u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
+        match found {
+            Some((_, what)) => Format::Other(what),
+            None if !head.is_empty() && head.iter().all(is_text) => Format::Other(TEXT),
+            None => Format::Unknown,
+        }
+    }
+}
+
+/// Opens a snapshot. One that is packed is unpacked first.
+pub fn open_snapshot(path: &Path) -> Result<LocalFile, OpenError> {
+    let file = LocalFile::open(path)?;
+    let unusable = |problem: String| OpenError::Unusable {
+        path: path.into(),
+        problem,
+    };
+    let mut head = [0; HEAD_BYTES];
+    let length = file.size_bytes().min(HEAD_BYTES as u64) as usize;
+    let head = head.get_mut(..length).unwrap_or_default();
+    // What cannot be read is reported by the checks, with its place.
+    if file.read_exact_at(head, 0).is_err() {
+        return Ok(file);
+    }
+    match Format::of(head) {
+        Format::Database if has_terminal_lines(&file) => Err(unusable(AS_TEXT.into())),
+        Format::Database | Format::Unknown => Ok(file),
+        Format::Other(what) => Err(unusable(what.into())),
+        Format::Gzip | Format::Zstd | Format::Tar | Format::Zip => {
+            let unpacked = unpack(file);
+            unpacked.map_err(|error| unusable(format!("cannot be extracted: {error}")))
+        }
+    }
+}
+
+/// Whether a file does not have the length of a snapshot, and each line feed comes after a carriage return, as a terminal writes it.
+fn has_terminal_lines(file: &LocalFile) -> bool {
+    const MIN_LINES: usize = 4;
+    if !matches!(Trailer::of(file.size_bytes()), Trailer::Misplaced { .. }) {
+        return false;
+    }
+    let mut start = vec![0; file.size_bytes().min(1 << 20) as usize];
+    if file.read_exact_at(&mut start, 0).is_err() {
+        return false;
+    }
+    let lines = start.windows(2).filter(|two| two.ends_with(b"\n"));
+    let (with_return, alone): (Vec<_>, Vec<_>) = lines.partition(|two| two.starts_with(b"\r"));
+    with_return.len() >= MIN_LINES && alone.is_empty()
+}
+
+fn unpack(mut packed: LocalFile) -> io::Result<LocalFile> {
+    let dir = scratch_file::dir();
+    let space = Space::at(&dir).map_err(io::Error::other)?;
+    // The file is gone when the command ends.
+    let free_bytes = space.free_bytes / 10 * 9;
+    let mut search = Search {
+        dir: &dir,
+        found: None,
+        left_bytes: free_bytes.min(MAX_BYTES),
+    };
+    search.read(&mut packed, MAX_LAYERS)?;
+    match search.found {
+        Some(file) => LocalFile::of(file),
+        None => Err(io::Error::other("no etcd snapshot found")),
+    }
+}
+
+/// Looks for the one snapshot in a packed file.
+struct Search<'d> {
+    dir: &'d Path,
+    found: Option<File>,
+    /// How much may still be unpacked: a small file can have endless data.
+    left_bytes: u64,
+}
+
+impl Search<'_> {
+    fn read(&mut self, source: &mut dyn Read, layers: u32) -> io::Result<()> {
+        let mut head = Vec::with_capacity(HEAD_BYTES);
+        Read::take(&mut *source, HEAD_BYTES as u64).read_to_end(&mut head)?;
+        let format = Format::of(&head);
+        let mut whole = head.as_slice().chain(source);
+        match format {
+            Format::Database if self.found.is_some() => Err(io::Error::other(
+                "the archive contains more than one snapshot; extract it manually and \
+                 specify the snapshot to use",
+            )),
+            Format::Database => {
+                self.found = Some(self.write(&mut whole)?);
+                Ok(())
+            }
+            _ if layers == 0 => Ok(()),
+            Format::Gzip => self.read_limited(&mut MultiGzDecoder::new(whole), layers),
+            Format::Zstd => self.read_limited(&mut Frames::new(&mut whole), layers),
+            Format::Tar => {
+                // Raw: a long name is read completely otherwise, however long it is.
+                let mut archive = tar::Archive::new(whole);
+                for entry in archive.entries()?.raw(true) {
+                    let mut entry = entry?;
+                    if entry.header().entry_type().is_file() {
+                        self.read(&mut entry, layers - 1)?;
+                    }
+                }
+                Ok(())
+            }
+            Format::Zip => zip::read_files(&mut BufReader::new(whole), &mut |file| {
+                self.limited(file, |search, file| {
+                    search.read(file, layers - 1)?;
+                    // The next one begins behind it.
+                    io::copy(file, &mut io::sink()).map(drop)
+                })
+            }),
+            Format::Other(_) | Format::Unknown => Ok(()),
+        }
+    }
+
+    /// Reads what is decompressed, as far as there is space for it: also what is only skipped takes time.
+    fn read_limited(&mut self, source: &mut dyn Read, layers: u32) -> io::Result<()> {
+        self.limited(source, |search, source| search.read(source, layers - 1))
+    }
+
+    fn limited(
+        &mut self,
+        source: &mut dyn Read,
+        read: impl FnOnce(&mut Self, &mut dyn Read) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut limited = Limited {
+            source,
+            left_bytes: self.left_bytes,
+        };
+        read(self, &mut limited)?;
+        self.left_bytes = self.left_bytes.min(limited.left_bytes);
+        Ok(())
+    }
+
+    fn write(&mut self, source: &mut dyn Read) -> io::Result<File> {
+        let mut file = scratch_file::create_file(self.dir)?;
+        let mut piece = vec![0; PIECE_BYTES];
+        loop {
+            let length = source.read(&mut piece)?;
+            if length == 0 {
+                return Ok(file);
+            }
+            self.left_bytes = self
+                .left_bytes
+                .checked_sub(length as u64)
+                .ok_or_else(too_large)?;
+            file.write_all(piece.get(..length).unwrap_or_default())?;
+        }
+    }
+}
+
+fn too_large() -> io::Error {
+    io::Error::other(format!(
+        "not enough free space in {}; free up space or set TMPDIR to a directory on another disk",
+        scratch_file::dir().display()
+    ))
+}
+
+struct Limited<'r> {
+    source: &'r mut dyn Read,
+    left_bytes: u64,
+}
+
+impl Read for Limited<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let length = self.source.read(buf)?;
+        self.left_bytes = self
+            .left_bytes
+            .checked_sub(length as u64)
+            .ok_or_else(too_large)?;
+        Ok(length)
+    }
+}
+
+/// What is in the frames of zstd, one after another: some programs write several.
+struct Frames<'r> {
+    source: BufReader<&'r mut dyn Read>,
+    decoder: FrameDecoder,
+}
+
+impl<'r> Frames<'r> {
+    fn new(source: &'r mut dyn Read) -> Self {
+        Frames {
+            source: BufReader::new(source),
+            decoder: FrameDecoder::new(),
+        }
+    }
+
+    /// Begins the next frame. Returns whether there is one.
+    fn begin(&mut self) -> io::Result<bool> {
+        while !self.source.fill_buf()?.is_empty() {
+            match self.decoder.reset(&mut self.source) {
+                Ok(()) => return Ok(true),
+                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
+                    length,
+                    ..
+                })) => {
+                    let mut skipped = (&mut self.source).take(length.into());
+                    io::copy(&mut skipped, &mut io::sink())?;
+                }
+                Err(error) => return Err(io::Error::other(error)),
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Read for Frames<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        while !buf.is_empty() && self.decoder.can_collect() == 0 {
+            if self.decoder.is_finished() {
+                if !self.begin()? {
+                    return Ok(0);
+                }
+                continue;
+            }
+            let wanted = BlockDecodingStrategy::UptoBytes(buf.len());
+            let decoded = self.decoder.decode_blocks(&mut self.source, wanted);
+            decoded.map_err(io::Error::other)?;
+        }
+        self.decoder.read(buf)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flate2::Compression;
+    use flate2::write::{DeflateEncoder, GzEncoder};
+    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+    use tempfile::TempDir;
+
+    /// The first page of a database, and more.
+    fn database(fill: u8) -> Vec<u8> {
+        let mut database = vec![fill; 3_000_000];
+        database[16..20].copy_from_slice(&0xED0C_DAEDu32.to_le_bytes());
+        database
+    }
+
+    fn gzip(bytes: &[u8]) -> Vec<u8> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(bytes).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    fn zstd(bytes: &[u8]) -> Vec<u8> {
+        compress_to_vec(bytes, CompressionLevel::Fastest)
+    }
+
+    fn tar(files: &[&[u8]]) -> Vec<u8> {
+        let mut archive = tar::Builder::new(Vec::new());
+        for (number, bytes) in files.iter().enumerate() {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(bytes.len() as u64);
+            archive
+                .append_data(&mut header, number.to_string(), *bytes)
+                .unwrap();
+        }
+        archive.into_inner().unwrap()
+    }
+
+    /// Where a writer puts the sizes of a file, and how.
+    #[derive(Clone, Copy, PartialEq)]
+    enum Sizes {
+        Before,
+        Behind,
+        /// With 8 bytes each.
+        BehindLarge,
+        /// Without the four letters before them.
+        BehindUnnamed,
+    }
+
+    fn zip(files: &[&[u8]], sizes: Sizes) -> Vec<u8> {
+        let mut archive = Vec::new();
+        for bytes in files {
+            let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
+            encoder.write_all(bytes).unwrap();
+            let packed = encoder.finish().unwrap();
+            let both = [packed.len() as u32, bytes.len() as u32].map(u32::to_le_bytes);
+            let is_before = sizes == Sizes::Before;
+            let flags = if is_before { 0 } else { 8 };
+            archive.extend(b"PK\x03\x04\x14\0");
+            archive.extend([flags, 0, 8, 0, 1, 2, 3, 4, 5, 6, 7, 8]);
+            archive.extend(if is_before { both.concat() } else { vec![0; 8] });
+            archive.extend(b"\x04\0\x02\0s.dbxx");
+            archive.extend(packed);
+            if !matches!(sizes, Sizes::Before | Sizes::BehindUnnamed) {
+                archive.extend(b"PK\x07\x08");
+            }
+            match sizes {
+                Sizes::Before => {}
+                Sizes::Behind | Sizes::BehindUnnamed => {
+                    archive.extend([&b"\x05\x06\x07\x08"[..], &both.concat()].concat());
+                }
+                Sizes::BehindLarge => {
+                    let both = both.map(|size| [size, [0; 4]].concat());
+                    archive.extend([&b"\x05\x06\x07\x08"[..], &both.concat()].concat());
+                }
+            }
+        }
+        archive.extend(b"PK\x01\x02");
+        archive
+    }
+
+    fn open(bytes: &[u8]) -> Result<Vec<u8>, String> {
+        let dir = TempDir::new().unwrap();
+        let path = dir.path().join("s.db");
+        std::fs::write(&path, bytes).unwrap();
+        let file = open_snapshot(&path).map_err(|error| error.to_string())?;
+        let mut read = vec![0; file.size_bytes() as usize];
+        file.read_exact_at(&mut read, 0).unwrap();
+        Ok(read)
+    }
+
+    #[test]
+    fn a_snapshot_is_read_as_people_store_it() {
+        let plain = database(7);
+        let two_frames = [zstd(&plain[..1000]), zstd(&plain[1000..])].concat();
+        let two_members = [gzip(&plain[..1000]), gzip(&plain[1000..])].concat();
+        for (number, packed) in [
+            plain.clone(),
+            gzip(&plain),
+            two_members,
+            zstd(&plain),
+            two_frames,
+            tar(&[b"{}", &plain, &gzip(b"other")]),
+            gzip(&tar(&[&plain])),
+            zstd(&tar(&[&gzip(&plain)])),
+            zip(&[b"", &plain, b"other"], Sizes::Before),
+            zip(&[&plain], Sizes::Behind),
+            zip(&[b"other", &plain, b"other"], Sizes::BehindLarge),
+            zip(&[&gzip(&plain)], Sizes::BehindUnnamed),
+        ]
+        .iter()
+        .enumerate()
+        {
+            assert!(open(packed) == Ok(plain.clone()), "{number}");
+        }
+        // What is only damaged is for the checks.
+        assert_eq!(open(b"\0\xd3"), Ok(b"\0\xd3".to_vec()));
+        assert_eq!(open(b""), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn a_file_that_is_not_read_is_named_with_what_to_do() {
+        let plain = database(7);
+        let as_text = String::from_utf8_lossy(&plain).into_owned();
+        let mut encrypted = zip(&[&plain], Sizes::Before);
+        encrypted[6] = 1;
+        let lines = [&plain[..8192], &b"\r\n".repeat(1000)].concat();
+        for (bytes, problem) in [
+            (
+                b"\xfd7zXZ\0....".to_vec(),
+                "is compressed with xz; decompress it first",
+            ),
+            (
+                b"PK\x03\x04\x14\0\x01\0\x08\0....".to_vec(),
+                "cannot be extracted",
+            ),
+            (encrypted, "is encrypted; extract the archive first"),
+            (b"<?xml version=".to_vec(), "a server error message"),
+            (as_text.into_bytes(), "corrupted by a text-mode transfer"),
+            (lines, "such as `kubectl exec -t`"),
+            (tar(&[&plain, &database(8)]), "more than one snapshot"),
+            (gzip(b"nothing"), "no etcd snapshot found"),
+            (gzip(&plain)[..5000].to_vec(), "cannot be extracted"),
+            (zstd(&plain)[..50].to_vec(), "cannot be extracted"),
+        ] {
+            let error = open(&bytes).unwrap_err();
+            assert!(error.contains(problem), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_small_file_with_endless_data_does_not_fill_the_disk() {
+        let dir = scratch_file::dir();
+        for packed in [gzip(&database(0)), gzip(&tar(&[&vec![0; 3_000_000]]))] {
+            let mut search = Search {
+                dir: &dir,
+                found: None,
+                left_bytes: 2_000_000,
+            };
+            let error = search.read(&mut &*packed, MAX_LAYERS).unwrap_err();
+            assert!(
+                error.to_string().contains("not enough free space"),
+                "{error}"
+            );
+        }
+    }
+}

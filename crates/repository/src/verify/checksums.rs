@@ -1,0 +1,116 @@
+//! Whether a snapshot has the bytes that were written: by its block hashes, or by the SHA-256 at its end.
+
+use crate::directory::block_hashes;
+use crate::directory::{Backup, MAX_RECORD_BYTES};
+use crate::verify::report::Check;
+use disk::regular_file::{LocalFile, read_small};
+use etcd_file::ReadAt;
+use etcd_file::snapshot_file::{self, Trailer};
+use policy::metadata::Level as RecordedLevel;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::time::Instant;
+use text::hex::hex;
+
+pub(super) const TRAILER: &str = "trailer";
+
+/// Compares the snapshot of an own backup with its block hashes, which is much faster than one SHA-256: these bytes had the right one when the
+/// backup was made. `None` if that cannot be said, or if a block differs.
+pub(super) fn check_blocks(
+    file: &LocalFile,
+    dir: &Path,
+    snapshot: &Path,
+    are_whole: impl FnOnce(&block_hashes::Hashes<'_>) -> bool,
+) -> Option<Check> {
+    let start = Instant::now();
+    let backup = Backup::read(dir, &name_in(snapshot)).ok()?;
+    let hashes = backup.block_hashes().ok()?;
+    let hashes = block_hashes::Hashes::parse(&hashes).ok()?;
+    let is_proven = backup.record.verified.contains(&RecordedLevel::Trailer);
+    let sha256 = backup.record.sha256.get(&file_name(snapshot))?;
+    if !is_proven || hashes.total_bytes() != file.size_bytes() || !are_whole(&hashes) {
+        return None;
+    }
+    let detail = format!("all block hashes match; SHA-256 {sha256}");
+    Some(Check::new(TRAILER, Some(true), detail, start))
+}
+
+fn file_name(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
+}
+
+pub(super) fn check_trailer(
+    file: &dyn ReadAt,
+    trailer: Trailer,
+    is_optional: bool,
+    progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
+) -> Check {
+    let start = Instant::now();
+    let data_bytes = match trailer {
+        Trailer::Present { data_bytes } => data_bytes,
+        Trailer::Absent if is_optional => {
+            let detail = "cannot verify that the file is complete: it has no SHA-256 trailer. \
+                 This is normal for a database file copied from a stopped member. If the file is \
+                 a snapshot, it has been truncated";
+            return Check::new(TRAILER, None, detail, start);
+        }
+        Trailer::Absent => {
+            let detail = "no SHA-256 trailer: the file is truncated or is not a snapshot. If it \
+                is a database file from a stopped member, use --level content";
+            return Check::new(TRAILER, Some(false), detail, start);
+        }
+        Trailer::Misplaced { odd_bytes } => {
+            let detail = format!(
+                "invalid SHA-256 trailer: expected 32 bytes, found {odd_bytes}; the file is \
+                 truncated or has extra data at the end"
+            );
+            return Check::new(TRAILER, Some(false), detail, start);
+        }
+    };
+    match snapshot_file::digests(file, data_bytes, progress) {
+        Ok(digests) if digests.stored == digests.computed => {
+            let detail = format!("SHA-256 {}", hex(&digests.computed));
+            Check::new(TRAILER, Some(true), detail, start)
+        }
+        Ok(digests) => {
+            let detail = format!(
+                "SHA-256 mismatch: found {}, expected {}",
+                hex(&digests.computed),
+                hex(&digests.stored)
+            );
+            Check::new(TRAILER, Some(false), detail, start)
+        }
+        Err(failure) => Check::failed(TRAILER, &failure, start),
+    }
+}
+
+/// The parts of a snapshot that differ from the block hashes.
+pub(super) fn damaged_blocks(file: &LocalFile, dir: &Path) -> Vec<String> {
+    const REPORTED: usize = 20;
+    // A truncated snapshot has more hashes than blocks. Some more are accepted, but the memory is limited.
+    let max_bytes = block_hashes::max_bytes(file.size_bytes()).saturating_add(MAX_RECORD_BYTES);
+    let Ok(hashes) = read_small(&dir.join(block_hashes::FILE), max_bytes) else {
+        return Vec::new();
+    };
+    let mut go_on = |_| std::ops::ControlFlow::Continue(());
+    match block_hashes::damaged(file, &hashes, REPORTED, &mut go_on) {
+        Ok(places) => places
+            .into_iter()
+            .map(|place| {
+                format!(
+                    "snapshot checksum mismatch at offsets {} to {}",
+                    place.start, place.end
+                )
+            })
+            .collect(),
+        Err(problem) => vec![problem],
+    }
+}
+
+/// The name of the backup that a snapshot belongs to, by the name of its file.
+pub fn name_in(snapshot: &Path) -> String {
+    let file = file_name(snapshot);
+    let name = file.strip_prefix("snapshot_").unwrap_or(&file);
+    name.strip_suffix(".db").unwrap_or(name).to_string()
+}

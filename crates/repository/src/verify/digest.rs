@@ -1,0 +1,40 @@
+//! SHA-256 of a stream.
+
+use ring::digest::{Context, SHA256};
+use std::io::{self, Write};
+use text::hex::hex;
+
+/// Hashes and counts what is written through it.
+pub struct Hashed<W> {
+    pub out: W,
+    digest: Context,
+    pub bytes: u64,
+}
+
+impl<W: Write> Hashed<W> {
+    pub fn new(out: W) -> Self {
+        Hashed {
+            out,
+            digest: Context::new(&SHA256),
+            bytes: 0,
+        }
+    }
+
+    /// The digest so far, as hex digits.
+    pub fn hex(&self) -> String {
+        hex(self.digest.clone().finish().as_ref())
+    }
+}
+
+impl<W: Write> Write for Hashed<W> {
+    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
+        let written = self.out.write(buf)?;
+        self.digest.update(buf.get(..written).unwrap_or_default());
+        self.bytes += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}

@@ -1,0 +1,63 @@
+//! Compares HashKV of a snapshot with HashKV of a member.
+
+use etcd_client::{HashKv, HashKvAnswer, MemberClient};
+use etcd_file::bolt::Bolt;
+use etcd_file::mvcc::{Summary, hash_kv};
+use etcd_file::{Progress, ReadAt};
+
+/// The result of comparing.
+pub enum Comparison {
+    /// Both have this hash.
+    Equal(u32),
+    /// The hash of the snapshot, which is not the member's.
+    Differs(u32),
+    /// The snapshot's hash could not be computed, and why.
+    Impossible(String),
+}
+
+/// Asks the member for its hash at the revision of a snapshot.
+pub async fn ask(member: &MemberClient, summary: &Summary) -> Result<HashKv, String> {
+    let revision = summary.current_revision;
+    let theirs = match member.hash_kv(revision).await {
+        Ok(HashKvAnswer::Hash(theirs)) => theirs,
+        Ok(HashKvAnswer::Compacted) => {
+            return Err(format!(
+                "the member has already compacted the snapshot's revision ({revision}); only a \
+                 newer snapshot can be compared"
+            ));
+        }
+        Ok(HashKvAnswer::Future) => {
+            return Err(format!(
+                "the member has not reached the snapshot's revision ({revision}); it may be \
+                 lagging or belong to a different cluster"
+            ));
+        }
+        Err(error) => return Err(error.to_string()),
+    };
+    if theirs.compact_revision < summary.compact_revision {
+        return Err(format!(
+            "the hashes are not comparable because the compact revisions differ ({} on the \
+             member, {} in the snapshot); try again with a new snapshot",
+            theirs.compact_revision, summary.compact_revision
+        ));
+    }
+    Ok(theirs)
+}
+
+/// Computes the hash of a snapshot in the same way, and compares.
+pub fn compare(
+    data: &dyn ReadAt,
+    summary: &Summary,
+    theirs: &HashKv,
+    progress: Progress<'_>,
+) -> Comparison {
+    let bolt = match Bolt::open(data) {
+        Ok(bolt) => bolt,
+        Err(error) => return Comparison::Impossible(error.to_string()),
+    };
+    match hash_kv(&bolt, summary, theirs.compact_revision, progress) {
+        Ok(ours) if ours == theirs.hash => Comparison::Equal(ours),
+        Ok(ours) => Comparison::Differs(ours),
+        Err(error) => Comparison::Impossible(error.to_string()),
+    }
+}

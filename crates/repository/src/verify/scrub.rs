@@ -1,0 +1,360 @@
+//! Kept backups are read again, because a disk can lose what it has kept.
+//!
+//! A block that is damaged is written again from another backup that has the same block. If none has it, the backup is marked as damaged: it
+//! does not count for retention any more, and no new backup shares its pages. A later backup may have the block again.
+//!
+//! Pods have no field for the I/O class, and a process can set it only with `unsafe`. So the speed of this reading is limited instead.
+
+use crate::directory::block_hashes;
+use crate::directory::block_hashes::{BLOCK_BYTES, Hashes};
+use crate::directory::{Backup, Repository, RepositoryError};
+use crate::verify::snapshot::unchanged_files;
+use disk::direct_read::DeviceFile;
+use disk::durable_file;
+use disk::progress::{Limited, Monitor, SharedMonitor};
+use disk::regular_file::read_small;
+use disk::{Disk, DiskHangs};
+use etcd_file::ReadAt;
+use jiff::Timestamp;
+use policy::scrub::{Due, KeptBackup, due};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::OpenOptions;
+use std::io;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// When each backup was last read again. If it is lost, some are read earlier.
+const TIMES_FILE: &str = ".scrub.json";
+const MAX_TIMES_BYTES: u64 = 1 << 20;
+/// etcd must not notice it.
+const BYTES_PER_S: u64 = 16 << 20;
+/// More damaged blocks than this are not repaired.
+const MAX_PLACES: usize = 4096;
+/// Runs wait for a repair, and a failing disk takes seconds for each bad block. The rest is repaired on another day.
+const REPAIRS_WITHIN: Duration = Duration::from_secs(20);
+
+/// What was found in a kept backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ScrubResult {
+    /// It is as it was written.
+    Whole,
+    /// Some blocks were damaged, and are as they were written again.
+    Repaired {
+        blocks: usize,
+        /// The backups that had the same blocks.
+        from: Vec<String>,
+    },
+    /// It is damaged, and marked as that.
+    Damaged { problem: String },
+}
+
+/// Why a backup was not read again.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ScrubError {
+    #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    #[error(transparent)]
+    DiskHangs(#[from] DiskHangs),
+    #[error("stopped")]
+    Stopped,
+    #[error("the backup was removed")]
+    Removed,
+}
+
+/// Reads the backups of a repository again.
+#[derive(Clone)]
+pub struct Scrubber {
+    pub repository: Repository,
+    /// Its disk, as this work sees it: a bad sector can take long, and runs must not take that for a disk that hangs.
+    pub disk: Disk,
+    /// Can stop the work.
+    pub monitor: SharedMonitor,
+    /// Not more than this is read in a second, if it is less than usual.
+    pub max_bytes_per_s: Option<u64>,
+}
+
+impl Scrubber {
+    /// The backups to read now.
+    pub async fn due(&self, now: Timestamp) -> Result<Due, ScrubError> {
+        let repository = self.repository.clone();
+        let listing = move || Ok(due(&kept(&repository)?, &times(&repository), now));
+        self.disk
+            .run("reading the backup directory", listing)
+            .await?
+    }
+
+    /// Reads a backup, slowly. Returns what is damaged.
+    ///
+    /// # Errors
+    /// The disk hangs, the work was stopped, or the backup was removed. A file that cannot be read is damaged.
+    pub async fn read(&self, name: &str) -> Result<Option<Damage>, ScrubError> {
+        let rate = self.max_bytes_per_s.unwrap_or(BYTES_PER_S).min(BYTES_PER_S);
+        let limited: SharedMonitor = Arc::new(Limited::new(self.monitor.clone(), Some(rate)));
+        let (dir, name) = (self.repository.root().join(name), name.to_string());
+        let reading = move |monitor: &SharedMonitor| match Backup::read(&dir, &name) {
+            Ok(backup) => damage_of(&backup, &**monitor),
+            // It is removed, or listed as unreadable anyway.
+            Err(_) => Err(ScrubError::Removed),
+        };
+        self.disk
+            .run_watched("scrubbing a backup", &limited, reading)
+            .await?
+    }
+
+    /// Repairs a backup, or marks it, and remembers that it was read. No run may use the repository meanwhile.
+    pub async fn settle(
+        &self,
+        name: &str,
+        damage: Option<Damage>,
+        now: Timestamp,
+    ) -> Result<ScrubResult, ScrubError> {
+        let (repository, name) = (self.repository.clone(), name.to_string());
+        let settling = move |monitor: &SharedMonitor| {
+            let found = match damage {
+                Some(damage) => repair(&repository, &name, damage, &**monitor)?,
+                None => unmark(&repository, &name)?,
+            };
+            remember(&repository, name, now)?;
+            Ok(found)
+        };
+        self.disk
+            .run_watched("repairing a backup", &self.monitor, settling)
+            .await?
+    }
+
+    /// Remembers that a backup could not be read because its disk did not respond, so that others get their turn.
+    pub async fn postpone(&self, name: &str, now: Timestamp) -> Result<(), ScrubError> {
+        let (repository, name) = (self.repository.clone(), name.to_string());
+        // Its own disk still waits for the sector.
+        Disk::default()
+            .run("postponing a scrub", move || {
+                remember(&repository, name, now)
+            })
+            .await?
+    }
+}
+
+/// What is damaged in a backup.
+#[derive(Debug, Clone)]
+pub struct Damage {
+    /// Parts of the snapshot that differ from what was written, as offsets in bytes.
+    places: Vec<Range<u64>>,
+    /// Another file that is damaged.
+    other: Option<String>,
+}
+
+/// The backups with block hashes, newest first, also those that are marked as damaged.
+fn kept(repository: &Repository) -> Result<Vec<KeptBackup>, RepositoryError> {
+    let entries = repository.entries()?.into_iter();
+    let kept = entries.filter_map(|entry| {
+        let record = entry.record()?;
+        let has_hashes = record.sha256.contains_key(block_hashes::FILE);
+        has_hashes.then(|| KeptBackup {
+            name: entry.name.clone(),
+            finished_at: record.finished_at,
+            is_damaged: record.damage.is_some(),
+        })
+    });
+    Ok(kept.collect())
+}
+
+fn times(repository: &Repository) -> BTreeMap<String, Timestamp> {
+    let json = read_small(&repository.root().join(TIMES_FILE), MAX_TIMES_BYTES);
+    let times = json
+        .ok()
+        .and_then(|json| serde_json::from_slice(&json).ok());
+    times.unwrap_or_default()
+}
+
+fn remember(repository: &Repository, name: String, now: Timestamp) -> Result<(), ScrubError> {
+    let mut times = times(repository);
+    times.insert(name, now);
+    let names: BTreeSet<_> = kept(repository)?.into_iter().map(|one| one.name).collect();
+    times.retain(|name, _| names.contains(name));
+    let path = repository.root().join(TIMES_FILE);
+    let json = serde_json::to_vec(&times).map_err(io::Error::other);
+    json.and_then(|json| durable_file::replace(&path, &json))
+        .map_err(RepositoryError::io("write", &path))?;
+    Ok(())
+}
+
+fn damage_of(backup: &Backup, monitor: &dyn Monitor) -> Result<Option<Damage>, ScrubError> {
+    let other = |problem: String| {
+        Ok(Some(Damage {
+            places: Vec::new(),
+            other: Some(problem),
+        }))
+    };
+    let hashes = match backup.block_hashes() {
+        Ok(hashes) => hashes,
+        Err(problem) => return other(problem),
+    };
+    let file = match DeviceFile::open(&backup.snapshot()) {
+        Ok(file) => file,
+        Err(error) => return other(error.to_string()),
+    };
+    let mut end = None;
+    let places = block_hashes::damaged(&file, &hashes, MAX_PLACES, &mut |bytes| {
+        if monitor.advance(bytes).is_break() {
+            end = Some(ScrubError::Stopped);
+        } else if is_removed(backup) {
+            // As long as it is open, its space is not free, and a run may wait for that.
+            end = Some(ScrubError::Removed);
+        }
+        match end {
+            Some(_) => ControlFlow::Break(()),
+            None => ControlFlow::Continue(()),
+        }
+    });
+    if let Some(end) = end {
+        return Err(end);
+    }
+    let damage = Damage {
+        places: places.unwrap_or_default(),
+        other: unchanged_files(backup).err(),
+    };
+    if is_removed(backup) {
+        return Err(ScrubError::Removed);
+    }
+    Ok((!damage.places.is_empty() || damage.other.is_some()).then_some(damage))
+}
+
+fn is_removed(backup: &Backup) -> bool {
+    backup.snapshot().symlink_metadata().is_err()
+}
+
+/// Writes damaged blocks again from other backups. What is damaged afterwards is marked.
+fn repair(
+    repository: &Repository,
+    name: &str,
+    damage: Damage,
+    monitor: &dyn Monitor,
+) -> Result<ScrubResult, ScrubError> {
+    let locked = repository.lock()?;
+    let Ok(backup) = Backup::read(&repository.root().join(name), name) else {
+        return Err(ScrubError::Removed);
+    };
+    let deadline = Instant::now() + REPAIRS_WITHIN;
+    let mut is_stopped = false;
+    let mut may_go_on = || {
+        is_stopped |= monitor.advance(0).is_break();
+        !is_stopped && Instant::now() < deadline
+    };
+    let mut places = damage.places;
+    // It may have been an error that passes, or a removal that was undone.
+    let other = damage.other.and_then(|_| unchanged_files(&backup).err());
+    if let (Ok(hashes), Ok(file)) = (backup.block_hashes(), DeviceFile::open(&backup.snapshot()))
+        && let Ok(hashes) = Hashes::parse(&hashes)
+    {
+        places.retain(|place| !may_go_on() || !is_whole(&file, place, &hashes, &mut Vec::new()));
+    }
+    let blocks = places.len();
+    if blocks == 0 && other.is_none() {
+        locked.set_damage(name, None)?;
+        return Ok(ScrubResult::Whole);
+    }
+    let mut from = Vec::new();
+    if blocks < MAX_PLACES
+        && let Ok(hashes) = backup.block_hashes()
+        && let Ok(hashes) = Hashes::parse(&hashes)
+    {
+        for other in kept(repository)?.iter().filter(|other| other.name != name) {
+            let before = places.len();
+            if before > 0
+                && copy_blocks(
+                    repository,
+                    &other.name,
+                    &backup,
+                    &hashes,
+                    &mut places,
+                    &mut may_go_on,
+                )
+                .is_ok()
+                && places.len() < before
+            {
+                from.push(other.name.clone());
+            }
+        }
+    }
+    if is_stopped {
+        return Err(ScrubError::Stopped);
+    }
+    if places.is_empty() && other.is_none() {
+        locked.set_damage(name, None)?;
+        return Ok(ScrubResult::Repaired { blocks, from });
+    }
+    let mut problems: Vec<_> = other.into_iter().collect();
+    if let Some(first) = places.first() {
+        problems.push(format!(
+            "snapshot checksum mismatch at offsets {} to {} (total corrupt blocks: {})",
+            first.start,
+            first.end,
+            places.len()
+        ));
+    }
+    let problem = problems.join("; ");
+    locked.set_damage(name, Some(problem.clone()))?;
+    Ok(ScrubResult::Damaged { problem })
+}
+
+/// Writes those of the blocks again that another backup has, too. What is then on the disk as it was written is no longer in `places`.
+fn copy_blocks(
+    repository: &Repository,
+    other: &str,
+    backup: &Backup,
+    hashes: &Hashes<'_>,
+    places: &mut Vec<Range<u64>>,
+    may_go_on: &mut dyn FnMut() -> bool,
+) -> Result<(), String> {
+    let other = Backup::read(&repository.root().join(other), other)?;
+    let of_other = other.block_hashes()?;
+    let of_other = Hashes::parse(&of_other)?;
+    let open = |backup: &Backup| {
+        let file = DeviceFile::open(&backup.snapshot());
+        file.map_err(|error| error.to_string())
+    };
+    let (source, written) = (open(&other)?, open(backup)?);
+    let file = OpenOptions::new().write(true).open(backup.snapshot());
+    let file = file.map_err(|error| error.to_string())?;
+    places.retain(|place| {
+        let index = place.start / BLOCK_BYTES as u64;
+        let wanted = hashes.of_block(index);
+        if !may_go_on() || wanted.is_none() || of_other.of_block(index) != wanted {
+            return true;
+        }
+        let mut block = Vec::new();
+        let is_repaired = is_whole(&source, place, hashes, &mut block)
+            && durable_file::write_at(&file, &block, place.start).is_ok()
+            && durable_file::sync(&file).is_ok()
+            && is_whole(&written, place, hashes, &mut block);
+        !is_repaired
+    });
+    Ok(())
+}
+
+/// Whether a block is on the disk as it was written. `block` gets its bytes.
+fn is_whole(
+    file: &DeviceFile,
+    place: &Range<u64>,
+    hashes: &Hashes<'_>,
+    block: &mut Vec<u8>,
+) -> bool {
+    block.resize(
+        usize::try_from(place.end - place.start).unwrap_or_default(),
+        0,
+    );
+    let wanted = hashes.of_block(place.start / BLOCK_BYTES as u64);
+    let read = file.read_exact_at(block, place.start);
+    read.is_ok() && Some(*blake3::hash(block).as_bytes()) == wanted
+}
+
+/// A backup that was damaged may be whole again.
+fn unmark(repository: &Repository, name: &str) -> Result<ScrubResult, ScrubError> {
+    let backup = Backup::read(&repository.root().join(name), name);
+    if backup.is_ok_and(|backup| backup.record.damage.is_some()) {
+        repository.lock()?.set_damage(name, None)?;
+    }
+    Ok(ScrubResult::Whole)
+}

@@ -1,0 +1,4 @@
+//! Compares the keys of two restore sources.
+
+pub(crate) mod compare;
+pub(crate) mod report;

@@ -1,0 +1,162 @@
+//! A difference for people and for scripts.
+
+use crate::diff::compare::{ChangedKey, Difference, Side};
+use crate::error::RestoreError;
+use disk::progress::Monitor;
+use etcd_file::keyspace::ChangeType;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use text::escape::{json_line, one_line};
+
+/// Keys that a table shows. JSON has all.
+const MAX_ROWS: usize = 50;
+/// Rows of the summary. All other groups share one row.
+const MAX_GROUPS: usize = 1000;
+/// Objects that change all the time. They are counted, but a table does not show them one by one.
+const COUNTED_ONLY: [&str; 2] = ["Event", "Lease"];
+
+/// How many keys change.
+#[derive(Debug, Default, Clone, Copy, Serialize)]
+pub struct Totals {
+    /// Only there before the restore.
+    pub vanish: u64,
+    /// Only there after it.
+    pub r#return: u64,
+    pub differ: u64,
+}
+
+impl Totals {
+    fn count(&mut self, change: ChangeType) {
+        match change {
+            ChangeType::Vanishes => self.vanish += 1,
+            ChangeType::Returns => self.r#return += 1,
+            ChangeType::Differs => self.differ += 1,
+        }
+    }
+
+    #[must_use]
+    pub fn sum(self) -> u64 {
+        self.vanish + self.r#return + self.differ
+    }
+}
+
+/// Why a difference was not written.
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError {
+    #[error(transparent)]
+    Read(#[from] RestoreError),
+    #[error(transparent)]
+    Write(#[from] io::Error),
+}
+
+impl From<serde_json::Error> for WriteError {
+    fn from(error: serde_json::Error) -> Self {
+        WriteError::Write(error.into())
+    }
+}
+
+/// Writes each change when it is found, because there can be millions. A closed pipe is not an error.
+pub fn write_json(
+    difference: &Difference,
+    out: &mut dyn Write,
+    monitor: &dyn Monitor,
+) -> Result<(), WriteError> {
+    let mut out = io::BufWriter::new(out);
+    let (from, to) = (json_line(&difference.from)?, json_line(&difference.to)?);
+    let mut totals = Totals::default();
+    let mut written = write!(out, "{{\"from\":{from},\n\"to\":{to},\n\"changes\":[");
+    let mut separator = "\n";
+    let unchanged = difference.each(
+        &mut |key| {
+            totals.count(key.change);
+            if written.is_ok() {
+                written = json_line(&key)
+                    .map_err(Into::into)
+                    .and_then(|key| write!(out, "{separator}{key}"));
+            }
+            separator = ",\n";
+        },
+        monitor,
+    )?;
+    monitor.finish();
+    let totals = json_line(&totals)?;
+    written
+        .and_then(|()| {
+            writeln!(
+                out,
+                "\n],\n\"totals\":{totals},\n\"unchanged\":{unchanged}}}"
+            )
+        })
+        .and_then(|()| out.flush())
+        .or_else(|error| match error.kind() {
+            io::ErrorKind::BrokenPipe => Ok(()),
+            _ => Err(error),
+        })?;
+    Ok(())
+}
+
+/// What tables for people have.
+#[derive(Debug, Clone)]
+pub struct Summary {
+    /// What is there before the restore.
+    pub from: Side,
+    /// What is there after it.
+    pub to: Side,
+    /// Keys that stay as they are.
+    pub unchanged: u64,
+    /// By kind and namespace.
+    pub groups: BTreeMap<[String; 2], Totals>,
+    /// Of further groups.
+    pub others: Totals,
+    pub totals: Totals,
+    /// The first changes that are worth a look.
+    pub changes: Vec<ChangedKey>,
+    /// How many changes are not among them.
+    pub not_shown: u64,
+}
+
+impl Summary {
+    /// Counts all changes.
+    pub fn of(difference: &Difference, monitor: &dyn Monitor) -> Result<Self, RestoreError> {
+        let mut all = Summary {
+            from: difference.from.clone(),
+            to: difference.to.clone(),
+            unchanged: 0,
+            groups: BTreeMap::new(),
+            others: Totals::default(),
+            totals: Totals::default(),
+            changes: Vec::new(),
+            not_shown: 0,
+        };
+        let mut see = |key: ChangedKey| {
+            all.totals.count(key.change);
+            let object = key.object.as_ref();
+            let namespace = object.and_then(|object| object.namespace.as_deref());
+            let group = [kind_of(&key), namespace.unwrap_or_default()].map(one_line);
+            if all.groups.len() < MAX_GROUPS || all.groups.contains_key(&group) {
+                all.groups.entry(group).or_default().count(key.change);
+            } else {
+                all.others.count(key.change);
+            }
+            let is_shown = !COUNTED_ONLY.contains(&kind_of(&key));
+            if is_shown && all.changes.len() < MAX_ROWS {
+                all.changes.push(key);
+            } else {
+                all.not_shown += 1;
+            }
+        };
+        let unchanged = difference.each(&mut see, monitor)?;
+        monitor.finish();
+        Ok(Summary { unchanged, ..all })
+    }
+}
+
+/// The kind of the object of a key, or its resource.
+#[must_use]
+pub fn kind_of(key: &ChangedKey) -> &str {
+    let object = key.object.as_ref();
+    object.map_or("(not an object)", |object| {
+        object.kind.as_ref().unwrap_or(&object.resource)
+    })
+}

@@ -1,0 +1,210 @@
+//! Why nothing was restored.
+
+use super::refusal::Refusal;
+use crate::new_cluster::initial_cluster::ClusterProblem;
+use crate::new_cluster::revision_bump::RevisionProblem;
+use change_log::InSegment;
+use disk::regular_file::OpenError;
+use etcd_file::Failure;
+use etcd_file::new_cluster::FactsError;
+use platform::etcd_version::VersionProblem;
+use repository::change_log::ChangeLogError;
+use repository::directory::RepositoryError;
+use repository::timeline::TimelineError;
+use repository::verify::snapshot::VerifyError;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Why nothing was restored. Nothing was changed, except where the text says so.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    #[error(transparent)]
+    Find(#[from] VerifyError),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Cluster(#[from] ClusterProblem),
+    #[error(transparent)]
+    Version(#[from] VersionProblem),
+    #[error(transparent)]
+    Revision(#[from] RevisionProblem),
+    #[error(
+        "{path} has no SHA-256 trailer: the file is truncated or is not a snapshot. If it is a \
+         database file from a stopped member, use --skip-hash-check"
+    )]
+    NoTrailer { path: PathBuf },
+    #[error("{path} is corrupt: {problem}; use another backup")]
+    Damaged { path: PathBuf, problem: String },
+    #[error(
+        "no WAL files (*.wal) found in {path}. If the WAL is in another directory, specify \
+         it with --wal-dir (or with --replaced-wal-dir when using --replaces)"
+    )]
+    NoLog { path: PathBuf },
+    #[error("cannot compare the keys in {path}: {problem}")]
+    Unreadable { path: PathBuf, problem: String },
+    #[error(
+        "backup {path} is corrupt: {problem}. Use another backup, or restore directly from \
+         this backup's snapshot file, which has its own checksum"
+    )]
+    DamagedBackup { path: PathBuf, problem: String },
+    #[error("{path} is not restorable: {refusal}. {}", .refusal.advice())]
+    Refused { path: PathBuf, refusal: Refusal },
+    #[error(
+        "{path} contains stale data from a member that was removed from the cluster. Restore \
+         from a backup or from another member's disk"
+    )]
+    Removed { path: PathBuf },
+    #[error("{path} {what}; specify a new or empty directory")]
+    NotEmpty { path: PathBuf, what: &'static str },
+    #[error("etcd is still using data directory {path}; stop etcd first")]
+    EtcdRuns { path: PathBuf },
+    #[error("another restore is in progress in {path}; wait for it to finish")]
+    Busy { path: PathBuf },
+    #[error("{path} already exists; specify a different file name")]
+    FileExists { path: PathBuf },
+    #[error(
+        "--wal-dir {path} is inside the data directory; omit the flag or specify a \
+         directory outside it"
+    )]
+    WalDirInside { path: PathBuf },
+    #[error(
+        "{path} was written but could not be flushed to disk: {source}. Run `sync`, or the \
+         data may be lost in a power failure"
+    )]
+    NotSynced { path: PathBuf, source: io::Error },
+    #[error("cannot verify {path}: {problem}")]
+    NotChecked { path: PathBuf, problem: Failure },
+    #[error(
+        "not enough space in {path}: the database needs {needed_bytes} bytes, but only \
+         {free_bytes} are available. Free up space or use another disk"
+    )]
+    InsufficientSpace {
+        path: PathBuf,
+        free_bytes: u64,
+        needed_bytes: u64,
+    },
+    #[error(
+        "{path} is a backup directory; write the snapshot elsewhere so that it is not \
+         mistaken for a backup"
+    )]
+    InRepository { path: PathBuf },
+    #[error(
+        "cannot use --bump-revision auto with --restore-id, because each node might choose \
+         a different revision. Use --bump-to-revision with the revision that `etcd-lifeboat \
+         restore` printed on the first node"
+    )]
+    AutoWithId,
+    #[error(
+        "the value of --restore-id does not match {path} or the requested revisions. This member \
+         would be unable to join the cluster. Use the same snapshot file as on the first node, \
+         with the flags printed there. Do not mix off-site and local backups. If you use \
+         --at-revision, create one snapshot with `restore --to-snapshot` and restore that file \
+         on every node"
+    )]
+    NotAsOnFirstNode { path: PathBuf },
+    #[error(
+        "{path} changed while it was being read and may be in use by a running member. Restore \
+         from a snapshot or a copy-on-write clone of the file instead"
+    )]
+    Changed { path: PathBuf },
+    #[error(transparent)]
+    Timeline(#[from] TimelineError),
+    #[error("cannot restore {wanted}: {why}; {nearest}")]
+    NoSuchMoment {
+        /// `revision 5`, or `the state at …`.
+        wanted: String,
+        why: String,
+        /// The nearest moments that can be restored.
+        nearest: String,
+    },
+    #[error(
+        "revision {revision} is ambiguous: etcd reached it at {older}, was reset or restored, and \
+         reached it again at {newer}. Use --at to specify a time instead"
+    )]
+    AmbiguousRevision {
+        revision: i64,
+        /// The times, as text.
+        older: String,
+        newer: String,
+    },
+    #[error("cannot restore revision {revision}: {problem}")]
+    NotReached { revision: i64, problem: String },
+    #[error(transparent)]
+    ChangeLog(#[from] ChangeLogError),
+    #[error("cannot use the change log: {0}")]
+    Segment(#[from] InSegment),
+    #[error("cannot replay the WAL: {problem}")]
+    NotReplayed { problem: String },
+    #[error("stopped; nothing was restored")]
+    Stopped,
+    #[error("cannot {action} {path}: {source}")]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+}
+
+impl RestoreError {
+    /// What is wrong and where, without advice that only applies to `restore`.
+    #[must_use]
+    pub fn cause(&self) -> String {
+        match self {
+            RestoreError::Damaged { path, problem } => {
+                format!("{} is corrupt: {problem}", path.display())
+            }
+            other => other.reason(),
+        }
+    }
+
+    /// The cause without the advice, for a list in which the next entry is the alternative.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        match self {
+            RestoreError::Damaged { problem, .. } | RestoreError::DamagedBackup { problem, .. } => {
+                format!("the data is corrupt: {problem}")
+            }
+            RestoreError::NoTrailer { .. } => "the snapshot is truncated".into(),
+            RestoreError::NoLog { path } => format!("{} has no WAL files", path.display()),
+            RestoreError::Refused { refusal, .. } => refusal.to_string(),
+            RestoreError::Removed { .. } => "the member was removed from its cluster".into(),
+            RestoreError::NotReached { problem, .. } => problem.clone(),
+            other => other.to_string(),
+        }
+    }
+
+    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
+        let path = path.to_path_buf();
+        move |source| RestoreError::Io {
+            action,
+            path,
+            source,
+        }
+    }
+
+    pub(super) fn damaged(path: &Path, problem: impl ToString) -> RestoreError {
+        RestoreError::Damaged {
+            path: path.into(),
+            problem: problem.to_string(),
+        }
+    }
+
+    /// A file could not be read to its end.
+    pub(super) fn failed(path: &Path, failure: Failure) -> RestoreError {
+        match failure {
+            Failure::Cancelled => RestoreError::Stopped,
+            problem => RestoreError::NotChecked {
+                path: path.into(),
+                problem,
+            },
+        }
+    }
+
+    pub(super) fn facts(path: &Path) -> impl FnOnce(FactsError) -> RestoreError {
+        let path = path.to_path_buf();
+        move |error| RestoreError::damaged(&path, error)
+    }
+}

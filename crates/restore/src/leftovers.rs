@@ -1,0 +1,249 @@
+//! What a restore leaves: its record, and after a crash what is not published.
+
+use super::error::RestoreError;
+use crate::data_dir_lock::is_locked;
+use disk::durable_file;
+use disk::regular_file::read_small;
+use etcd_file::raft::WalWriter;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::{Path, PathBuf};
+
+pub(super) const MEMBER: &str = "member";
+pub(super) const MEMBER_NEW: &str = "member.new";
+/// The record that a restore leaves in the directory `member`. etcd ignores it.
+pub const RECORD: &str = "lifeboat-restore.json";
+const MAX_RECORD_BYTES: u64 = 1 << 20;
+/// What filesystems and their tools keep in the root of a volume: ext4, NFS servers, btrfs with snapper, ZFS and Gluster. etcd ignores it
+/// (etcd-io/etcd: `identifyDataDirOrDie` in `server/etcdmain/etcd.go`).
+const OF_FILESYSTEM: [&str; 5] = ["lost+found", ".snapshot", ".snapshots", ".zfs", ".trashcan"];
+
+/// What a restore leaves beside the database, for the next backup and for people.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RestoreRecord {
+    pub(super) version: u32,
+    /// Random.
+    pub(super) id: String,
+    /// The directory of the log, if it is not in the data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "any_path")]
+    pub(super) wal_dir: Option<PathBuf>,
+    /// Whether that directory was there before the restore, such as the root of a volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) had_wal_dir: bool,
+    /// What was restored. Missing while the restore is at work.
+    #[serde(default, flatten, skip_serializing_if = "Option::is_none")]
+    pub(super) done: Option<Done>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Done {
+    pub(super) restored_at: Timestamp,
+    /// Only for people, so bytes that are not UTF-8 are replaced.
+    pub(super) snapshot: String,
+    pub(super) cluster_id: String,
+    pub(super) member_id: String,
+    pub(super) revision: i64,
+    /// The database shares blocks with the snapshot: a clone of the database is no independent copy of it.
+    pub(super) shares_blocks_with_snapshot: bool,
+}
+
+/// A path is a string, or an array of bytes if it is not UTF-8.
+mod any_path {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use std::ffi::OsString;
+    use std::os::unix::ffi::OsStringExt;
+    use std::path::PathBuf;
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Stored {
+        Text(String),
+        Bytes(Vec<u8>),
+    }
+
+    #[allow(clippy::ref_option)]
+    pub(super) fn serialize<S: Serializer>(
+        path: &Option<PathBuf>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        let text = path.clone().map(|path| path.into_os_string().into_string());
+        let stored =
+            text.map(|text| text.map_or_else(|os| Stored::Bytes(os.into_vec()), Stored::Text));
+        stored.serialize(to)
+    }
+
+    pub(super) fn deserialize<'d, D: Deserializer<'d>>(
+        from: D,
+    ) -> Result<Option<PathBuf>, D::Error> {
+        Ok(Option::deserialize(from)?.map(|stored| match stored {
+            Stored::Text(text) => text.into(),
+            Stored::Bytes(bytes) => OsString::from_vec(bytes).into(),
+        }))
+    }
+}
+
+/// The id of the cluster, as hex digits, that a restore has made in this data directory. `None` if no restore made what is there.
+#[must_use]
+pub fn restored_cluster(data_dir: &Path) -> Option<String> {
+    let json = read_small(&data_dir.join(MEMBER).join(RECORD), MAX_RECORD_BYTES).ok()?;
+    let record: RestoreRecord = serde_json::from_slice(&json).ok()?;
+    Some(record.done?.cluster_id)
+}
+
+/// The segment of a log in a directory of its own, before the rename that publishes it.
+pub(super) fn new_segment(wal_dir: &Path, id: &str) -> PathBuf {
+    wal_dir.join(format!("{}.{id}.new", WalWriter::FILE))
+}
+
+/// What is in a directory, without what belongs to its filesystem.
+pub(super) fn files_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        if !OF_FILESYSTEM.iter().any(|name| entry.file_name() == *name) {
+            found.push(entry.path());
+        }
+    }
+    Ok(found)
+}
+
+/// A restore that was killed.
+pub(super) struct Unfinished {
+    /// `member.new`, or `member` if only the log is not published.
+    dir: PathBuf,
+    is_published: bool,
+    record: Option<RestoreRecord>,
+}
+
+/// Checks that a data directory can be made: nothing is there, except what a restore that was killed has left. Changes nothing.
+pub(super) fn check(
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<Option<Unfinished>, RestoreError> {
+    let not_empty = |path: &Path, what| RestoreError::NotEmpty {
+        path: path.into(),
+        what,
+    };
+    let mut left = None;
+    match files_in(data_dir) {
+        Ok(files) => {
+            if is_locked(data_dir) {
+                return Err(RestoreError::EtcdRuns {
+                    path: data_dir.into(),
+                });
+            }
+            for path in files {
+                // Only one of the two can be there: it is one directory under two names.
+                match Unfinished::at(&path, data_dir) {
+                    Some(unfinished) if left.is_none() => left = Some(unfinished),
+                    _ => return Err(not_empty(data_dir, "is not empty")),
+                }
+            }
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+            return Err(not_empty(data_dir, "is not a directory"));
+        }
+        Err(error) => return Err(RestoreError::io("list", data_dir)(error)),
+    }
+    if let Some(wal_dir) = wal_dir
+        && wal_dir.symlink_metadata().is_ok()
+        && !files_in(wal_dir).is_ok_and(|files| files.is_empty())
+        && !left.as_ref().is_some_and(|left| left.owns(wal_dir))
+    {
+        return Err(not_empty(wal_dir, "is not an empty directory"));
+    }
+    Ok(left)
+}
+
+impl Unfinished {
+    /// What a restore left at a path in the data directory, if it is that.
+    fn at(path: &Path, data_dir: &Path) -> Option<Unfinished> {
+        let record = read_small(&path.join(RECORD), MAX_RECORD_BYTES).ok();
+        let record = record.and_then(|json| serde_json::from_slice::<RestoreRecord>(&json).ok());
+        let unfinished = |is_published, record| Unfinished {
+            dir: path.into(),
+            is_published,
+            record,
+        };
+        if path == data_dir.join(MEMBER_NEW) {
+            // The record is the first that is in it, and the last that is removed.
+            let mut entries = std::fs::read_dir(path).ok()?;
+            return match record {
+                Some(record) => Some(unfinished(false, Some(record))),
+                // Perhaps it was not written to its end.
+                None => entries
+                    .all(|entry| {
+                        entry.is_ok_and(|entry| {
+                            entry.file_name().to_string_lossy().starts_with(RECORD)
+                        })
+                    })
+                    .then(|| unfinished(false, None)),
+            };
+        }
+        let record = record.filter(|_| path == data_dir.join(MEMBER))?;
+        let wal_dir = record.wal_dir.as_ref()?;
+        let is_unpublished = new_segment(wal_dir, &record.id).symlink_metadata().is_ok();
+        is_unpublished.then(|| unfinished(true, Some(record)))
+    }
+
+    /// Whether it made this directory of a log, and nobody put anything else there.
+    fn owns(&self, wal_dir: &Path) -> bool {
+        let Some(record) = &self.record else {
+            return false;
+        };
+        if record.wal_dir.as_deref() != Some(wal_dir) {
+            return false;
+        }
+        let own = [
+            new_segment(wal_dir, &record.id),
+            wal_dir.join(WalWriter::FILE),
+        ];
+        files_in(wal_dir).is_ok_and(|files| {
+            files.iter().all(|file| {
+                // A segment with content belongs to an etcd.
+                let bytes = file.metadata().map_or(u64::MAX, |file| file.len());
+                own.iter().position(|own| own == file) == Some(0)
+                    || own.contains(file) && bytes == 0
+            })
+        })
+    }
+
+    /// Removes it, so that it is recognised until it is gone.
+    pub(super) fn remove(&self) -> Result<(), RestoreError> {
+        let failed = |path: &Path| {
+            let path = path.to_path_buf();
+            move |error| RestoreError::io("remove", &path)(error)
+        };
+        let mut dir = self.dir.clone();
+        if self.is_published {
+            let hidden = dir.with_file_name(MEMBER_NEW);
+            durable_file::rename(&dir, &hidden).map_err(failed(&dir))?;
+            if let Some(parent) = hidden.parent() {
+                durable_file::sync_dir(parent).map_err(failed(&dir))?;
+            }
+            dir = hidden;
+        }
+        if let Some(record) = &self.record
+            && let Some(wal_dir) = record.wal_dir.as_deref()
+            && self.owns(wal_dir)
+        {
+            let removed = if record.had_wal_dir {
+                files_in(wal_dir).map_err(failed(wal_dir))?
+            } else {
+                vec![wal_dir.to_path_buf()]
+            };
+            for path in removed {
+                durable_file::remove_dir(&path).map_err(failed(&path))?;
+            }
+        }
+        for entry in std::fs::read_dir(&dir).map_err(failed(&dir))? {
+            let path = entry.map_err(failed(&dir))?.path();
+            if path != dir.join(RECORD) {
+                durable_file::remove_dir(&path).map_err(failed(&path))?;
+            }
+        }
+        durable_file::remove_dir(&dir).map_err(failed(&dir))
+    }
+}

@@ -1,0 +1,233 @@
+//! The backups of one history as recovery options, alone and rolled forward by the change log.
+
+use super::cross_check::Reference;
+use crate::error::RestoreError;
+use crate::options::ranking::{RecoveryOption, RecoverySource, Verdict};
+use crate::plan::Accepted;
+use crate::point_in_time::roll_forward::caveats;
+use crate::restore_point::RestorePoint;
+use crate::source::Source;
+use change_log::{Database, Position, SegmentName, known_to};
+use disk::progress::Monitor;
+use etcd_file::new_cluster::Facts;
+use repository::change_log::{ChangeLog, ChangeLogError, taken_at};
+use repository::directory::{Entry, Kind, Repository};
+use std::path::Path;
+
+/// Which backups to consider.
+pub struct Backups<'b> {
+    /// The backup directory. It may not exist.
+    pub root: &'b Path,
+    /// The backup that `latest` selects, if there is one. Only its history counts.
+    pub latest: Option<&'b str>,
+    /// Whether the backup in a directory can be of this cluster.
+    pub is_of_cluster: &'b dyn Fn(&Path) -> bool,
+}
+
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) options: Vec<RecoveryOption>,
+    /// The newest valid backup.
+    pub(super) reference: Option<Reference>,
+    /// The last revision of the change log that continues it.
+    pub(super) logged: Option<i64>,
+}
+
+impl Backups<'_> {
+    /// Stops at the newest valid backup. The change log leads at least as far from there as from any
+    /// older one.
+    pub(super) fn options(&self, accepted: Accepted, monitor: &dyn Monitor) -> Found {
+        let mut found = Found::default();
+        let Ok(repository) = Repository::open(self.root) else {
+            return found;
+        };
+        for entry in self.newest_first(&repository) {
+            let path = self.root.join(&entry.name);
+            if !(self.is_of_cluster)(&path) {
+                continue;
+            }
+            let record = entry.record();
+            let backup = entry.name.clone();
+            let alone = |verdict| RecoveryOption {
+                time: record.map(taken_at),
+                ..RecoveryOption::new(
+                    RecoverySource::Backup { backup },
+                    record.map(|record| record.snapshot.reached_revision()),
+                    verdict,
+                )
+            };
+            match open(&entry, &path, accepted, monitor) {
+                Ok((source, facts)) => {
+                    let log = ChangeLog::of(&repository);
+                    let mut reference = Reference {
+                        source,
+                        revision: facts.current_revision,
+                        applied: facts.consistent_index,
+                        rolled_forward: None,
+                        log,
+                        segments: Vec::new(),
+                    };
+                    found.roll_forward(&mut reference, (self.root, &entry.name), monitor);
+                    found.options.push(alone(Verdict::Verified));
+                    found.reference = Some(reference);
+                    break;
+                }
+                Err(reason) => found.options.push(alone(Verdict::Rejected(reason))),
+            }
+        }
+        found
+    }
+
+    /// The backups of the selected history, and unreadable ones, whose history is unknown.
+    fn newest_first(&self, repository: &Repository) -> Vec<Entry> {
+        let entries = repository.entries().unwrap_or_default();
+        let candidates = repository.candidates(&entries, &|| ());
+        let life_of = |name: &str| candidates.iter().find(|one| one.name == name)?.life;
+        let history = self.latest.map(life_of);
+        let (mut backups, mut unreadable): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|one| one.record().is_some());
+        backups.retain(|one| history.is_none_or(|history| history == life_of(&one.name)));
+        backups.sort_by_key(|one| {
+            let order = one.candidate().map(|one| (one.revision, one.sequence));
+            std::cmp::Reverse(order)
+        });
+        unreadable.retain(|one| {
+            let is_newer = self.latest.is_none_or(|latest| one.name.as_str() > latest);
+            is_newer && matches!(one.kind, Kind::Unreadable(_))
+        });
+        unreadable.into_iter().chain(backups).collect()
+    }
+}
+
+/// The source of a backup that a restore accepts, and what is in it.
+fn open(
+    entry: &Entry,
+    path: &Path,
+    accepted: Accepted,
+    monitor: &dyn Monitor,
+) -> Result<(Source, Facts), String> {
+    if let Kind::Unreadable(problem) = &entry.kind {
+        return Err(problem.clone());
+    }
+    if let Some(missing) = entry.record().and_then(|record| record.incomplete.clone()) {
+        return Err(missing);
+    }
+    let source = Source::open(path).map_err(|error| error.reason())?;
+    let facts = accepted.verify(&source, monitor);
+    Ok((source, facts.map_err(|error| error.reason())?))
+}
+
+/// The part of the change log that follows a backup.
+struct Continuation {
+    /// The intact segments, from the one that ends with the backup.
+    intact: Vec<SegmentName>,
+    /// What is wrong with the next segment.
+    damage: Option<ChangeLogError>,
+    last: SegmentName,
+}
+
+impl Found {
+    fn roll_forward(
+        &mut self,
+        reference: &mut Reference,
+        (root, backup): (&Path, &str),
+        monitor: &dyn Monitor,
+    ) {
+        let Some(continuation) = continuation(reference) else {
+            return;
+        };
+        let Continuation {
+            intact,
+            damage,
+            last,
+        } = continuation;
+        let history = last.life.number;
+        let option = |revision, verdict| {
+            let backup = backup.into();
+            let source = RecoverySource::BackupAndChangeLog { backup, history };
+            RecoveryOption::new(source, Some(revision), verdict)
+        };
+        let (logged, reached) = (last.to.complete(), known_to(&intact, reference.revision));
+        self.logged = Some(logged);
+        if logged > reached {
+            let reason = match damage {
+                Some(damage) => damage.to_string(),
+                None => format!("the change log has a gap after revision {reached}"),
+            };
+            self.options.push(option(logged, Verdict::Rejected(reason)));
+        }
+        if reached > reference.revision {
+            reference.source.point = Some(RestorePoint {
+                repository: root.into(),
+                life: history,
+                revision: reached,
+            });
+            let end = intact.iter().rfind(|one| one.to.complete() == reached);
+            self.options
+                .push(match caveats(&reference.source, monitor) {
+                    Ok(caveats) => RecoveryOption {
+                        time: end.map(|end| end.until),
+                        caveats,
+                        ..option(reached, Verdict::Verified)
+                    },
+                    Err(error) => option(reached, Verdict::Rejected(error.reason())),
+                });
+            reference.rolled_forward = reference.source.point.take();
+        }
+        reference.segments = intact;
+    }
+}
+
+/// If etcd was set back to a backup, several histories in the change log continue it. The newest one
+/// is what the cluster had last.
+fn continuation(reference: &Reference) -> Option<Continuation> {
+    let Reference { source, log, .. } = reference;
+    let end = Position::end_of(reference.revision);
+    let names: Vec<_> = log.stored().ok()?.iter().map(|one| one.name).collect();
+    let cluster_id = source
+        .record
+        .as_ref()
+        .map(|record| &record.member.cluster_id);
+    let mut histories = names.chunk_by(|one, next| one.life == next.life).rev();
+    histories.find_map(|names| {
+        let last = *names.last()?;
+        let later: Vec<_> = names.iter().filter(|name| name.to >= end).collect();
+        let is_of_cluster = cluster_id == Some(&format!("{:x}", last.life.cluster_id));
+        names.first().filter(|first| first.after <= end)?;
+        later.first()?;
+        let (mut intact, mut damage) = (Vec::new(), None);
+        for name in later {
+            match log.verify(name) {
+                Ok(()) => intact.push(*name),
+                // The restore can do without the segment that ends with the backup.
+                Err(_) if name.to == end => {}
+                Err(error) => {
+                    damage = Some(error);
+                    break;
+                }
+            }
+        }
+        // Where the segments around the backup are lost, only the cluster ID is left to go by.
+        let is_comparable = intact.first().is_some_and(|first| first.after <= end);
+        let belongs = match is_comparable {
+            true => continues(reference, &intact).unwrap_or(is_of_cluster),
+            false => is_of_cluster,
+        };
+        belongs.then_some(Continuation {
+            intact,
+            damage,
+            last,
+        })
+    })
+}
+
+fn continues(reference: &Reference, intact: &[SegmentName]) -> Result<bool, RestoreError> {
+    let source = &reference.source;
+    let damaged = |error: &dyn ToString| RestoreError::damaged(&source.path, error.to_string());
+    let data = source.data();
+    let database = Database::open(&data).map_err(|error| damaged(&error))?;
+    let (history, _) = reference.log.history_of(intact.iter().take(2));
+    history
+        .continues(&database)
+        .map_err(|error| damaged(&error))
+}

@@ -1,0 +1,206 @@
+//! Checks a member's database against sources that have checksums. bbolt has none on its data pages,
+//! so a flipped bit in a value passes every structural check.
+//!
+//! A database is verified if the newest backup with the WAL replayed onto it has the same keys, or
+//! the backup rolled forward by the change log does.
+//! Failing that, it is at least compared with what the backup and the change log do cover.
+
+use crate::options::ranking::Verdict;
+use crate::restore_point::RestorePoint;
+use crate::source::Source;
+use crate::wal_files::LogFiles;
+use crate::write_snapshot::{TemporarySnapshot, temporary_snapshot};
+use change_log::{Database, SegmentName, has_same_past};
+use disk::progress::Monitor;
+use disk::scratch_file;
+use etcd_file::finding::printable;
+use etcd_file::keyspace::{
+    Fingerprints, KeyState, LiveKeys, Replayed, SortedKeys, read, replay_up_to,
+};
+use repository::change_log::ChangeLog;
+use std::error::Error;
+use std::path::Path;
+
+type Checked<T> = Result<T, Box<dyn Error>>;
+
+/// A verified backup, and the intact part of the change log after it.
+pub(super) struct Reference {
+    pub(super) source: Source,
+    pub(super) revision: i64,
+    /// The index of the last entry in the backup.
+    pub(super) applied: Option<u64>,
+    /// How far the change log takes the backup.
+    pub(super) rolled_forward: Option<RestorePoint>,
+    pub(super) log: ChangeLog,
+    pub(super) segments: Vec<SegmentName>,
+}
+
+impl Reference {
+    /// Judges a database that is at `revision`.
+    pub(super) fn cross_check(
+        &self,
+        (database, revision): (&Source, i64),
+        wal_dir: &Path,
+        monitor: &dyn Monitor,
+    ) -> Verdict {
+        if revision < self.revision {
+            return Verdict::Superseded;
+        }
+        self.compare((database, revision), wal_dir, monitor)
+            .unwrap_or_else(|error| {
+                Verdict::Unverified(format!(
+                    "cannot compare this member's data with the backup: {error}"
+                ))
+            })
+    }
+
+    fn compare(
+        &self,
+        (database, revision): (&Source, i64),
+        wal_dir: &Path,
+        monitor: &dyn Monitor,
+    ) -> Checked<Verdict> {
+        let mut fingerprints = Fingerprints::default();
+        let mut keys_of = |source: &Source| {
+            monitor.step("compare", source.data_bytes);
+            let (data, progress) = (source.data(), &mut |bytes| monitor.advance(bytes));
+            read(&data, &mut fingerprints, &scratch_file::create, progress)
+        };
+        let (own, of_backup) = (keys_of(database)?, keys_of(&self.source)?);
+        let log = LogFiles::open(wal_dir).ok();
+        let segments = log.as_ref().map_or_else(Vec::new, LogFiles::segments);
+        let backup = self.source.data();
+        let scratch = &scratch_file::create;
+        let replayed = replay_up_to(
+            revision,
+            &backup,
+            &of_backup,
+            &segments,
+            &mut fingerprints,
+            scratch,
+        );
+        let obstacle = match replayed {
+            Ok((replayed, _)) if replayed.revision == revision => {
+                let differs = first_difference(&own, LiveKeys::of(&of_backup, &replayed))?;
+                return Ok(differs.map_or(Verdict::Verified, |key| {
+                    diverged(&key, "the backup and the WAL")
+                }));
+            }
+            Ok((
+                Replayed {
+                    stopped: Some(stopped),
+                    ..
+                },
+                _,
+            )) => stopped.reason,
+            Ok(_) => "some changes are missing from the WAL".into(),
+            Err(error) => error.to_string(),
+        };
+        // A difference proves nothing here, because the change log can omit prefixes.
+        if let Some((_snapshot, expected)) = self.state_at(revision, monitor) {
+            let (data, nothing) = (expected.data(), Replayed::default());
+            let expected = read(&data, &mut fingerprints, scratch, &mut |bytes| {
+                monitor.advance(bytes)
+            })?;
+            if first_difference(&own, LiveKeys::of(&expected, &nothing))?.is_none() {
+                return Ok(Verdict::Verified);
+            }
+        }
+        if let Some(verdict) = self.contradiction(database, &own, &of_backup)? {
+            return Ok(verdict);
+        }
+        Ok(Verdict::Unverified(format!(
+            "this member's data is consistent with the backup and the change log, but \
+             changes after revision {} cannot be verified: {obstacle}",
+            self.revision
+        )))
+    }
+
+    /// The backup rolled forward, if the change log ends at this revision. The database then wins
+    /// the tie if it has the same keys, because only it has the latest users and roles.
+    fn state_at(
+        &self,
+        revision: i64,
+        monitor: &dyn Monitor,
+    ) -> Option<(TemporarySnapshot, Source)> {
+        let point = self.rolled_forward.as_ref()?;
+        let backup = self
+            .source
+            .path
+            .parent()
+            .filter(|_| point.revision == revision)?;
+        let mut source = Source::open(backup).ok()?;
+        source.point = Some(point.clone());
+        let snapshot = temporary_snapshot(&source, monitor).ok()?;
+        let opened = Source::open(&snapshot.path).ok()?;
+        Some((snapshot, opened))
+    }
+
+    fn contradiction(
+        &self,
+        database: &Source,
+        own: &SortedKeys,
+        of_backup: &SortedKeys,
+    ) -> Checked<Option<Verdict>> {
+        let nothing = Replayed::default();
+        let (mut own, mut of_backup) = (
+            LiveKeys::of(own, &nothing),
+            LiveKeys::of(of_backup, &nothing),
+        );
+        let mut earlier = next_key(&mut of_backup)?;
+        // An etcd that was emptied and has since passed the backup's revision shares no key with it.
+        let mut is_related = earlier.is_none();
+        while let Some(key) = next_key(&mut own)? {
+            while earlier.as_ref().is_some_and(|one| one.key < key.key) {
+                earlier = next_key(&mut of_backup)?;
+            }
+            if key.create_revision.min(key.mod_revision.main) > self.revision {
+                continue;
+            }
+            let is_unchanged = key.mod_revision.main <= self.revision;
+            let fits = earlier.as_ref().is_some_and(|one| {
+                let is_same_key =
+                    (&one.key, one.create_revision) == (&key.key, key.create_revision);
+                is_same_key && (!is_unchanged || one.is_same_version(&key))
+            });
+            if !fits {
+                return Ok(Some(diverged(&key.key, "the backup")));
+            }
+            is_related = true;
+        }
+        let (data, backup) = (database.data(), self.source.data());
+        let database = Database::open(&data)?;
+        if !is_related && has_same_past(&database, &Database::open(&backup)?)? != Some(true) {
+            let reason =
+                "this member has no data in common with the backup, so etcd may have been reset";
+            return Ok(Some(Verdict::Diverged(reason.into())));
+        }
+        let (history, _) = self.log.history_of(self.segments.iter());
+        Ok(history.contradiction(&database)?.map(|revision| {
+            Verdict::Diverged(format!("revision {revision} does not match the change log"))
+        }))
+    }
+}
+
+fn diverged(key: &[u8], from: &str) -> Verdict {
+    Verdict::Diverged(format!("key {} does not match {from}", printable(key)))
+}
+
+/// Skips the empty key, which marks a revision bump and is invisible to clients.
+fn next_key(keys: &mut LiveKeys<'_>) -> Checked<Option<KeyState>> {
+    Ok(match keys.next()? {
+        Some(marker) if marker.key.is_empty() => keys.next()?,
+        next => next,
+    })
+}
+
+fn first_difference(own: &SortedKeys, mut expected: LiveKeys<'_>) -> Checked<Option<Vec<u8>>> {
+    let nothing = Replayed::default();
+    let mut own = LiveKeys::of(own, &nothing);
+    loop {
+        match (next_key(&mut own)?, next_key(&mut expected)?) {
+            (Some(one), Some(other)) if one.key == other.key && one.is_same_version(&other) => {}
+            (one, other) => return Ok(one.into_iter().chain(other).map(|one| one.key).min()),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! A member's own files as recovery options.
+
+use super::cross_check::Reference;
+use crate::error::RestoreError;
+use crate::leftovers::restored_cluster;
+use crate::old_data_dir::wal_dir_of;
+use crate::options::ranking::RecoverySource::{Database, DatabaseAndPartialWal, DatabaseAndWal};
+use crate::options::ranking::{RecoveryOption, Verdict};
+use crate::plan::Accepted;
+use crate::source::Source;
+use crate::surviving_member::{Survived, Survivor, wal_reach};
+use disk::durable_file;
+use disk::hidden_dir::HiddenDir;
+use disk::progress::Monitor;
+use std::path::{Path, PathBuf};
+use text::escape::counted;
+
+/// A data directory. Nothing in its `member` directory is changed.
+pub struct MemberFiles<'m> {
+    pub data_dir: &'m Path,
+    /// The WAL directory, if it is not in the data directory.
+    pub wal_dir: Option<&'m Path>,
+    /// Provides the etcd binary, and may copy it into the directory that it is given.
+    pub etcd: &'m dyn Fn(&Path) -> Result<PathBuf, String>,
+}
+
+/// Space for a replay, on the filesystem that the restore will use for its own.
+struct Workspace(HiddenDir);
+
+impl Drop for Workspace {
+    fn drop(&mut self) {
+        // The next one removes what is left.
+        let _ = durable_file::remove_dir(&self.0.path);
+    }
+}
+
+impl MemberFiles<'_> {
+    pub(super) fn options(
+        &self,
+        reference: Option<&Reference>,
+        accepted: Accepted,
+        monitor: &dyn Monitor,
+    ) -> Vec<RecoveryOption> {
+        let rejected =
+            |source, reason| RecoveryOption::new(source, None, Verdict::Rejected(reason));
+        let missing = match reference {
+            Some(_) => {
+                "no valid backup has been taken since this member was restored, so there is \
+                 nothing to compare its data with"
+            }
+            None => "there is no valid backup to compare this member's data with",
+        };
+        let reference = reference.filter(|reference| !self.was_restored_after(reference));
+        let wal_dir = wal_dir_of(self.data_dir, self.wal_dir);
+        let survivor = match Survivor::open(self.data_dir, self.wal_dir, accepted, monitor) {
+            Ok(survivor) => survivor,
+            Err(error) => {
+                let base = reference.and_then(|one| Some((one.revision, one.applied?)));
+                let reach = base.and_then(|base| wal_reach(&wal_dir, base));
+                return vec![RecoveryOption {
+                    unreplayed_to: reach.map(|(_, revision)| revision),
+                    ..rejected(Database, error.reason())
+                }];
+            }
+        };
+        let judge = |database: &Path, revision| -> Result<Verdict, RestoreError> {
+            let source = Source::open(database)?;
+            if database != survivor.database() {
+                accepted.without_hash().verify(&source, monitor)?;
+            }
+            Ok(match reference {
+                Some(reference) => reference.cross_check((&source, revision), &wal_dir, monitor),
+                None => Verdict::Unverified(missing.into()),
+            })
+        };
+        let judge = |database: &Path, revision| {
+            judge(database, revision).unwrap_or_else(|error| Verdict::Rejected(error.reason()))
+        };
+        let mut options = Vec::new();
+        let mut needs_database_alone = true;
+        let tail = wal_reach(&wal_dir, (survivor.revision, survivor.applied));
+        match self.replayed(&survivor, monitor) {
+            Err(error) => options.push(RecoveryOption {
+                unreplayed_to: tail.map(|(_, revision)| revision),
+                ..rejected(DatabaseAndWal, error.reason())
+            }),
+            Ok((survived, _workspace)) => {
+                let problem = survived.wal_problem.clone();
+                let source = problem
+                    .as_ref()
+                    .map_or(DatabaseAndWal, |_| DatabaseAndPartialWal);
+                options.extend(problem.map(|problem| rejected(DatabaseAndWal, problem)));
+                if survived.replayed_entries > 0 || source == DatabaseAndWal {
+                    let verdict = judge(&survived.db, survived.revision);
+                    let option = RecoveryOption {
+                        caveats: caveats(&survived),
+                        ..RecoveryOption::new(source, Some(survived.revision), verdict)
+                    };
+                    needs_database_alone = survived.replayed_entries > 0 && !option.is_valid();
+                    options.push(option);
+                }
+            }
+        }
+        if needs_database_alone {
+            let verdict = judge(survivor.database(), survivor.revision);
+            options.push(RecoveryOption::new(
+                Database,
+                Some(survivor.revision),
+                verdict,
+            ));
+        }
+        for option in &mut options {
+            option.raft_term = tail.map(|(term, _)| term).filter(|term| *term > 0);
+        }
+        options
+    }
+
+    /// Whether a restore has started another cluster here. The backup then has the history that was
+    /// given up on purpose.
+    pub(super) fn was_restored_after(&self, reference: &Reference) -> bool {
+        let ids = restored_cluster(self.data_dir).zip(reference.source.record.as_ref());
+        ids.is_some_and(|(own, record)| own != record.member.cluster_id)
+    }
+
+    fn replayed(
+        &self,
+        survivor: &Survivor,
+        monitor: &dyn Monitor,
+    ) -> Result<(Survived, Workspace), RestoreError> {
+        let dir = HiddenDir::create(self.data_dir, "", "lifeboat-replay-", str::is_empty);
+        let dir = Workspace(dir.map_err(RestoreError::io("create a directory in", self.data_dir))?);
+        let path = &dir.0.path;
+        let survived = survivor.collect(&path.join("data"), &|| (self.etcd)(path), monitor)?;
+        Ok((survived, dir))
+    }
+}
+
+fn caveats(survived: &Survived) -> Vec<String> {
+    let count = survived.maybe_unconfirmed_entries;
+    let text = format!(
+        "includes {} from the WAL that the cluster may not have committed. Writes that appeared \
+         to fail may take effect after the restore",
+        counted(count, "request")
+    );
+    Vec::from_iter((count > 0).then_some(text))
+}

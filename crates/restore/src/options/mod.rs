@@ -1,0 +1,74 @@
+//! Lists what a node can restore from, and validates each option with the code of the restore itself.
+//!
+//! Options are validated from the newest down, and those that can no longer win are skipped.
+
+mod backups;
+mod cross_check;
+mod member;
+pub mod ranking;
+
+pub use backups::Backups;
+pub use member::MemberFiles;
+
+use super::plan::Accepted;
+use disk::progress::Monitor;
+use ranking::{RecoveryOption, data_loss};
+
+const BEFORE_RESTORE: &str = "this backup appears to predate the last restore on this node. Using \
+    it may reintroduce changes that the earlier restore rolled back";
+
+/// What a node can restore from.
+#[derive(Debug, Clone)]
+pub struct RecoveryOptions {
+    /// The member's own files first, then the backups from the newest down.
+    pub all: Vec<RecoveryOption>,
+    /// The last revision that the change log should have, even if it cannot be reached.
+    logged: Option<i64>,
+}
+
+impl RecoveryOptions {
+    #[must_use]
+    pub fn find(
+        backups: &Backups<'_>,
+        member: Option<&MemberFiles<'_>>,
+        accepted: Accepted,
+        monitor: &dyn Monitor,
+    ) -> Self {
+        // A backup with a CORRUPT alarm is only restored by name, and can confirm nothing.
+        let strict = Accepted {
+            allow_corrupt_alarm: false,
+            ..accepted
+        };
+        let mut backups = backups.options(strict, monitor);
+        if let (Some(member), Some(reference)) = (member, &backups.reference)
+            && member.was_restored_after(reference)
+        {
+            for option in &mut backups.options {
+                option.caveats.push(BEFORE_RESTORE.into());
+            }
+        }
+        let mut all = member.map_or_else(Vec::new, |member| {
+            member.options(backups.reference.as_ref(), accepted, monitor)
+        });
+        all.extend(backups.options);
+        monitor.finish();
+        RecoveryOptions {
+            all,
+            logged: backups.logged,
+        }
+    }
+
+    /// The rows that a plan shows for one of the options.
+    #[must_use]
+    pub fn rows(&self, chosen: &RecoveryOption) -> Vec<[String; 2]> {
+        let rows = [
+            ("restored from", chosen.source.to_string()),
+            ("recovery point", chosen.recovery_point()),
+            ("keys", chosen.verdict.to_string()),
+            ("data loss", data_loss(chosen, &self.all, self.logged)),
+        ];
+        let caveats = chosen.caveats.iter().map(|text| ("note", text.clone()));
+        let rows = rows.into_iter().chain(caveats);
+        rows.map(|(name, text)| [name.into(), text]).collect()
+    }
+}

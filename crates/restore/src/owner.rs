@@ -1,0 +1,48 @@
+//! Who owns what is restored: etcd often runs as another user than the restore.
+
+use crate::leftovers::{MEMBER, files_in};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use text::shell::ShellCommand;
+
+/// More directories are not looked at.
+const MAX_NEIGHBOURS: usize = 1000;
+
+/// What a person must know if a data directory belongs to root, and nothing says which user etcd runs as. `None` if it belongs to another user.
+pub(super) fn to_change(data_dir: &Path, wal_dir: Option<&Path>) -> Option<String> {
+    let own = data_dir.symlink_metadata().ok()?;
+    if own.uid() != 0 {
+        return None;
+    }
+    let dirs = [data_dir].into_iter().chain(wal_dir).map(Path::display);
+    let chown = |owner: &str| ShellCommand::new("chown -R").arg(owner).args(dirs);
+    Some(match of_neighbour(data_dir) {
+        Some((other, owner)) => {
+            let (user, group) = (owner.uid(), owner.gid());
+            format!(
+                "root, but {} is owned by UID {user}. If etcd runs as that user, run `{}` before \
+                 starting etcd",
+                other.display(),
+                chown(&format!("{user}:{group}"))
+            )
+        }
+        None => format!(
+            "root; if etcd runs as another user, run `{}` before starting etcd",
+            chown("USER:")
+        ),
+    })
+}
+
+/// An old data directory beside the new one, or the directory above, if it belongs to another user than root.
+fn of_neighbour(data_dir: &Path) -> Option<(PathBuf, Metadata)> {
+    let above = data_dir.parent()?;
+    let neighbours = files_in(above).unwrap_or_default().into_iter();
+    let old = neighbours
+        .take(MAX_NEIGHBOURS)
+        .filter(|path| path != data_dir && path.join(MEMBER).is_dir());
+    old.chain([above.to_path_buf()]).find_map(|path| {
+        let owner = path.symlink_metadata().ok()?;
+        (owner.uid() != 0).then_some((path, owner))
+    })
+}

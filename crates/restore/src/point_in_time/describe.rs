@@ -1,0 +1,89 @@
+//! What a person should know about a moment before it is restored.
+
+use crate::restore_point::{FoundPoint, Lost};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+/// A time in UTC, and in the zone of the person if that is another one.
+#[must_use]
+pub fn in_both_zones(at: Timestamp, zone: &TimeZone) -> String {
+    const FORMAT: &str = "%Y-%m-%d %H:%M:%S";
+    let utc = at.to_zoned(TimeZone::UTC);
+    let local = at.to_zoned(zone.clone());
+    let utc_text = utc.strftime(FORMAT);
+    match local.offset() == utc.offset() {
+        true => format!("{utc_text} UTC"),
+        false => format!(
+            "{utc_text} UTC ({})",
+            local.strftime("%Y-%m-%d %H:%M:%S %Z")
+        ),
+    }
+}
+
+impl FoundPoint {
+    /// Rows for the moment, and for what is lost.
+    #[must_use]
+    pub fn rows(&self, zone: &TimeZone) -> Vec<[String; 2]> {
+        let at = self.at.map(|at| format!(" at {}", in_both_zones(at, zone)));
+        let from = match &self.point {
+            None => "directly from the backup",
+            Some(_) if self.is_in_history => "from the uncompacted history in the snapshot",
+            Some(_) => "from the backup and the change log",
+        };
+        let moment = format!(
+            "revision {}{}, {from}",
+            self.revision,
+            at.unwrap_or_default()
+        );
+        let mut rows = vec![["recovery point".into(), moment]];
+        if let Some(life) = &self.life {
+            let text = format!(
+                "this recovery point is from before etcd was reset or restored ({life}), so it \
+                 contains nothing written since then"
+            );
+            rows.push(["warning".into(), text]);
+        }
+        if let Some(other) = &self.other {
+            let text = format!(
+                "this revision number was also used before etcd was reset or restored ({other}). \
+                 If you want data from that period, specify a time with --at"
+            );
+            rows.push(["warning".into(), text]);
+        }
+        if let Some(Lost {
+            changes,
+            until,
+            is_earlier_life,
+        }) = self.lost
+        {
+            let since = match is_earlier_life {
+                true => ", plus everything written since etcd was reset or restored",
+                false => "",
+            };
+            let until = in_both_zones(until, zone);
+            let changes = match changes {
+                1 => "1 change".into(),
+                _ => format!("{changes} changes"),
+            };
+            let lost = format!("{changes} between the recovery point and {until}{since}");
+            rows.push(["data loss".into(), lost]);
+        }
+        rows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_moment_is_shown_as_the_person_and_as_the_logs_have_it() {
+        let at = "2026-12-20T21:30:00Z".parse().unwrap();
+        let berlin = TimeZone::get("Europe/Berlin").unwrap();
+        assert_eq!(
+            in_both_zones(at, &berlin),
+            "2026-12-20 21:30:00 UTC (2026-12-20 22:30:00 CET)"
+        );
+        assert_eq!(in_both_zones(at, &TimeZone::UTC), "2026-12-20 21:30:00 UTC");
+    }
+}

@@ -1,0 +1,347 @@
+//! Finds what a moment is restored from: the newest backup before it, and the change log.
+
+use super::nearest::{nearest_text, text_of};
+use crate::database_facts::read_facts;
+use crate::error::RestoreError;
+use crate::point_in_time::base_backup::{Base, leading_base};
+use crate::point_in_time::recovery_window::{Span, spans, spans_from};
+use crate::point_in_time::roll_back::earlier_revisions;
+use crate::restore_point::{FoundPoint, Lost, RestorePoint, Wanted};
+use crate::source::Source;
+use change_log::History;
+use jiff::Timestamp;
+use repository::change_log::{ANSWER_WITHIN, ChangeLog, ChangeLogError, Newest, taken_at};
+use repository::directory::{Entry, Repository};
+use repository::timeline::at_time::AtTime;
+use repository::timeline::exact_time::ALL;
+use repository::timeline::{Moment, Timeline, Unrecorded};
+use std::path::Path;
+
+/// All moments that can be restored out of a repository, in their order.
+///
+/// # Errors
+/// The repository or its change log cannot be read.
+pub fn reach(repository: &Repository, entries: &[Entry]) -> Result<Vec<Span>, RestoreError> {
+    Ok(spans(&Timeline::of(repository, entries)?))
+}
+
+/// A backup or a snapshot that a person named.
+fn named(path: &Path) -> Result<Base, RestoreError> {
+    let source = Source::open(path)?;
+    Ok(Base {
+        path: path.into(),
+        revision: read_facts(&source.data(), &source.path)?.current_revision,
+        at: source.record.as_ref().map(taken_at),
+    })
+}
+
+/// The moment of a backup itself.
+fn at_backup(base: &Base) -> FoundPoint {
+    FoundPoint {
+        backup: base.path.clone(),
+        point: None,
+        revision: base.revision,
+        at: base.at,
+        is_in_history: false,
+        lost: None,
+        life: None,
+        other: None,
+    }
+}
+
+/// A revision that a later snapshot has, because etcd had not compacted it yet.
+fn in_history(root: &Path, backup: &Path, revision: i64) -> Option<FoundPoint> {
+    let earlier = earlier_revisions(&Source::open(backup).ok()?).ok()?;
+    earlier.contains(&revision).then(|| FoundPoint {
+        backup: backup.into(),
+        point: Some(RestorePoint {
+            repository: root.into(),
+            life: 0,
+            revision,
+        }),
+        revision,
+        at: None,
+        is_in_history: true,
+        lost: None,
+        life: None,
+        other: None,
+    })
+}
+
+/// Names the oldest revision in a snapshot's own history, if the wanted one is before it.
+fn compacted_text(backup: &Path, wanted: Wanted) -> Option<String> {
+    let earlier = earlier_revisions(&Source::open(backup).ok()?).ok()?;
+    let is_before = matches!(wanted, Wanted::Revision(revision) if revision < earlier.start);
+    (is_before && earlier.start > 1 && !earlier.is_empty()).then(|| {
+        let oldest = earlier.start;
+        format!(
+            "etcd compacted that revision before this snapshot was taken. The oldest revision in \
+             the snapshot is {oldest}"
+        )
+    })
+}
+
+/// What to do if no log leads on from a copy that came back. Its moment is not the only one: its place has other copies.
+fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
+    let has_log = spans.iter().any(|span| span.to.revision > base.revision);
+    let record = Source::open(&base.path).ok()?.record?;
+    let name = base.path.file_name()?.display();
+    (record.is_brought && !has_log).then(|| {
+        format!(
+            "off-site backups do not include the change log, so they cannot be rolled forward. To \
+             restore this backup as is (revision {}), specify URL#{name} without a time or \
+             revision. Run `etcd-lifeboat offsite list URL` to see the other off-site backups",
+            base.revision
+        )
+    })
+}
+
+/// What leads to a moment, and the CRC of the record of its revision, if the log has it.
+struct Found {
+    point: FoundPoint,
+    record: Option<u32>,
+}
+
+/// Everything from which a moment can be restored.
+struct Finding<'f> {
+    root: &'f Path,
+    timeline: Timeline,
+    /// The one that a person named.
+    named: Option<Base>,
+    running: Option<usize>,
+    /// The first part of the log that cannot be read.
+    damage: Option<ChangeLogError>,
+}
+
+impl Finding<'_> {
+    fn bases_of(&self, life: usize) -> Vec<Base> {
+        if let Some(named) = &self.named {
+            return vec![named.clone()];
+        }
+        let backups = self.timeline.backups().iter();
+        let of_life = backups.filter(|backup| backup.life == life);
+        let bases = of_life.map(|backup| Base {
+            path: backup.path.clone(),
+            revision: backup.revision,
+            at: Some(backup.at),
+        });
+        bases.collect()
+    }
+
+    /// The moments that can be restored.
+    fn spans(&self) -> Vec<Span> {
+        match &self.named {
+            None => spans(&self.timeline),
+            Some(named) => spans_from(&self.timeline, named),
+        }
+    }
+
+    /// What a moment is restored from.
+    fn find(&mut self, moment: &Moment) -> Result<Option<Found>, RestoreError> {
+        let bases = self.bases_of(moment.life);
+        let mut record = None;
+        for names in self.timeline.logged(moment.life) {
+            let (history, mut problems) = self.timeline.log.history_of(names.iter());
+            if !problems.is_empty() && self.damage.is_none() {
+                self.damage = Some(problems.swap_remove(0));
+            }
+            record = record.or(history.record_of(moment.revision)?);
+            if let Some(base) = leading_base(&history, bases.iter(), moment.revision) {
+                let point = self.point(&history, base, moment);
+                return Ok(Some(Found { point, record }));
+            }
+        }
+        // The backup itself has this moment, and needs no log. A named one is of the life that its data shows.
+        let exact = bases.iter().rfind(|base| base.revision == moment.revision);
+        let is_of_life = |base: &&Base| {
+            let mut backups = self.timeline.backups().iter();
+            let known = backups.find(|backup| backup.path == base.path);
+            known.is_none_or(|known| known.life == moment.life)
+        };
+        Ok(exact.filter(is_of_life).map(|base| Found {
+            point: FoundPoint {
+                life: self.timeline.life_of(moment),
+                ..at_backup(base)
+            },
+            record,
+        }))
+    }
+
+    fn point(&self, history: &History<'_>, base: &Base, moment: &Moment) -> FoundPoint {
+        let names = history.segments();
+        let revision = moment.revision;
+        let point = names.first().map(|first| RestorePoint {
+            repository: self.root.into(),
+            life: first.life.number,
+            revision,
+        });
+        let is_earlier_life = self.running != Some(moment.life);
+        let lost = names.last().map(|last| Lost {
+            changes: (last.to.main() - revision).max(0),
+            until: last.until,
+            is_earlier_life,
+        });
+        FoundPoint {
+            backup: base.path.clone(),
+            point: point.filter(|_| revision > base.revision),
+            is_in_history: false,
+            revision,
+            at: Some(moment.at),
+            lost: lost.filter(|lost| lost.changes > 0 || lost.is_earlier_life),
+            life: self.timeline.life_of(moment),
+            other: None,
+        }
+    }
+
+    /// A revision can be in several lives, if etcd was restored without a higher one. The log of the newer one can have the history from before that, too.
+    fn find_revision(&mut self, revision: i64) -> Result<Option<FoundPoint>, RestoreError> {
+        let mut found: Vec<(Moment, Found)> = Vec::new();
+        let mut of_running = None;
+        // Earlier histories that are known to have had this revision, or to have gone past it.
+        let (mut lost, mut passed) = (None, None);
+        for (life, known) in self.timeline.lives() {
+            let at = self.timeline.at_revision(life, revision)?;
+            let moment = at.unwrap_or(Moment {
+                life,
+                revision,
+                at: known.since,
+            });
+            if Some(life) == self.running {
+                of_running = at;
+            }
+            if let Some(one) = self.find(&moment)? {
+                let mut others = found.iter();
+                if one.record.is_none() || others.all(|(_, known)| known.record != one.record) {
+                    found.push((moment, one));
+                }
+            } else if let Some(at) = at {
+                lost = lost.or(self.timeline.life_of(&at));
+            } else if self
+                .bases_of(life)
+                .iter()
+                .any(|base| base.revision > revision)
+            {
+                passed = passed.or(self.timeline.life_of(&moment));
+            }
+        }
+        let Some((moment, oldest)) = found.pop() else {
+            let running = self.running.filter(|_| self.named.is_none());
+            let bases = running.map_or_else(Vec::new, |life| self.bases_of(life));
+            let mut later = bases.iter().filter(|base| base.revision > revision);
+            let point = later.find_map(|base| in_history(self.root, &base.path, revision));
+            let other = lost.or(passed);
+            return Ok(point.map(|point| FoundPoint { other, ..point }));
+        };
+        // The running cluster had this revision, too, and cannot be brought back to it.
+        let other = of_running.filter(|running| running.life != moment.life && found.is_empty());
+        let newer = found.first().map(|(newer, _)| newer.at);
+        match newer.or(other.map(|other| other.at)) {
+            Some(newer) => Err(RestoreError::AmbiguousRevision {
+                revision,
+                older: time_text(moment.at),
+                newer: time_text(newer),
+            }),
+            None => Ok(Some(FoundPoint {
+                other: lost,
+                ..oldest.point
+            })),
+        }
+    }
+}
+
+/// If the wanted point is beyond the end of the log, asks a running server to write the changes that it
+/// still has in memory. Returns whether the server has confirmed that the log has all changes up to there.
+fn request_newest_changes(repository: &Repository, wanted: Wanted) -> bool {
+    let log = ChangeLog::of(repository);
+    let last = log.stored().ok().and_then(|all| Some(all.last()?.name));
+    let is_beyond_log = match wanted {
+        Wanted::Time(time) => time <= Timestamp::now() && last.is_none_or(|last| time > last.until),
+        Wanted::Revision(revision) => last.is_none_or(|last| revision > last.to.complete()),
+    };
+    is_beyond_log && log.read_now(repository, ANSWER_WITHIN) == Newest::Known
+}
+
+/// Finds what a moment is restored from. `root` is the repository with the change log. The backup is the one that a person named, or the best one that can be
+/// of the cluster.
+///
+/// # Errors
+/// The moment cannot be restored. The error names the nearest ones that can.
+pub fn find_point(
+    root: &Path,
+    backup: Option<&Path>,
+    wanted: Wanted,
+    can_be_of_cluster: &dyn Fn(&Path) -> bool,
+) -> Result<FoundPoint, RestoreError> {
+    if let (Some(backup), Wanted::Revision(revision)) = (backup, wanted)
+        && can_be_of_cluster(backup)
+        && let Some(found) = in_history(root, backup, revision)
+    {
+        return Ok(found);
+    }
+    let repository = Repository::open(root)?;
+    let is_confirmed = request_newest_changes(&repository, wanted);
+    let mut entries = repository.entries()?;
+    let named = backup.map(named).transpose()?;
+    if named.is_none() {
+        entries.retain(|entry| can_be_of_cluster(&root.join(&entry.name)));
+    }
+    if let Some(named) = named.as_ref().filter(|one| !can_be_of_cluster(&one.path)) {
+        return Err(RestoreError::NoSuchMoment {
+            wanted: text_of(wanted),
+            why: format!(
+                "{} belongs to another cluster (its certificates do not match)",
+                named.path.display()
+            ),
+            nearest: "choose a backup of this cluster".into(),
+        });
+    }
+    let timeline = Timeline::of(&repository, &entries)?;
+    // As on a new machine.
+    let alone = named.as_ref().filter(|_| timeline.lives().is_empty());
+    if let Some(named) = alone.filter(|named| wanted == Wanted::Revision(named.revision)) {
+        return Ok(at_backup(named));
+    }
+    let mut finding = Finding {
+        root,
+        running: timeline.running(),
+        timeline,
+        named,
+        damage: None,
+    };
+    let mut why = String::from("it is outside the recovery window");
+    let found = match wanted {
+        Wanted::Revision(revision) => finding.find_revision(revision)?,
+        Wanted::Time(time) => match finding.timeline.at(time, ALL)? {
+            AtTime::Is(moment) => finding.find(&moment)?.map(|found| found.point),
+            // etcd has been idle since.
+            AtTime::After(moment, Unrecorded::NotYet) if is_confirmed => {
+                finding.find(&moment)?.map(|found| found.point)
+            }
+            AtTime::After(_, problem) => {
+                why = problem.to_string();
+                None
+            }
+            AtTime::Earlier { .. } => None,
+        },
+    };
+    found.ok_or_else(|| RestoreError::NoSuchMoment {
+        wanted: text_of(wanted),
+        why: match &finding.damage {
+            Some(damage) => format!("{why}: {damage}"),
+            None => why,
+        },
+        nearest: {
+            let spans = finding.spans();
+            let named = finding.named.as_ref();
+            let advice = named.and_then(|named| of_copy_alone(named, &spans));
+            let compacted = named.and_then(|named| compacted_text(&named.path, wanted));
+            compacted
+                .or(advice)
+                .unwrap_or_else(|| nearest_text(&spans, wanted))
+        },
+    })
+}
+
+fn time_text(at: Timestamp) -> String {
+    format!("{at:.0}")
+}

@@ -1,0 +1,51 @@
+//! Whether several members that begin together build the same data. Each takes the changes since the backup from the change log of its own node.
+
+use crate::error::RestoreError;
+use crate::restore_point::RestorePoint;
+use change_log::{Kind, Version};
+use repository::change_log::ChangeLog;
+use repository::directory::Repository;
+use repository::timeline::TimelineError;
+use ring::digest::{Context, SHA256};
+use std::ops::ControlFlow;
+
+/// The SHA-256 of what the changes lead to: the last state of each key that changed between the revision of the backup and the moment.
+pub(crate) fn digest_of_changes(
+    point: &RestorePoint,
+    after: i64,
+) -> Result<[u8; 32], RestoreError> {
+    let log = ChangeLog::of(&Repository::open(&point.repository)?);
+    let (history, _) = log.history(log.life(point.life)?)?;
+    let mut hash = Context::new(&SHA256);
+    let mut last: Option<(Vec<u8>, Vec<u8>)> = None;
+    let state = |version: &Version<'_>| {
+        let record = version.record;
+        let mut state = record.revision.to_key().to_vec();
+        match record.kind {
+            Kind::Deletion => {}
+            _ => state.extend_from_slice(record.stored),
+        }
+        state
+    };
+    let mut add = |last: Option<(Vec<u8>, Vec<u8>)>| {
+        for part in last.iter().flat_map(|(key, state)| [key, state]) {
+            hash.update(&(part.len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+    };
+    let read = history.versions(b"", after, point.revision, &mut |version| {
+        if version.record.revision.main > after {
+            let key = version.record.key;
+            if last.as_ref().is_some_and(|(before, _)| before != key) {
+                add(last.take());
+            }
+            last = Some((key.to_vec(), state(&version)));
+        }
+        ControlFlow::Continue(())
+    });
+    read.map_err(TimelineError::from)?;
+    add(last);
+    let mut digest = [0; 32];
+    digest.copy_from_slice(hash.finish().as_ref());
+    Ok(digest)
+}

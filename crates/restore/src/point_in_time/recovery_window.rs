@@ -1,0 +1,138 @@
+//! Which moments can be restored: that of each proven backup, and every one after it up to where the change log continues it.
+
+use crate::point_in_time::base_backup::Base;
+use change_log::{Mark, SegmentName, known_to};
+use jiff::Timestamp;
+use repository::timeline::Timeline;
+
+/// Moments that can be restored, without a gap between them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Span {
+    pub from: Mark,
+    pub to: Mark,
+}
+
+/// All moments that can be restored, in their order.
+pub(super) fn spans(timeline: &Timeline) -> Vec<Span> {
+    let mut lives = timeline.lives();
+    lives.reverse();
+    let of_life = |(life, _)| {
+        let backups = timeline.backups().iter();
+        let backups = backups.filter(|backup| backup.life == life);
+        let marks = backups.map(|backup| Mark {
+            revision: backup.revision,
+            at: backup.at,
+        });
+        spans_of(marks.collect(), &intact(timeline, life))
+    };
+    lives.into_iter().flat_map(of_life).collect()
+}
+
+/// The parts of the change log of a life, without the segments that a restore could not read.
+fn intact(timeline: &Timeline, life: usize) -> Vec<Vec<SegmentName>> {
+    let mut logged = timeline.logged(life);
+    for names in &mut logged {
+        names.retain(|name| timeline.log.verify(name).is_ok());
+    }
+    logged
+}
+
+/// The same from a single backup or snapshot, of which only the revision is known.
+pub(super) fn spans_from(timeline: &Timeline, base: &Base) -> Vec<Span> {
+    let mark = Mark {
+        revision: base.revision,
+        at: base.at.unwrap_or(Timestamp::MIN),
+    };
+    let lives = timeline.lives().into_iter();
+    let spans = lives.flat_map(|(life, _)| spans_of(vec![mark], &intact(timeline, life)));
+    let longest = spans.max_by_key(|span| span.to.revision);
+    vec![longest.unwrap_or(Span {
+        from: mark,
+        to: mark,
+    })]
+}
+
+/// The same for the backups of one life, and its parts of the log.
+fn spans_of(mut backups: Vec<Mark>, logged: &[Vec<SegmentName>]) -> Vec<Span> {
+    backups.sort();
+    let mut merged: Vec<Span> = Vec::new();
+    for from in backups {
+        let reached = logged.iter().filter_map(|names| {
+            let revision = known_to(names, from.revision);
+            let mut read = names.iter().rev();
+            let read = read.find(|name| name.after.main() < revision)?;
+            (revision > from.revision).then_some(Mark {
+                revision,
+                at: read.until,
+            })
+        });
+        let to = reached.max().unwrap_or(from);
+        match merged.last_mut() {
+            // Where nothing has changed, a later backup shows the same state.
+            Some(last) if from.revision <= last.to.revision => {
+                let is_same = from.revision == last.to.revision;
+                let later = [to, from].into_iter().filter(|_| is_same);
+                last.to = later.chain([last.to, to]).max().unwrap_or(to);
+            }
+            _ => merged.push(Span { from, to }),
+        }
+    }
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark(revision: i64) -> Mark {
+        let at = Timestamp::from_second(revision).unwrap();
+        Mark { revision, at }
+    }
+
+    /// One revision a second.
+    fn segment(after: i64, to: i64) -> SegmentName {
+        SegmentName {
+            life: change_log::Life {
+                number: 1,
+                cluster_id: 7,
+            },
+            after: change_log::Position::end_of(after),
+            to: change_log::Position::end_of(to),
+            since: mark(after).at,
+            until: mark(to).at,
+            is_thinned: false,
+        }
+    }
+
+    fn reached(backups: &[i64], names: &[SegmentName]) -> Vec<(i64, i64)> {
+        let backups = backups.iter().copied().map(mark);
+        let spans = spans_of(backups.collect(), &[names.to_vec()]);
+        let span = |span: &Span| (span.from.revision, span.to.revision);
+        spans.iter().map(span).collect()
+    }
+
+    #[test]
+    fn a_restore_reaches_from_each_backup_to_the_next_gap() {
+        let names = [segment(100, 200), segment(200, 300), segment(350, 400)];
+        assert_eq!(reached(&[150], &names), [(150, 300)]);
+        assert_eq!(reached(&[150, 290], &names), [(150, 300)]);
+        // Between the last segment before a gap and the first one after it, only the backup itself.
+        assert_eq!(
+            reached(&[150, 320, 360], &names),
+            [(150, 300), (320, 320), (360, 400)]
+        );
+        assert_eq!(reached(&[50], &names), [(50, 50)]);
+        assert_eq!(reached(&[50], &[]), [(50, 50)]);
+    }
+
+    #[test]
+    fn where_nothing_changes_a_restore_reaches_to_the_newest_backup() {
+        let later = Mark {
+            revision: 200,
+            at: mark(900).at,
+        };
+        let spans = spans_of(vec![mark(150), later], &[vec![segment(100, 200)]]);
+        assert_eq!(spans.len(), 1);
+        assert_eq!(spans[0].to, later);
+    }
+}

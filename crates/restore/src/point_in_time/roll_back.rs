@@ -1,0 +1,39 @@
+//! Takes a database back to an earlier revision that etcd had not compacted yet.
+
+use crate::database::write;
+use crate::error::RestoreError;
+use crate::source::Source;
+use change_log::Database;
+use etcd_file::ReadAt;
+use etcd_file::bolt::{Bolt, Rewrite};
+use etcd_file::later_state::go_back;
+use std::fs::File;
+use std::ops::Range;
+use std::path::Path;
+
+/// The revisions before its own that a snapshot still has.
+pub(super) fn earlier_revisions(source: &Source) -> Result<Range<i64>, RestoreError> {
+    let damaged = |error: change_log::EdgeError| RestoreError::damaged(&source.path, error);
+    let data = source.data();
+    let database = Database::open(&data).map_err(damaged)?;
+    Ok(database.compacted().main().max(1)..database.revision().map_err(damaged)?)
+}
+
+/// Removes the changes after a revision. `data` is the database in `file`. Returns its new length.
+pub(super) fn remove_changes(
+    revision: i64,
+    data: &dyn ReadAt,
+    (file, path): (&File, &Path),
+    ended_lease_ttl_s: i64,
+) -> Result<u64, RestoreError> {
+    let failed = |problem: &dyn ToString| RestoreError::NotReached {
+        revision,
+        problem: problem.to_string(),
+    };
+    let bolt = Bolt::open(data).map_err(|error| failed(&error))?;
+    let mut rewrite = Rewrite::of(&bolt).map_err(|error| failed(&error))?;
+    go_back(&bolt, &mut rewrite, revision, ended_lease_ttl_s).map_err(|error| failed(&error))?;
+    let rewritten = rewrite.finish().map_err(|error| failed(&error))?;
+    write(file, path, &rewritten)?;
+    Ok(rewritten.new_bytes)
+}

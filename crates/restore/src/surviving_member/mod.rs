@@ -1,0 +1,134 @@
+//! The data that a member has left on its disk: its database, and the tail of its WAL.
+
+#[cfg(test)]
+mod tests;
+
+use super::error::RestoreError;
+use super::old_data_dir::{OldMember, wal_dir_of};
+use super::plan::{Accepted, free_bytes};
+use super::source::Source;
+use crate::database_facts::read_facts;
+use crate::wal_files::LogFiles;
+use crate::wal_replay::replay;
+use disk::progress::Monitor;
+use disk::regular_file::LocalFile;
+use etcd_file::raft::{WalTail, changes_data};
+use std::path::{Path, PathBuf};
+use text::escape::size;
+
+/// Space for the WAL segments of the replay and of the member, which have 64 MB each.
+const RESERVE_BYTES: u64 = 384 << 20;
+
+/// Provides the node's etcd binary, and says why it cannot. It is only called if there is something
+/// to replay.
+pub type EtcdBinary<'e> = &'e dyn Fn() -> Result<PathBuf, String>;
+
+/// A member whose database a restore accepts.
+pub struct Survivor {
+    source: Source,
+    wal_dir: PathBuf,
+    pub(super) applied: u64,
+    /// The revision of the database alone.
+    pub revision: i64,
+}
+
+/// The database of a member with its WAL replayed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Survived {
+    pub db: PathBuf,
+    pub revision: i64,
+    /// Entries of the WAL that were not in the database.
+    pub replayed_entries: u64,
+    /// Those of them that are not known to be committed.
+    pub maybe_unconfirmed_entries: u64,
+    /// Why later entries may be missing. `None` if the WAL is intact.
+    pub wal_problem: Option<String>,
+}
+
+impl Survivor {
+    /// Checks every page and record of the member's database. The WAL may be damaged or missing.
+    ///
+    /// # Errors
+    /// A restore would refuse the database.
+    pub fn open(
+        data_dir: &Path,
+        wal_dir: Option<&Path>,
+        accepted: Accepted,
+        monitor: &dyn Monitor,
+    ) -> Result<Self, RestoreError> {
+        let (old, _) = OldMember::salvage(data_dir, wal_dir)?;
+        if old.was_removed() {
+            let path = data_dir.into();
+            return Err(RestoreError::Removed { path });
+        }
+        let source = Source::open(&old.database)?;
+        let facts = accepted.without_hash().verify(&source, monitor)?;
+        Ok(Survivor {
+            source,
+            wal_dir: wal_dir_of(data_dir, wal_dir),
+            applied: facts.consistent_index.unwrap_or_default(),
+            revision: facts.current_revision,
+        })
+    }
+
+    #[must_use]
+    pub fn database(&self) -> &Path {
+        &self.source.path
+    }
+
+    /// Replays the readable part of the WAL, without changing the member's files. `scratch` must not
+    /// exist, and is only created if there is something to replay.
+    ///
+    /// # Errors
+    /// There is no WAL, or etcd does not replay it.
+    pub fn collect(
+        &self,
+        scratch: &Path,
+        etcd: EtcdBinary<'_>,
+        monitor: &dyn Monitor,
+    ) -> Result<Survived, RestoreError> {
+        let log = LogFiles::open(&self.wal_dir)?;
+        let segments = log.segments();
+        let tail = WalTail::after(&segments, self.applied);
+        let mut survived = Survived {
+            db: self.source.path.clone(),
+            revision: self.revision,
+            replayed_entries: 0,
+            maybe_unconfirmed_entries: 0,
+            wal_problem: tail.problem.as_ref().map(ToString::to_string),
+        };
+        let not_replayed = |problem| RestoreError::NotReplayed { problem };
+        let mut has_changes = false;
+        let read = tail.each(&mut |entry| has_changes |= changes_data(entry));
+        read.map_err(|error| not_replayed(error.to_string()))?;
+        if has_changes {
+            // A member that still runs on this filesystem must not run out of space.
+            let needed = self.source.data_bytes.saturating_add(RESERVE_BYTES);
+            let free = free_bytes(scratch)?;
+            if free < needed {
+                let (needed, free) = (size(needed), size(free));
+                return Err(not_replayed(format!(
+                    "not enough free space in the data directory: {needed} needed, {free} available"
+                )));
+            }
+            let etcd = etcd().map_err(not_replayed)?;
+            survived.db = replay(&self.source, &tail, &etcd, scratch, monitor)?;
+            let facts = read_facts(&LocalFile::open(&survived.db)?, &survived.db)?;
+            survived.revision = facts.current_revision;
+            survived.replayed_entries = tail.len();
+            survived.maybe_unconfirmed_entries = tail.uncommitted_of(tail.len());
+        }
+        Ok(survived)
+    }
+}
+
+/// The last term in a WAL, and the highest revision to which it can take a database that has this
+/// revision and has applied this index. A request creates at most one revision.
+pub(super) fn wal_reach(wal_dir: &Path, (revision, applied): (i64, u64)) -> Option<(u64, i64)> {
+    let log = LogFiles::open(wal_dir).ok()?;
+    let segments = log.segments();
+    let (tail, mut requests) = (WalTail::after(&segments, applied), 0);
+    let read = tail.each(&mut |entry| requests += i64::from(changes_data(entry)));
+    read.ok()
+        .map(|()| (tail.last_term, revision.saturating_add(requests)))
+}

@@ -1,0 +1,175 @@
+//! What a member has that lost its quorum, also what is only in its log.
+
+use crate::diff::compare::{ChangedKey, Difference};
+use crate::error::RestoreError;
+use crate::plan::Accepted;
+use crate::surviving_member::{Survived, Survivor};
+use disk::progress::Silent;
+use rstest::rstest;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+use test_support::etcd_binaries::{Binaries, Version, require};
+use test_support::etcd_server::{Options, Server};
+
+/// Three members of which one stopped early, one crashed after it had confirmed everything, and the last one crashed with it.
+fn survivor(binaries: &Binaries) -> (Server, Vec<Vec<u8>>) {
+    // What is confirmed stays in the log, also on a machine that takes its time: the database is written much later.
+    let options = Options {
+        flags: vec![
+            "--backend-batch-interval=1h".into(),
+            "--backend-batch-limit=1000000".into(),
+        ],
+        ..Options::default()
+    };
+    let mut members = Server::start_cluster(binaries, &options, 3);
+    members.pop().unwrap().crash();
+    let mut survivor = members.pop().unwrap();
+    let mut other = members.pop().unwrap();
+    // It may have been the leader.
+    while !survivor
+        .etcdctl(&["put", "key-1", "first"])
+        .status
+        .success()
+    {}
+    let client = survivor.client();
+    let mut confirmed = Vec::new();
+    for number in 0..400u32 {
+        let key = format!("key-{}", number % 300).into_bytes();
+        client.put(&key, &number.to_le_bytes());
+        confirmed.push(key);
+        if number == 200 {
+            survivor.etcdctl_ok(&["del", "key-7"]);
+            survivor.etcdctl_ok(&["compact", "50"]);
+        }
+    }
+    other.crash();
+    survivor.crash();
+    (survivor, confirmed)
+}
+
+fn data_dir(server: &Server) -> PathBuf {
+    server.db().ancestors().nth(3).unwrap().into()
+}
+
+fn collect(data_dir: &Path, etcd: &Path, scratch: &Path) -> Result<Survived, RestoreError> {
+    let survivor = Survivor::open(data_dir, None, Accepted::default(), &Silent)?;
+    survivor.collect(scratch, &|| Ok(etcd.into()), &Silent)
+}
+
+fn changes(from: &Path, to: &Path) -> (Vec<ChangedKey>, u64) {
+    let difference = Difference::read(from, to, None, &Silent).unwrap();
+    let mut changed = Vec::new();
+    let unchanged = difference
+        .each(&mut |key| changed.push(key), &Silent)
+        .unwrap();
+    (changed, unchanged)
+}
+
+#[rstest]
+fn all_that_was_confirmed_is_collected_from_the_disk_of_one_member(
+    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+) {
+    let Some(binaries) = require(version) else {
+        return;
+    };
+    if !rustix::process::geteuid().is_root() {
+        test_support::requirement::skip("a network of its own for etcd needs root");
+        return;
+    }
+    let (server, confirmed) = survivor(&binaries);
+    let scratch = TempDir::new_in(server.dir()).unwrap();
+    let before = std::fs::read(server.db()).unwrap();
+    let replay = scratch.path().join("replay");
+    let survived = collect(&data_dir(&server), &binaries.etcd, &replay).unwrap();
+    println!("{survived:?}");
+    assert!(
+        survived.replayed_entries > 0,
+        "the crash left nothing to replay"
+    );
+    // As the log is replayed here, for a comparison.
+    let (changed, unchanged) = changes(&data_dir(&server), &survived.db);
+    assert!(changed.is_empty(), "{changed:?}");
+    let mut keys = confirmed;
+    keys.sort();
+    keys.dedup();
+    assert_eq!(unchanged, keys.len() as u64);
+    assert_eq!(
+        std::fs::read(server.db()).unwrap(),
+        before,
+        "the old member stays as it is"
+    );
+    assert_eq!(survived.wal_problem, None);
+}
+
+/// etcd checks permissions when it applies an entry, so a refused write is in the WAL too.
+#[rstest]
+fn a_replay_applies_users_and_refuses_what_etcd_refused(
+    #[values(Version(3, 4), Version(3, 5), Version(3, 6), Version(3, 7))] version: Version,
+) {
+    let Some(binaries) = require(version) else {
+        return;
+    };
+    if !rustix::process::geteuid().is_root() {
+        test_support::requirement::skip("a network of its own for etcd needs root");
+        return;
+    }
+    let options = Options {
+        flags: vec![
+            "--backend-batch-interval=1h".into(),
+            "--bcrypt-cost=4".into(),
+        ],
+        ..Options::default()
+    };
+    let mut server = Server::start_with(&binaries, &options);
+    server.client().enable_auth("secret");
+    let root = "--user=root:secret";
+    server.etcdctl_ok(&[root, "user", "add", "guest:secret"]);
+    let refused = server.etcdctl(&["--user=guest:secret", "put", "refused", "value"]);
+    assert!(!refused.status.success());
+    server.etcdctl_ok(&[root, "put", "accepted", "value"]);
+    server.crash();
+    let scratch = server.dir().join("replay");
+    let survived = collect(&data_dir(&server), &binaries.etcd, &scratch).unwrap();
+    assert!(survived.replayed_entries > 0);
+    assert_eq!(survived.revision, 2);
+}
+
+#[test]
+fn a_log_that_cannot_be_replayed_is_refused_with_what_etcd_says() {
+    let Some(binaries) = require(Version(3, 6)) else {
+        return;
+    };
+    if !rustix::process::geteuid().is_root() {
+        test_support::requirement::skip("a network of its own for etcd needs root");
+        return;
+    }
+    let (server, _) = survivor(&binaries);
+    let scratch = TempDir::new_in(server.dir()).unwrap();
+    let crashing = scratch.path().join("crashing");
+    let script = "#!/bin/sh\necho 'panic: the cause' >&2; seq 100 >&2; exit 2\n";
+    std::fs::write(scratch.path().join("script"), script).unwrap();
+    // A copy by another process, because a forked child can inherit a descriptor that is open for writing.
+    let mut install = std::process::Command::new("install");
+    let installed = install.arg(scratch.path().join("script")).arg(&crashing);
+    assert!(installed.status().unwrap().success());
+    let error = collect(&data_dir(&server), &crashing, &scratch.path().join("one")).unwrap_err();
+    assert!(error.to_string().ends_with("panic: the cause"), "{error}");
+    // A flipped byte in the middle of the log.
+    let wal = data_dir(&server).join("member/wal");
+    let segment = std::fs::read_dir(wal)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let segment = segment
+        .filter(|path| path.to_string_lossy().ends_with(".wal"))
+        .min()
+        .unwrap();
+    let mut bytes = std::fs::read(&segment).unwrap();
+    bytes[600] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+    let survived = collect(
+        &data_dir(&server),
+        &binaries.etcd,
+        &scratch.path().join("two"),
+    );
+    assert!(survived.unwrap().wal_problem.is_some());
+}

@@ -1,0 +1,153 @@
+//! Whether a file has the data of a source, and whether that is a whole database.
+
+use super::error::RestoreError;
+use super::source::Source;
+use disk::progress::Monitor;
+use disk::scratch_file;
+use etcd_file::check::{Origin, check};
+use etcd_file::finding::Severity;
+use etcd_file::{Failure, Part, ReadAt, snapshot_file};
+use repository::directory::block_hashes;
+use repository::directory::block_hashes::NotCompared;
+use serde::Serialize;
+use std::ops::ControlFlow;
+use std::path::Path;
+use text::hex::hex;
+
+/// How the data was proven.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Proof {
+    /// By the hash of each block in the backup. Its pages and records were checked when it was made.
+    Blocks,
+    /// By the SHA-256 at its end, and a check of all pages and records.
+    Sha256,
+    /// Its pages and records are intact, but it is not proven to be complete: there is no SHA-256.
+    Content,
+    /// The same, because its SHA-256 was not to be compared. It can be a wrong one.
+    #[serde(rename = "content")]
+    NotCompared,
+}
+
+impl Proof {
+    #[must_use]
+    pub fn description(self) -> &'static str {
+        match self {
+            Proof::Blocks => "verified (all block hashes match)",
+            Proof::Sha256 => "verified (SHA-256, all pages and all records)",
+            // A copy of the database of a running member can have lost keys, and still look intact.
+            Proof::Content => {
+                "possibly incomplete: all pages and records are intact, but the file has no \
+                 SHA-256 trailer. Use it only if it was copied from a stopped member. A copy \
+                 from a running member may be missing keys"
+            }
+            Proof::NotCompared => {
+                "possibly incomplete: all pages and records are intact, but the SHA-256 \
+                 check was skipped"
+            }
+        }
+    }
+}
+
+/// Proves that `file`, which is at least as long, has the data of `source`, and that a member can start from it.
+pub(super) fn prove(
+    source: &Source,
+    file: &(dyn ReadAt + Sync),
+    skip_hash_check: bool,
+    scratch_dir: &Path,
+    monitor: &dyn Monitor,
+) -> Result<Proof, RestoreError> {
+    if let Some(hashes) = source.hashes.as_deref().filter(|_| !skip_hash_check) {
+        let hashes = block_hashes::Hashes::parse(hashes)
+            .map_err(|problem| RestoreError::damaged(&source.path, problem))?;
+        monitor.step("blocks", hashes.total_bytes());
+        let found =
+            block_hashes::first_difference(file, &hashes, &mut |bytes| monitor.advance(bytes))
+                .map_err(|error| match error {
+                    NotCompared::Stopped => RestoreError::Stopped,
+                    NotCompared::Read {
+                        offset_bytes,
+                        error,
+                    } => RestoreError::failed(
+                        &source.path,
+                        Failure::Read {
+                            offset_bytes,
+                            source: error,
+                        },
+                    ),
+                })?;
+        return match found {
+            None => Ok(Proof::Blocks),
+            Some(place) => Err(RestoreError::damaged(
+                &source.path,
+                format!(
+                    "checksum mismatch at offsets {} to {}",
+                    place.start, place.end
+                ),
+            )),
+        };
+    }
+    let has_trailer = source.trailer.is_some();
+    if has_trailer && !skip_hash_check {
+        monitor.step("trailer", source.data_bytes);
+        let digests =
+            snapshot_file::digests(file, source.data_bytes, &mut |bytes| monitor.advance(bytes))
+                .map_err(|failure| RestoreError::failed(&source.path, failure))?;
+        if digests.stored != digests.computed {
+            return Err(RestoreError::damaged(
+                &source.path,
+                format!(
+                    "SHA-256 mismatch: found {}, expected {}",
+                    hex(&digests.computed),
+                    hex(&digests.stored)
+                ),
+            ));
+        }
+    }
+    check_database(source, file, scratch_dir, monitor)?;
+    Ok(match (has_trailer, skip_hash_check) {
+        (true, false) => Proof::Sha256,
+        (true, true) => Proof::NotCompared,
+        (false, _) => Proof::Content,
+    })
+}
+
+fn check_database(
+    source: &Source,
+    file: &dyn ReadAt,
+    scratch_dir: &Path,
+    monitor: &dyn Monitor,
+) -> Result<(), RestoreError> {
+    let data = Part::first(file, source.data_bytes);
+    let origin = match source.trailer {
+        Some(_) => Origin::Snapshot,
+        None => Origin::Database,
+    };
+    match first_problem(&data, origin, &source.path, scratch_dir, monitor)? {
+        Some(first) => Err(RestoreError::damaged(&source.path, first)),
+        None => Ok(()),
+    }
+}
+
+/// Checks all pages and records of a database, and returns the first error.
+pub(super) fn first_problem(
+    data: &dyn ReadAt,
+    origin: Origin,
+    path: &Path,
+    scratch_dir: &Path,
+    monitor: &dyn Monitor,
+) -> Result<Option<String>, RestoreError> {
+    let size_bytes = data.size_bytes().map_err(RestoreError::io("read", path))?;
+    monitor.step("content", size_bytes);
+    let scratch = || scratch_file::create_beside(scratch_dir);
+    let checked = check(data, origin, &scratch, &mut |bytes| -> ControlFlow<()> {
+        monitor.advance(bytes)
+    })
+    .map_err(|failure| RestoreError::failed(path, failure))?;
+    let mut errors = checked
+        .structure
+        .of(Severity::Error)
+        .chain(checked.content.of(Severity::Error))
+        .chain(checked.missing.of(Severity::Error));
+    Ok(errors.next().map(ToString::to_string))
+}

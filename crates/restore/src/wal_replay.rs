@@ -1,0 +1,194 @@
+//! Replays the tail of a WAL onto a copy of a database.
+//!
+//! Only etcd knows exactly what each entry does, so the node's own etcd applies them. It never sees
+//! the member's WAL or snapshot files, which may be damaged. It gets a new data directory with the
+//! requests of the tail, all marked as committed: a member learns of a commit after the client does,
+//! so the last entries may have been acknowledged even if the WAL does not say so.
+//!
+//! That data directory has a second member that never starts. Without a quorum, etcd applies what is
+//! committed but adds nothing, not even the expiry of a lease, so every replay has the same result.
+
+use super::database::{changed, write};
+use super::error::RestoreError;
+use super::source::Source;
+use crate::data_dir_lock::{DB_FILE, SNAP_DIR};
+use crate::database_facts::read_facts;
+use crate::etcd_log::FailureCause;
+use crate::place_database::place;
+use crate::wal_files::WAL_DIR;
+use disk::durable_file;
+use disk::progress::Monitor;
+use disk::regular_file::LocalFile;
+use etcd_file::bolt::{Bolt, Rewrite};
+use etcd_file::membership::{MemberIdentity, cluster_id};
+use etcd_file::new_cluster::{Changes, has_alarm, prepare_replay};
+use etcd_file::raft::{WalTail, WalWriter, changes_data, raise_no_space, snapshot_file};
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+const REPLAYS_WITHIN: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const NAME: &str = "replay";
+
+/// Creates `data_dir`, and returns the database in it that has the data of `source` and of `tail`.
+pub(super) fn replay(
+    source: &Source,
+    tail: &WalTail<'_, '_>,
+    etcd: &Path,
+    data_dir: &Path,
+    monitor: &dyn Monitor,
+) -> Result<PathBuf, RestoreError> {
+    let member = |name, url: &str| MemberIdentity::new(name, vec![url.into()], NAME);
+    let own = member(NAME, "http://127.0.0.1:2380");
+    let own_id = own.id;
+    let mut members = [own, member("absent", "http://127.0.0.1:1")];
+    members.sort_by_key(|member| member.id);
+    write_snap_dir(source, &members, data_dir, monitor)?;
+    write_wal(tail, &members, own_id, &data_dir.join(WAL_DIR))?;
+    let db = data_dir.join(DB_FILE);
+    monitor.step("replay", 0);
+    run_until(etcd, data_dir, &|| has_end_marker(&db, own_id))?;
+
+    // Any change removes NOSPACE alarms, and with them the marker.
+    let file = LocalFile::open(&db)?;
+    let rewritten = changed(&db, &file, &read_facts(&file, &db)?, &Changes::default())?;
+    let file = std::fs::OpenOptions::new().write(true).open(&db);
+    write(
+        &file.map_err(RestoreError::io("open", &db))?,
+        &db,
+        &rewritten,
+    )?;
+    Ok(db)
+}
+
+fn write_snap_dir(
+    source: &Source,
+    members: &[MemberIdentity],
+    data_dir: &Path,
+    monitor: &dyn Monitor,
+) -> Result<(), RestoreError> {
+    let (dir, db) = (data_dir.join(SNAP_DIR), data_dir.join(DB_FILE));
+    durable_file::create_dir_all(&dir).map_err(RestoreError::io("create", &dir))?;
+    let placed = place(source, &db, monitor)?;
+    let copy = LocalFile::open(&db)?;
+    let damaged = |error: &dyn ToString| RestoreError::damaged(&source.path, error.to_string());
+    let bolt = Bolt::open(&copy).map_err(|error| damaged(&error))?;
+    let mut rewrite = Rewrite::of(&bolt).map_err(|error| damaged(&error))?;
+    let rewritten = prepare_replay(&mut rewrite, members).and_then(|()| rewrite.finish());
+    write(
+        &placed.file,
+        &db,
+        &rewritten.map_err(|error| damaged(&error))?,
+    )?;
+    let (name, bytes) = snapshot_file(members);
+    let path = dir.join(name);
+    durable_file::write(&path, &bytes).map_err(RestoreError::io("write", &path))
+}
+
+fn write_wal(
+    tail: &WalTail<'_, '_>,
+    members: &[MemberIdentity],
+    own_id: u64,
+    dir: &Path,
+) -> Result<(), RestoreError> {
+    let path = dir.join(WalWriter::FILE);
+    let created = durable_file::create_dir_all(dir).and_then(|()| durable_file::create(&path));
+    let mut file = created.map_err(RestoreError::io("create", &path))?;
+    let mut wal = WalWriter::begin(members, own_id, cluster_id(members));
+    let mut written = Ok(());
+    let read = tail.each(&mut |entry| {
+        if written.is_ok() && changes_data(entry) {
+            wal.request(entry.data);
+            written = durable_file::append(&mut file, &wal.take());
+        }
+    });
+    read.map_err(|error| not_replayed(error.to_string()))?;
+    wal.request(&raise_no_space(own_id));
+    wal.commit();
+    written
+        .and_then(|()| durable_file::append(&mut file, &wal.take()))
+        .map_err(RestoreError::io("write", &path))
+}
+
+/// Whether etcd has committed the last entry to its database. A read that races with a commit can
+/// fail, and is simply repeated.
+fn has_end_marker(db: &Path, own_id: u64) -> bool {
+    let read = || {
+        let file = LocalFile::open(db).ok()?;
+        let bolt = Bolt::open(&file).ok()?;
+        has_alarm(&Rewrite::of(&bolt).ok()?, own_id).ok()
+    };
+    read() == Some(true)
+}
+
+fn not_replayed(problem: String) -> RestoreError {
+    RestoreError::NotReplayed { problem }
+}
+
+/// Runs etcd in a network namespace of its own, and kills it once it is done.
+fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result<(), RestoreError> {
+    let child = Command::new("unshare")
+        .arg("--net")
+        .arg(etcd)
+        .args(["--name", NAME, "--data-dir"])
+        .arg(data_dir)
+        .args([
+            "--listen-client-urls=http://0.0.0.0:2379",
+            "--advertise-client-urls=http://127.0.0.1:2379",
+            "--listen-peer-urls=http://0.0.0.0:2380",
+            "--logger=zap",
+            "--log-outputs=stderr",
+            // A full etcd raises its alarm with an entry of its own, which the tail has.
+            "--quota-backend-bytes=-1",
+        ])
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(|error| not_replayed(format!("cannot start unshare: {error}")))?;
+    let mut child = Running(child);
+    let log = child.0.stderr.take().map(BufReader::new);
+    let reader = std::thread::spawn(move || {
+        let (mut cause, mut last) = (FailureCause::default(), None);
+        for line in log
+            .into_iter()
+            .flat_map(|log| log.split(b'\n'))
+            .map_while(Result::ok)
+        {
+            let line = String::from_utf8_lossy(&line).into_owned();
+            cause.read(&line);
+            last = Some(line);
+        }
+        cause.finish().or(last)
+    });
+    let deadline = Instant::now() + REPLAYS_WITHIN;
+    while !is_done() {
+        if let Ok(Some(status)) = child.0.try_wait() {
+            let cause = reader.join().ok().flatten();
+            let cause = cause.unwrap_or_else(|| status.to_string());
+            return Err(not_replayed(format!("etcd exited: {cause}")));
+        }
+        if Instant::now() > deadline {
+            let seconds = REPLAYS_WITHIN.as_secs();
+            return Err(not_replayed(format!(
+                "etcd did not finish within {seconds}s"
+            )));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// A process that ends with this value.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

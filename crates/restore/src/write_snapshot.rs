@@ -1,0 +1,162 @@
+//! A snapshot of its own, for restores of other tools: one that begins at a higher revision, or that of a later moment.
+
+use super::database::{changed, write};
+use super::error::RestoreError;
+use super::plan::free_bytes;
+use super::settings::Witnesses;
+use super::source::Source;
+use crate::new_cluster::revision_bump::{Bump, Target};
+use crate::place_database::place;
+use crate::point_in_time::roll_forward::later;
+use crate::revision_floor::target;
+use crate::verify::{Proof, prove};
+use disk::durable_file;
+use disk::progress::Monitor;
+use disk::regular_file::LocalFile;
+use disk::scratch_file;
+use etcd_file::Part;
+use etcd_file::new_cluster::Changes;
+use etcd_file::snapshot_file::sha256;
+use jiff::Timestamp;
+use repository::directory::Repository;
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+/// What was made.
+#[derive(Debug, Clone, Serialize)]
+pub struct RaisedSnapshot {
+    #[serde(serialize_with = "lossy")]
+    pub snapshot: PathBuf,
+    /// The revision at which a cluster begins that is restored from it.
+    pub revision: i64,
+    /// How the data of the source was proven.
+    pub proof: Proof,
+    pub size_bytes: u64,
+}
+
+/// JSON has no place for bytes that are not UTF-8.
+fn lossy<S: serde::Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(&path.display())
+}
+
+/// Writes a whole snapshot with the same data, or that of a later moment, which can begin at a higher revision. Any tool restores it, without flags, and clients
+/// that watch then read everything again. If `out` is a directory, the name of the file has that revision.
+pub fn raise_snapshot(
+    source: &Source,
+    out: &Path,
+    bump: Bump,
+    witnesses: &Witnesses,
+    skip_hash_check: bool,
+    now: Timestamp,
+    monitor: &dyn Monitor,
+) -> Result<(RaisedSnapshot, Option<Target>), RestoreError> {
+    if source.trailer.is_none() && !skip_hash_check {
+        return Err(RestoreError::NoTrailer {
+            path: source.path.clone(),
+        });
+    }
+    let dir = match out.parent() {
+        _ if out.is_dir() => out,
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
+        _ => Path::new("."),
+    };
+    let entries = Repository::open(dir).and_then(|repository| repository.entries());
+    if entries.is_ok_and(|entries| entries.iter().any(|entry| entry.backup().is_some())) {
+        return Err(RestoreError::InRepository { path: dir.into() });
+    }
+    let (free_bytes, needed_bytes) = (free_bytes(dir)?, source.file.size_bytes());
+    if free_bytes < needed_bytes {
+        return Err(RestoreError::InsufficientSpace {
+            path: dir.into(),
+            free_bytes,
+            needed_bytes,
+        });
+    }
+    let facts = source.facts()?;
+    let target = target(bump, &facts, witnesses, now)?;
+    let revision = target
+        .as_ref()
+        .map_or(facts.current_revision, |target| target.revision);
+    let out = if out.is_dir() {
+        out.join(format!("snapshot-from-revision-{revision}.db"))
+    } else {
+        out.into()
+    };
+    if out.symlink_metadata().is_ok() {
+        return Err(RestoreError::FileExists { path: out });
+    }
+    let mut name = out.as_os_str().to_owned();
+    name.push(".partial");
+    let partial = Path::new(&name);
+    // One that a killed process has left.
+    let _ = durable_file::remove_file(partial);
+    let made = || {
+        let placed = place(source, partial, monitor)?;
+        let copied = placed.read(source, partial)?;
+        let file = &placed.file;
+        let proof = prove(source, &copied, skip_hash_check, dir, monitor)?;
+        let changes = Changes {
+            members: None,
+            revision: target.as_ref().map(|target| target.revision),
+        };
+        let later = later(source, &copied.file, (file, partial), dir, monitor)?;
+        let data = match &later {
+            Some(later) => later.data(),
+            None => Part::first(&copied.file, source.data_bytes),
+        };
+        let rewritten = changed(&source.path, &data, &facts, &changes)?;
+        write(file, partial, &rewritten)?;
+        let failed = || RestoreError::io("write", partial);
+        let written = LocalFile::open(partial)?;
+        monitor.step("trailer", rewritten.new_bytes);
+        let digest = sha256(&written, rewritten.new_bytes, &mut |bytes| {
+            monitor.advance(bytes)
+        })
+        .map_err(|failure| RestoreError::failed(partial, failure))?;
+        durable_file::write_at(file, &digest, rewritten.new_bytes).map_err(failed())?;
+        durable_file::sync(file).map_err(failed())?;
+        durable_file::rename(partial, &out)
+            .and_then(|()| durable_file::sync_dir(dir))
+            .map_err(RestoreError::io("publish", &out))?;
+        Ok(RaisedSnapshot {
+            snapshot: out.clone(),
+            revision,
+            proof,
+            size_bytes: rewritten.new_bytes + digest.len() as u64,
+        })
+    };
+    match made() {
+        Ok(made) => Ok((made, target)),
+        Err(error) => {
+            let _ = durable_file::remove_file(partial);
+            Err(error)
+        }
+    }
+}
+
+/// A snapshot that is removed when it is dropped.
+pub struct TemporarySnapshot {
+    pub path: PathBuf,
+    _dir: TempDir,
+}
+
+/// Writes a snapshot of the moment of a source into a temporary directory.
+///
+/// # Errors
+/// The moment cannot be reached, or the disk is full.
+pub fn temporary_snapshot(
+    source: &Source,
+    monitor: &dyn Monitor,
+) -> Result<TemporarySnapshot, RestoreError> {
+    let place = scratch_file::dir();
+    let dir = TempDir::with_prefix_in("etcd-lifeboat-", &place);
+    let dir = dir.map_err(RestoreError::io("create a directory in", &place))?;
+    let nobody = Witnesses::default();
+    let now = Timestamp::UNIX_EPOCH;
+    let (made, _) = raise_snapshot(source, dir.path(), Bump::None, &nobody, false, now, monitor)?;
+    Ok(TemporarySnapshot {
+        path: made.snapshot,
+        _dir: dir,
+    })
+}
