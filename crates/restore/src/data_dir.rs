@@ -1,4 +1,4 @@
-//! The data directory: built beside its place, and published by one rename.
+//! Builds a data directory in `member.new` and publishes it with a single rename.
 
 use super::database::{changed, write};
 use super::error::RestoreError;
@@ -24,23 +24,20 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// What was restored.
+/// The result of a successful restore.
 #[derive(Debug, Clone, Serialize)]
 pub struct Restored {
-    /// How the data was proven.
+    /// How the data was verified.
     pub proof: Proof,
-    /// How the database came to its place.
+    /// How the database was cloned or copied.
     pub placed: Placing,
-    /// Bytes of pages that were written again.
+    /// Total size of the pages that were rewritten.
     pub rewritten_bytes: u64,
-    /// Who owns the data directory, and what to do if that is the wrong user. `None` if that is known.
+    /// A note on who owns the data directory and how to change that. `None` if none is needed.
     pub owner: Option<String>,
 }
 
-/// Makes the data directory.
-///
-/// # Errors
-/// Why nothing was restored.
+/// Creates the data directory that `plan` describes.
 pub fn restore(
     plan: &Plan,
     now: Timestamp,
@@ -58,31 +55,30 @@ pub fn restore(
     }
 }
 
-/// Where things are while they are built.
+/// A data directory under construction.
 struct Place {
     data_dir: PathBuf,
     member_new: PathBuf,
     wal: Wal,
-    /// Names this restore, so that what it leaves after a crash is recognised.
+    /// Identifies this restore, so that its leftovers can be recognized after a crash.
     id: String,
-    /// Whether the data directory was created by this restore.
+    /// True if this restore created the data directory.
     is_created: bool,
-    /// Whether the separate directory of the log was there before, such as the root of a volume.
+    /// True if the separate WAL directory already existed, for example as the root of a volume.
     had_wal_dir: bool,
-    /// The lock of the data directory. Two restores at once would build one directory together.
+    /// Prevents two concurrent restores from building the same directory.
     _lock: File,
 }
 
-/// Where the log is.
 enum Wal {
     InMember,
-    /// In a directory of its own, which can't be published by the same rename. Until the last step its segment is empty, and etcd
-    /// does not start with an empty segment.
+    /// A separate directory, which the same rename cannot publish. Its segment stays empty until
+    /// the last step, and etcd does not start with an empty segment.
     Apart(PathBuf),
 }
 
 impl Place {
-    /// Checks that nothing is there, locks the directory, and removes what a restore that was killed has left.
+    /// Checks that the directory is empty, locks it, and removes the leftovers of a killed restore.
     fn prepare(settings: &RestoreSettings) -> Result<Self, RestoreError> {
         leftovers::check(&settings.data_dir, settings.wal_dir.as_deref())?;
         let data_dir = settings.data_dir.clone();
@@ -179,7 +175,7 @@ impl Place {
         })
     }
 
-    /// Writes the record as far as it is known, before anything else: it shows that the directory is from a restore.
+    /// Writes preliminary metadata before anything else, to mark the directory as a restore's.
     fn write_mark(&self, settings: &RestoreSettings) -> Result<(), RestoreError> {
         let mark = RestoreRecord {
             version: 1,
@@ -243,7 +239,8 @@ impl Place {
         durable_file::sync_dir(&dir).map_err(RestoreError::io("sync", &dir))
     }
 
-    /// etcd often runs as another user. If a directory was there, or an old one is named, its owner gets what was made.
+    /// Gives the new files to the owner of the existing or replaced directory, because etcd often
+    /// runs as another user.
     fn give_to_owner(&self, settings: &RestoreSettings) -> Result<(), RestoreError> {
         let wal_dir = settings.wal_dir.as_deref();
         let existing = Some(self.data_dir.as_path()).filter(|_| !self.is_created);
@@ -279,7 +276,8 @@ impl Place {
 
     fn publish(&self) -> Result<(), RestoreError> {
         let member = self.data_dir.join(MEMBER);
-        // After the rename only a sync can fail: then everything is there, but may not survive a power failure.
+        // After the rename only a sync can fail. The data is then complete but may not survive a
+        // power failure.
         let failed = |error| match self.member_new.symlink_metadata() {
             Ok(_) => RestoreError::io("publish", &member)(error),
             Err(_) => RestoreError::NotSynced {
@@ -297,13 +295,13 @@ impl Place {
         Ok(())
     }
 
-    /// Removes what was built, if that works. The next restore does it otherwise.
+    /// Removes the partial result on a best-effort basis. The next restore removes the rest.
     fn discard(&self, settings: &RestoreSettings) {
         if let Ok(Some(left)) = leftovers::check(&self.data_dir, settings.wal_dir.as_deref()) {
             let _ = left.remove();
         }
         if self.is_created {
-            // Only if it is empty.
+            // This succeeds only if the directory is empty.
             let _ = std::fs::remove_dir(&self.data_dir);
         }
     }

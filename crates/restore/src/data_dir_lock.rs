@@ -1,15 +1,14 @@
-//! Whether etcd runs in a data directory.
+//! Detects whether etcd is using a data directory.
 
 use std::fs::File;
 use std::path::Path;
 
-/// The directory of the database in a data directory.
 pub(super) const SNAP_DIR: &str = "member/snap";
 
-/// The database in a data directory.
+/// The path of the database, relative to the data directory.
 pub const DB_FILE: &str = "member/snap/db";
 
-/// Whether a process holds the lock of the database in a data directory.
+/// Returns whether a process holds the lock on the database in `data_dir`.
 #[must_use]
 pub fn is_locked(data_dir: &Path) -> bool {
     let db = File::open(data_dir.join(DB_FILE));

@@ -1,4 +1,4 @@
-//! Changing the database that was put in its place.
+//! Rewrites the copied database for the new cluster.
 
 use super::error::RestoreError;
 use crate::database_facts::read_facts;
@@ -9,7 +9,8 @@ use etcd_file::new_cluster::{Changes, Facts, change};
 use std::fs::File;
 use std::path::Path;
 
-/// The pages that must differ in a copy of a source. What was decided must be about the data that is there: `facts`.
+/// Computes the pages that apply `changes` to `data`. Fails if `data` does not match the `facts`
+/// that the plan was based on.
 pub(super) fn changed(
     path: &Path,
     data: &dyn ReadAt,
@@ -26,7 +27,7 @@ pub(super) fn changed(
     rewrite.finish().map_err(|error| damaged(&error))
 }
 
-/// Writes them: first the pages, then the metas that lead to them.
+/// Writes the new pages first, then the meta pages that point to them.
 pub(super) fn write(file: &File, path: &Path, rewritten: &Rewritten) -> Result<(), RestoreError> {
     durable_file::set_len(file, rewritten.old_bytes)
         .and_then(|()| durable_file::write_at(file, &rewritten.pages, rewritten.old_bytes))

@@ -1,4 +1,4 @@
-//! Why nothing was restored.
+//! Defines the error type for restores.
 
 use super::refusal::Refusal;
 use crate::new_cluster::initial_cluster::ClusterProblem;
@@ -15,7 +15,7 @@ use repository::verify::snapshot::VerifyError;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why nothing was restored. Nothing was changed, except where the text says so.
+/// A failed restore. Nothing was changed unless the message says so.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
@@ -117,7 +117,7 @@ pub enum RestoreError {
         /// `revision 5`, or `the state at …`.
         wanted: String,
         why: String,
-        /// The nearest moments that can be restored.
+        /// The nearest restorable points in time.
         nearest: String,
     },
     #[error(
@@ -126,7 +126,7 @@ pub enum RestoreError {
     )]
     AmbiguousRevision {
         revision: i64,
-        /// The times, as text.
+        /// The formatted times at which the revision was reached.
         older: String,
         newer: String,
     },
@@ -149,7 +149,7 @@ pub enum RestoreError {
 }
 
 impl RestoreError {
-    /// What is wrong and where, without advice that only applies to `restore`.
+    /// Describes the problem and its path, without advice that applies only to `restore`.
     #[must_use]
     pub fn cause(&self) -> String {
         match self {
@@ -160,7 +160,7 @@ impl RestoreError {
         }
     }
 
-    /// The cause without the advice, for a list in which the next entry is the alternative.
+    /// Describes the problem without advice, for lists in which the next entry is the alternative.
     #[must_use]
     pub fn reason(&self) -> String {
         match self {
@@ -192,7 +192,7 @@ impl RestoreError {
         }
     }
 
-    /// A file could not be read to its end.
+    /// Converts a failure to read a file to its end.
     pub(super) fn failed(path: &Path, failure: Failure) -> RestoreError {
         match failure {
             Failure::Cancelled => RestoreError::Stopped,

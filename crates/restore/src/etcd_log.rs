@@ -1,22 +1,22 @@
-//! Finds the cause of a failed start in etcd's log. It is followed by a long stack trace, so the end
-//! of the log rarely shows it.
+//! Finds the cause of a failed start in etcd's log. A long stack trace follows the cause, so the
+//! end of the log rarely shows it.
 
 use serde_json::Value;
 use text::escape::one_line;
 
 const MAX_CAUSE_CHARS: usize = 400;
 const SERVING: &str = "ready to serve client requests";
-/// How the Go runtime reports a crash.
+/// Prefixes with which the Go runtime reports a crash.
 const CRASHES: [&str; 3] = ["panic: ", "fatal error: ", "unexpected fault address"];
 /// The critical level of capnslog, the default logger of etcd 3.4.
 const CRITICAL: &str = " C | ";
 
-/// Reads a log line by line.
+/// Tracks the last fatal error while a log is read line by line.
 #[derive(Debug, Default)]
 pub struct FailureCause(Option<String>);
 
 impl FailureCause {
-    /// The last fatal error in a log, unless etcd has served since.
+    /// Returns the last fatal error in a log, unless etcd has served requests since.
     #[must_use]
     pub fn in_log(log: &str) -> Option<String> {
         let mut cause = FailureCause::default();

@@ -1,4 +1,4 @@
-//! What a restore leaves: its record, and after a crash what is not published.
+//! Defines the metadata that a restore leaves behind, and cleans up after interrupted restores.
 
 use super::error::RestoreError;
 use crate::data_dir_lock::is_locked;
@@ -12,26 +12,26 @@ use std::path::{Path, PathBuf};
 
 pub(super) const MEMBER: &str = "member";
 pub(super) const MEMBER_NEW: &str = "member.new";
-/// The record that a restore leaves in the directory `member`. etcd ignores it.
+/// The metadata file that a restore leaves in `member`. etcd ignores it.
 pub const RECORD: &str = "lifeboat-restore.json";
 const MAX_RECORD_BYTES: u64 = 1 << 20;
-/// What filesystems and their tools keep in the root of a volume: ext4, NFS servers, btrfs with snapper, ZFS and Gluster. etcd ignores it
-/// (etcd-io/etcd: `identifyDataDirOrDie` in `server/etcdmain/etcd.go`).
+/// Entries that ext4, NFS servers, btrfs with snapper, ZFS and Gluster keep in the root of a
+/// volume. etcd ignores them (etcd-io/etcd: `identifyDataDirOrDie` in `server/etcdmain/etcd.go`).
 const OF_FILESYSTEM: [&str; 5] = ["lost+found", ".snapshot", ".snapshots", ".zfs", ".trashcan"];
 
-/// What a restore leaves beside the database, for the next backup and for people.
+/// Describes a restore, for the next backup and for administrators.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RestoreRecord {
     pub(super) version: u32,
-    /// Random.
+    /// A random identifier.
     pub(super) id: String,
-    /// The directory of the log, if it is not in the data directory.
+    /// The WAL directory, if it is outside the data directory.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "any_path")]
     pub(super) wal_dir: Option<PathBuf>,
-    /// Whether that directory was there before the restore, such as the root of a volume.
+    /// True if `wal_dir` existed before the restore, for example as the root of a volume.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) had_wal_dir: bool,
-    /// What was restored. Missing while the restore is at work.
+    /// `None` while the restore is in progress.
     #[serde(default, flatten, skip_serializing_if = "Option::is_none")]
     pub(super) done: Option<Done>,
 }
@@ -39,16 +39,16 @@ pub(super) struct RestoreRecord {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Done {
     pub(super) restored_at: Timestamp,
-    /// Only for people, so bytes that are not UTF-8 are replaced.
+    /// The snapshot's path. It is informational only, so it is converted lossily to UTF-8.
     pub(super) snapshot: String,
     pub(super) cluster_id: String,
     pub(super) member_id: String,
     pub(super) revision: i64,
-    /// The database shares blocks with the snapshot: a clone of the database is no independent copy of it.
+    /// If true, a clone of the database is not an independent copy of the snapshot.
     pub(super) shares_blocks_with_snapshot: bool,
 }
 
-/// A path is a string, or an array of bytes if it is not UTF-8.
+/// Serializes a path as a string, or as an array of bytes if it is not UTF-8.
 mod any_path {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
     use std::ffi::OsString;
@@ -83,7 +83,8 @@ mod any_path {
     }
 }
 
-/// The id of the cluster, as hex digits, that a restore has made in this data directory. `None` if no restore made what is there.
+/// Returns the hex ID of the cluster that a restore created in `data_dir`, or `None` if the data
+/// did not come from a restore.
 #[must_use]
 pub fn restored_cluster(data_dir: &Path) -> Option<String> {
     let json = read_small(&data_dir.join(MEMBER).join(RECORD), MAX_RECORD_BYTES).ok()?;
@@ -91,12 +92,12 @@ pub fn restored_cluster(data_dir: &Path) -> Option<String> {
     Some(record.done?.cluster_id)
 }
 
-/// The segment of a log in a directory of its own, before the rename that publishes it.
+/// Returns the temporary path of the segment in a separate WAL directory.
 pub(super) fn new_segment(wal_dir: &Path, id: &str) -> PathBuf {
     wal_dir.join(format!("{}.{id}.new", WalWriter::FILE))
 }
 
-/// What is in a directory, without what belongs to its filesystem.
+/// Lists a directory, skipping the entries that belong to the filesystem.
 pub(super) fn files_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -108,15 +109,16 @@ pub(super) fn files_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// A restore that was killed.
+/// The leftovers of an interrupted restore.
 pub(super) struct Unfinished {
-    /// `member.new`, or `member` if only the log is not published.
+    /// `member.new`, or `member` if only the WAL is unpublished.
     dir: PathBuf,
     is_published: bool,
     record: Option<RestoreRecord>,
 }
 
-/// Checks that a data directory can be made: nothing is there, except what a restore that was killed has left. Changes nothing.
+/// Checks that the directories are empty except for the leftovers of an interrupted restore, which
+/// it returns. Changes nothing.
 pub(super) fn check(
     data_dir: &Path,
     wal_dir: Option<&Path>,
@@ -134,7 +136,7 @@ pub(super) fn check(
                 });
             }
             for path in files {
-                // Only one of the two can be there: it is one directory under two names.
+                // `member` and `member.new` cannot both exist, because one is renamed to the other.
                 match Unfinished::at(&path, data_dir) {
                     Some(unfinished) if left.is_none() => left = Some(unfinished),
                     _ => return Err(not_empty(data_dir, "is not empty")),
@@ -158,7 +160,7 @@ pub(super) fn check(
 }
 
 impl Unfinished {
-    /// What a restore left at a path in the data directory, if it is that.
+    /// Recognizes `path` as the leftovers of an interrupted restore.
     fn at(path: &Path, data_dir: &Path) -> Option<Unfinished> {
         let record = read_small(&path.join(RECORD), MAX_RECORD_BYTES).ok();
         let record = record.and_then(|json| serde_json::from_slice::<RestoreRecord>(&json).ok());
@@ -168,11 +170,11 @@ impl Unfinished {
             record,
         };
         if path == data_dir.join(MEMBER_NEW) {
-            // The record is the first that is in it, and the last that is removed.
+            // The metadata file is created first and removed last.
             let mut entries = std::fs::read_dir(path).ok()?;
             return match record {
                 Some(record) => Some(unfinished(false, Some(record))),
-                // Perhaps it was not written to its end.
+                // The metadata file may be only partly written.
                 None => entries
                     .all(|entry| {
                         entry.is_ok_and(|entry| {
@@ -188,7 +190,7 @@ impl Unfinished {
         is_unpublished.then(|| unfinished(true, Some(record)))
     }
 
-    /// Whether it made this directory of a log, and nobody put anything else there.
+    /// Returns whether `wal_dir` is this restore's WAL directory and contains nothing else.
     fn owns(&self, wal_dir: &Path) -> bool {
         let Some(record) = &self.record else {
             return false;
@@ -202,7 +204,7 @@ impl Unfinished {
         ];
         files_in(wal_dir).is_ok_and(|files| {
             files.iter().all(|file| {
-                // A segment with content belongs to an etcd.
+                // A non-empty segment belongs to an etcd member.
                 let bytes = file.metadata().map_or(u64::MAX, |file| file.len());
                 own.iter().position(|own| own == file) == Some(0)
                     || own.contains(file) && bytes == 0
@@ -210,7 +212,7 @@ impl Unfinished {
         })
     }
 
-    /// Removes it, so that it is recognised until it is gone.
+    /// Removes the leftovers in an order that keeps them recognizable if this is interrupted too.
     pub(super) fn remove(&self) -> Result<(), RestoreError> {
         let failed = |path: &Path| {
             let path = path.to_path_buf();

@@ -1,8 +1,15 @@
-//! A restore: from a snapshot to a data directory that etcd starts from.
+//! Restores a snapshot to a data directory that etcd can start from.
 //!
-//! The database is put in its place as a clone, or as a copy, and proven there. Then only the pages that must differ are written
-//! again. Everything is built in a directory beside its place, and one rename publishes it. After a crash there is nothing that etcd
-//! would start from, and the next restore begins again.
+//! The database is cloned or copied into a staging directory and verified there. Only the pages
+//! that must change are rewritten, and a single rename publishes the result. A crash leaves nothing
+//! that etcd would start from, and the next restore starts over.
+//!
+//! - `select_snapshot`, `source`, [`options`]: choose and open what to restore.
+//! - `plan`, [`new_cluster`]: decide the members, token and revision without changing anything.
+//! - `data_dir`, `leftovers`: build the directory and clean up after interruptions.
+//! - `point_in_time`, `wal_replay`: apply the change log or a WAL.
+//! - `write_snapshot`: writes a snapshot for other tools to restore.
+//! - `diff`: shows what a restore would change.
 
 mod data_dir;
 pub mod data_dir_lock;

@@ -1,4 +1,5 @@
-//! A few objects in the data of a member or a backup. What cannot be read is left out: whether data is good is checked elsewhere.
+//! Reads individual objects from a backup or a stopped member's database. Unreadable data is
+//! skipped, because integrity is verified elsewhere.
 
 use super::source::Source;
 use crate::data_dir_lock::DB_FILE;
@@ -9,16 +10,16 @@ use kubernetes_objects::{VolumeAttachment, cluster_namespace_keys, uid_of, volum
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// An object of the API server has at most 1.5 MiB.
+/// The API server limits objects to 1.5 MiB.
 const MAX_OBJECT_BYTES: u64 = 2 << 20;
 
-/// The newest values of these keys in the database of a stopped member, or of a backup. A key is only looked up if its newest change is at the given
-/// revision, and otherwise found in a pass over everything.
+/// Returns the newest values of `keys`. Each key is looked up at its given revision; keys that are
+/// not found there require a full scan.
 #[must_use]
 pub fn values_in(path: &Path, keys: &BTreeMap<Vec<u8>, i64>) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let found = read(path, &|database| {
         let mut found = values_at(database, keys, MAX_OBJECT_BYTES)?;
-        // Its newest change may be in the log only.
+        // A key's newest change may exist only in the WAL.
         let missing = keys.keys().filter(|key| !found.contains_key(*key));
         let missing: BTreeSet<_> = missing.cloned().collect();
         if !missing.is_empty() {
@@ -29,13 +30,12 @@ pub fn values_in(path: &Path, keys: &BTreeMap<Vec<u8>, i64>) -> BTreeMap<Vec<u8>
     found.unwrap_or_default()
 }
 
-/// Which volumes are attached to which nodes, in the same data.
 #[must_use]
 pub fn attachments_in(path: &Path) -> Vec<VolumeAttachment> {
     read(path, &|database| volume_attachments(database)).unwrap_or_default()
 }
 
-/// Reads the database of a stopped member, or of a backup.
+/// Applies `read` to the database of a stopped member or a backup.
 fn read<T>(path: &Path, read: &dyn Fn(&dyn ReadAt) -> Result<T, KeyspaceError>) -> Option<T> {
     let db = path.join(DB_FILE);
     match db.symlink_metadata() {
@@ -44,13 +44,13 @@ fn read<T>(path: &Path, read: &dyn Fn(&dyn ReadAt) -> Result<T, KeyspaceError>) 
     }
 }
 
-/// The newest value of a key there.
+/// Returns the newest value of `key`.
 #[must_use]
 pub fn value_in(path: &Path, key: &str) -> Option<Vec<u8>> {
     newest_of(path, &[key])
 }
 
-/// The newest value of the first of these keys that exists.
+/// Returns the newest value of the first of `keys` that exists.
 fn newest_of(path: &Path, keys: &[&str]) -> Option<Vec<u8>> {
     let wanted = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
     let mut found = read(path, &|database| {
@@ -59,7 +59,7 @@ fn newest_of(path: &Path, keys: &[&str]) -> Option<Vec<u8>> {
     keys.iter().find_map(|key| found.remove(key.as_bytes()))
 }
 
-/// The uid of the cluster in the data of a backup: that of the namespace kube-system.
+/// Returns the UID of the `kube-system` namespace, which identifies the cluster.
 #[must_use]
 pub fn cluster_uid(backup: &Path) -> Option<String> {
     let keys = cluster_namespace_keys();

@@ -1,4 +1,4 @@
-//! A data directory that is replaced: what it shows of its member, and of the revisions that were reached.
+//! Inspects a data directory that a restore replaces, to find its member and highest revision.
 
 use super::error::RestoreError;
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR, is_locked};
@@ -10,33 +10,30 @@ use etcd_file::new_cluster::Facts;
 use jiff::Timestamp;
 use std::path::{Path, PathBuf};
 
-/// A member that does not run, as its own files show it.
+/// The state of a stopped member, read from its data directory.
 #[derive(Debug, Clone)]
 pub struct OldMember {
-    /// What its database says about itself.
     pub facts: Facts,
-    /// The file of that database.
+    /// The database file that `facts` was read from.
     pub database: PathBuf,
-    /// The id of the member, as its log has it.
+    /// The member ID in the WAL.
     pub member_id: Option<u64>,
-    /// The id of its cluster, as its log has it.
+    /// The cluster ID in the WAL.
     pub cluster_id: Option<u64>,
-    /// The index of the last entry of the log.
+    /// The index of the last WAL entry.
     pub last_index: u64,
-    /// The term of that entry.
+    /// The term of the last WAL entry.
     pub last_term: u64,
-    /// The highest revision that it can have reached: that of the database, and one more for each entry of the log that is not in it,
-    /// because an entry makes at most one revision.
+    /// An upper bound on the member's revision: that of the database plus one for each unapplied
+    /// WAL entry, because an entry creates at most one revision.
     pub revision: i64,
-    /// When the log was last written.
+    /// When the WAL was last written.
     pub written_at: Option<Timestamp>,
 }
 
 impl OldMember {
-    /// Reads a data directory, and the directory of its log if that is elsewhere.
-    ///
-    /// # Errors
-    /// It has no database that can be read, or etcd runs in it.
+    /// Reads a data directory and its WAL, which is in `wal_dir` if given. Fails if etcd is
+    /// running.
     pub fn read(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, RestoreError> {
         if is_locked(data_dir) {
             return Err(RestoreError::EtcdRuns {
@@ -47,11 +44,8 @@ impl OldMember {
         wal_error.map_or(Ok(old), Err)
     }
 
-    /// Like [`Self::read`], but ignores a running etcd, and takes what is readable of a damaged WAL.
-    /// Also returns what is wrong with the WAL.
-    ///
-    /// # Errors
-    /// It has no database that can be read.
+    /// Like [`Self::read`], but ignores a running etcd and reads as much of a corrupt WAL as
+    /// possible. Also returns the WAL error, if any.
     pub fn salvage(
         data_dir: &Path,
         wal_dir: Option<&Path>,
@@ -81,7 +75,7 @@ impl OldMember {
         Ok((old, read.err()))
     }
 
-    /// Whether the cluster had removed this member.
+    /// Returns whether the member had been removed from its cluster.
     #[must_use]
     pub fn was_removed(&self) -> bool {
         let membership = self.facts.membership.as_ref();
@@ -93,8 +87,8 @@ pub(super) fn wal_dir_of(data_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
     wal_dir.map_or_else(|| data_dir.join(WAL_DIR), Path::to_path_buf)
 }
 
-/// After a crash, the newest database can be one that the member had received from the leader but not
-/// yet moved into place (etcd-io/etcd: `server/storage/backend.go`).
+/// Opens the member's newest database. After a crash, that can be one received from the leader but
+/// not yet moved into place (etcd-io/etcd: `server/storage/backend.go`).
 fn newest_database(data_dir: &Path, log: &LogSummary) -> Result<(PathBuf, Facts), RestoreError> {
     let open = |path: PathBuf| {
         let file = LocalFile::open(&path)?;
@@ -111,10 +105,7 @@ fn newest_database(data_dir: &Path, log: &LogSummary) -> Result<(PathBuf, Facts)
     Ok(received.and_then(|path| open(path).ok()).unwrap_or(own))
 }
 
-/// What the data directory that is replaced shows of the revisions that were reached.
-///
-/// # Errors
-/// The directory has no database that can be read, or etcd runs in it.
+/// Returns the highest revision that the replaced data directory may have reached.
 pub(super) fn evidence(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Evidence, RestoreError> {
     let old = OldMember::read(data_dir, wal_dir)?;
     Ok(Evidence {

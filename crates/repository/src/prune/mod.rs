@@ -1,6 +1,7 @@
-//! Retention in a repository.
+//! Applies retention to the backups in a repository.
 //!
-//! The newest incomplete backup is kept: it may be all that there is, and it shows what went wrong.
+//! The newest incomplete backup is retained: it may be the only backup, and it shows what went
+//! wrong.
 
 use crate::directory::disk_use::SharedSpace;
 use crate::directory::{Entry, Locked, Repository, RepositoryError, Space};
@@ -10,19 +11,17 @@ use policy::retention::rules;
 use policy::retention::rules::{Candidate, NotForgotten, Policy, Removal, forgotten};
 use policy::retention::tiers::{Cost, Decision, Keep, decide};
 
-/// The result of applying retention.
 #[derive(Debug, Default)]
 pub struct Pruned {
-    /// The removed backups.
     pub removed: Vec<Removal>,
-    /// The names of the backups that are history from now on.
+    /// Names of the backups that were moved to tiered retention.
     pub taken_over: Vec<String>,
-    /// The backups that could not be removed, and why.
+    /// One error message for each backup that could not be removed or moved.
     pub failed: Vec<String>,
 }
 
-/// Removes backups of this origin, or of all, according to the policy, oldest first. If one cannot be removed, the others still are. Some of
-/// an origin become history instead.
+/// Removes the backups of `origin` (or of all origins) that the policy does not retain, oldest
+/// first, continuing after failures. Given an origin, some may move to tiered retention instead.
 pub fn prune(
     repository: &Locked,
     keep: Keep,
@@ -51,8 +50,8 @@ pub fn prune(
     Ok(pruned)
 }
 
-/// Local backups are judged as if there were no imported ones, so that those never displace them.
-/// Imported backups are judged together with the local ones, so that they expire too.
+/// Evaluates local backups on their own, so that imported ones never displace them. Imported
+/// backups are evaluated together with the local ones, so that they expire too.
 fn plan(
     repository: &Repository,
     keep: Keep,
@@ -111,8 +110,8 @@ fn plan_among(
     })
 }
 
-/// Removes older backups that have the origin and the kind of flaw of a new one. They never count for
-/// retention, so they would fill the disk for as long as the member has the problem.
+/// Removes older backups with the same origin and kind of flaw as `newest`. Retention never counts
+/// them, so they would fill the disk for as long as the member has the problem.
 pub fn prune_flawed(repository: &Locked, newest: &Record) -> Result<Pruned, RepositoryError> {
     let is_incomplete = newest.incomplete.is_some();
     let (older_retained, reason) = match is_incomplete {
@@ -149,10 +148,7 @@ pub fn prune_flawed(repository: &Locked, newest: &Record) -> Result<Pruned, Repo
     Ok(pruned)
 }
 
-/// The backups of the former cluster that one of them names.
-///
-/// # Errors
-/// The repository cannot be read, or the backup is not of a former cluster.
+/// Returns the backups to remove in order to forget the previous cluster that `name` belongs to.
 pub fn planned_forgetting(
     repository: &Repository,
     name: &str,
@@ -161,7 +157,7 @@ pub fn planned_forgetting(
     Ok(forgotten(&candidates, name))
 }
 
-/// Removes these backups. If one cannot be removed, the others still are.
+/// Removes the given backups, continuing after failures.
 #[must_use]
 pub fn remove_all(repository: &Locked, removals: Vec<Removal>, progress: &dyn Fn()) -> Pruned {
     let mut pruned = Pruned::default();
@@ -177,7 +173,7 @@ pub fn remove_all(repository: &Locked, removals: Vec<Removal>, progress: &dyn Fn
     pruned
 }
 
-/// The backups that [`prune`] would remove, without history.
+/// Returns the backups that [`prune`] would remove if tiered retention were disabled.
 pub fn planned_removals(
     repository: &Repository,
     policy: Policy,
@@ -186,10 +182,11 @@ pub fn planned_removals(
     Ok(plan(repository, Keep::newest(policy), origin, &|| ())?.removals)
 }
 
-/// What history costs, by the newest backups of an origin. `entries` begins with the newest one.
+/// Estimates the disk cost of tiered retention from the newest backups of `origin`. `entries` must
+/// be sorted newest first.
 #[must_use]
 pub fn history_cost(entries: &[Entry], origin: &str, space: Space) -> Cost {
-    // A single one may have found its base damaged.
+    // One backup is too small a sample: it may share no pages because its base was corrupt.
     const NEWEST: usize = 3;
     let is_own = |entry: &&Entry| entry.record().is_some_and(|record| record.origin == origin);
     let local = entries.iter().filter(|entry| !entry.is_imported());
@@ -222,7 +219,7 @@ fn removals(
     })
 }
 
-/// The space of more and more backups, of which only the new ones are read.
+/// Computes the disk usage of a growing list of backups, reading only those that were added.
 #[derive(Default)]
 struct Together {
     names: Vec<String>,

@@ -1,4 +1,4 @@
-//! From a time to the moment of the cluster.
+//! Resolves a timestamp or a revision to a point in time of the cluster.
 
 use super::error::TimelineError;
 use super::exact_time::last_until;
@@ -7,22 +7,22 @@ use crate::timeline::sources::Timeline;
 use change_log::{History, Life as LogLife, Mark, SegmentName};
 use jiff::{SignedDuration, Timestamp};
 
-/// Times of the log are known to the second.
+/// The resolution of timestamps in the change log.
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
 
-/// The moment that a time was.
+/// The result of resolving a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AtTime {
     Is(Moment),
-    /// Something is missing between this moment and the time.
+    /// The last known point in time before the timestamp. Later changes are unrecorded.
     After(Moment, Unrecorded),
-    /// All that is known is from later.
+    /// The timestamp precedes all backups and the change log.
     Earlier {
         first: Option<Timestamp>,
     },
 }
 
-/// Why the state at a time is unknown.
+/// The reason that the state at a timestamp is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unrecorded {
     #[error("the change log has not reached that time yet")]
@@ -33,19 +33,19 @@ pub enum Unrecorded {
     Gap,
 }
 
-/// What was seen of the cluster.
+/// A state of the cluster, as recorded by a backup or a segment boundary.
 #[derive(Clone, Copy)]
 struct Sight {
     at: Timestamp,
     revision: i64,
     life: usize,
-    /// `None` for a backup.
+    /// The change log's own incarnation. `None` for a backup.
     in_log: Option<LogLife>,
 }
 
 impl Sight {
-    /// Two histories that fork after the newest backup both belong to that backup's life, and only
-    /// the log can tell them apart.
+    /// Two histories that fork after the newest backup both belong to that backup's incarnation,
+    /// and only the change log can tell them apart.
     fn has_history_of(&self, other: &Sight) -> bool {
         let in_log = self.in_log.zip(other.in_log);
         self.life == other.life && in_log.is_none_or(|(own, other)| own == other)
@@ -53,12 +53,9 @@ impl Sight {
 }
 
 impl Timeline {
-    /// The moment that a time was. More is read for the exact revision: the keys that begin with one of `prefixes`.
-    ///
-    /// # Errors
-    /// The change log is damaged.
+    /// Resolves a timestamp. Objects under `prefixes` are read to narrow down the revision.
     pub fn at(&self, time: Timestamp, prefixes: &[Vec<u8>]) -> Result<AtTime, TimelineError> {
-        // If the clock was set back and showed the time twice, the later moment counts.
+        // If the clock was set back and the time occurred twice, use the later occurrence.
         let mut segments = self.segments.iter().rev();
         let segment = segments.find(|(name, _)| name.since <= time);
         if let Some((name, life)) = segment.filter(|(name, _)| time < name.until) {
@@ -78,7 +75,7 @@ impl Timeline {
             in_log: None,
         });
         let seen = [logged, backup].into_iter().flatten();
-        // The log is read from backups, too.
+        // A backup and a segment can have the same time, because the log is also read from backups.
         let Some(last) = seen.max_by_key(|sight| (sight.at, sight.revision)) else {
             let first = self.next_after(Timestamp::MIN).map(|next| next.at);
             return Ok(AtTime::Earlier { first });
@@ -94,14 +91,15 @@ impl Timeline {
         let why = match self.next_after(time) {
             None => Unrecorded::NotYet,
             Some(next) if !next.has_history_of(&last) => Unrecorded::Reset,
-            // Nothing has changed between, or the log has all of it. That of an empty etcd begins before the first revision.
+            // Nothing changed in between, or the log has every change. The log of an empty etcd
+            // starts before the first revision.
             Some(next) if next.revision <= last.revision => return Ok(AtTime::Is(moment(time))),
             Some(_) => Unrecorded::Gap,
         };
         Ok(AtTime::After(moment(last.at), why))
     }
 
-    /// What was seen first after a time.
+    /// Returns the first recorded state after `time`.
     fn next_after(&self, time: Timestamp) -> Option<Sight> {
         let logged = self.segments.iter().map(|(name, life)| Sight {
             at: name.since,
@@ -119,7 +117,8 @@ impl Timeline {
         later.min_by_key(|sight| (sight.at, sight.revision))
     }
 
-    /// Between two readings of the log, backups and the objects themselves know it better.
+    /// Resolves a timestamp inside a segment. Between two reads of the change log, backups and the
+    /// timestamps in objects narrow it down.
     fn within(
         &self,
         segment: &SegmentName,
@@ -160,10 +159,8 @@ impl Timeline {
         })
     }
 
-    /// When a life had a revision. `None` if it is not known to have had it.
-    ///
-    /// # Errors
-    /// The change log is damaged.
+    /// Returns the point in time of a revision, or `None` if the incarnation is not known to have
+    /// reached it.
     pub fn at_revision(&self, life: usize, revision: i64) -> Result<Option<Moment>, TimelineError> {
         let of_life = || self.segments.iter().filter(|(_, of)| *of == life);
         let mut segments = of_life().rev();
@@ -174,7 +171,7 @@ impl Timeline {
             let history = History::of(vec![self.log.segment(name)?]);
             let around = history.time_of(revision);
             let exact = around.until.filter(|mark| mark.revision == revision);
-            // The last reading before it, or what the objects say.
+            // Without an exact mark, use the preceding one or the timestamps in objects.
             let mark = exact.or(around.after);
             let from = mark.map_or(name.after.main(), |mark| mark.revision);
             let known = match exact {
@@ -196,7 +193,7 @@ impl Timeline {
         }))
     }
 
-    /// The newest revision of a life.
+    /// Returns the newest known point in time of an incarnation.
     pub fn newest_of(&self, life: usize) -> Option<Moment> {
         let backups = self.backups.iter().filter(|backup| backup.life == life);
         let backups = backups.map(|backup| (backup.revision, backup.at));

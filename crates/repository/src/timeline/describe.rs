@@ -1,4 +1,4 @@
-//! A life of the cluster, as people know it.
+//! Formats a cluster incarnation for display.
 
 use crate::timeline::incarnation::Life;
 use jiff::Timestamp;
@@ -9,7 +9,7 @@ fn day(at: Timestamp) -> String {
     at.strftime("%-d %B %Y").to_string()
 }
 
-/// With a comma between thousands.
+/// Formats a number with thousands separators.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();

@@ -1,8 +1,9 @@
+//! Defines the error type for reading the timeline.
+
 use crate::change_log::ChangeLogError;
 use crate::directory::RepositoryError;
 use change_log::InSegment;
 
-/// Why it is unknown what is on the disk.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TimelineError {

@@ -1,15 +1,16 @@
-//! The revision of a time, more exactly than the log was read. Objects say when they were written, and each kubelet writes the time into its Lease every
-//! 10 s.
+//! Maps a timestamp to a revision more precisely than the change log's read interval allows.
+//!
+//! Objects record when they were written, and each kubelet renews its Lease every 10 s.
 
 use change_log::{History, InSegment, Mark};
 use jiff::Timestamp;
 use kubernetes_objects::{NODE_LEASES, renewed_at_s, stored, written_at};
 use std::ops::ControlFlow;
 
-/// What all keys begin with.
+/// A prefix list that matches every key.
 pub const ALL: &[Vec<u8>] = &[Vec::new()];
 
-/// When a change was made, as its value says.
+/// Returns the time of a change according to the stored object.
 fn time_in(key: &[u8], value: &[u8]) -> Option<Timestamp> {
     let is_lease = NODE_LEASES
         .iter()
@@ -20,7 +21,8 @@ fn time_in(key: &[u8], value: &[u8]) -> Option<Timestamp> {
     }
 }
 
-/// Who wrote an object, with the times. Some changes have none, such as those of the replicas alone: then nothing says when they were made.
+/// Returns the timestamped `managedFields` entries of an object. Some changes, such as scaling
+/// alone, add no timestamp and cannot be dated.
 fn writers(value: &[u8]) -> Vec<[Option<serde_json::Value>; 4]> {
     let stored = stored::read(value, 0).ok();
     let writers = stored.and_then(|stored| {
@@ -29,17 +31,18 @@ fn writers(value: &[u8]) -> Vec<[Option<serde_json::Value>; 4]> {
     });
     let writers = writers.unwrap_or_default().into_iter();
     let writers = writers.filter(|writer| writer.get("time").is_some());
-    // Who removes a field leaves nothing but a shorter list of what others have written.
+    // Removing a field leaves no trace except a shorter list of other managers' entries.
     let name = |writer: serde_json::Value| {
         ["manager", "operation", "subresource", "time"].map(|part| writer.get(part).cloned())
     };
     writers.map(name).collect()
 }
 
-/// The last change between two readings of the log that was made at the latest at `time`. Keys that begin with one of `prefixes` are asked, and the Leases of
-/// nodes. `None` if none of them says so.
+/// Returns the last change in `(after, until]` that was made at or before `time`, judging by node
+/// Leases and the objects under `prefixes`. Returns `None` if none of them dates such a change.
 ///
-/// Clocks of API servers and nodes differ. What one of them wrote later counts as later, with all that follows.
+/// The clocks of API servers and nodes differ. Once a change is dated after `time`, all changes
+/// that follow it count as later too.
 pub(super) fn last_until(
     history: &History<'_>,
     (after, until): (i64, i64),
@@ -81,8 +84,8 @@ pub(super) fn last_until(
         look(prefix)?;
     }
     if last.is_some_and(|last| last.revision >= first_later) {
-        // Changes come by key. A second pass, which ends before the first later one, saves
-        // remembering all of them.
+        // Changes arrive in key order. A second pass that stops before the first later change
+        // avoids buffering them all.
         return last_until(history, (after, first_later - 1), time, prefixes);
     }
     Ok(last)

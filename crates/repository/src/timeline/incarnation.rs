@@ -1,21 +1,21 @@
-//! A life of the cluster, what is known of it, and a moment in it.
+//! Defines cluster incarnations, their backups, and points in time within them.
 
 use jiff::Timestamp;
 use policy::metadata::ClusterRecord;
 use std::path::PathBuf;
 
-/// A moment of the cluster.
+/// A state of the cluster, identified by incarnation and revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moment {
-    /// The number of the life, as the timeline counts them.
+    /// The incarnation, as numbered by the timeline.
     pub life: usize,
-    /// All changes up to and with this revision are in it.
+    /// The last revision whose changes are all included.
     pub revision: i64,
     /// The last time at which the cluster is known to have been in this state.
     pub at: Timestamp,
 }
 
-/// A proven backup.
+/// A verified backup and the incarnation that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownBackup {
     pub path: PathBuf,
@@ -24,33 +24,32 @@ pub struct KnownBackup {
     /// When its snapshot was taken.
     pub at: Timestamp,
     pub(super) cluster_id: u64,
-    /// Counts the backups of the repository.
+    /// The backup's sequence number in the repository.
     pub(super) order: u64,
     pub(super) is_secondary: bool,
-    /// What people know the cluster by.
+    /// Details that help the user recognize the cluster.
     pub(super) cluster: Option<ClusterRecord>,
     pub(super) keys: u64,
-    /// When its life began, if the record says it.
+    /// When its incarnation began, if the metadata records that.
     pub(super) began: Option<Timestamp>,
 }
 
 impl KnownBackup {
-    /// This revision and that of the backup, the lower one first.
+    /// Returns `revision` and the backup's revision in ascending order.
     #[must_use]
     pub fn between(&self, revision: i64) -> (i64, i64) {
         (revision.min(self.revision), revision.max(self.revision))
     }
 }
 
-/// A life of the cluster.
+/// A summary of one incarnation: the span between two resets or restores of etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Life {
-    /// Whether it runs now.
     pub is_running: bool,
-    /// The first and the last time from which something of it is known.
+    /// `since` and `until` bound the time that its backups and change log cover.
     pub since: Timestamp,
     pub until: Timestamp,
-    /// When the cluster of Kubernetes was created. A restored cluster keeps this time.
+    /// When the Kubernetes cluster was created. A restored cluster keeps this time.
     pub created_at: Option<Timestamp>,
     /// The number of keys in its newest backup. `None` if it has no backup.
     pub keys: Option<u64>,

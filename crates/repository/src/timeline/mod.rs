@@ -1,13 +1,14 @@
-//! Which life of the cluster, and which moment of it: decided here, for all that read the past or restore it.
+//! Places backups and change log segments on one timeline, for all code that reads or restores past
+//! states.
 //!
-//! A life is one history of changes. It ends when etcd begins again, with nothing or with older data. The ID of the cluster often stays the same then, and
-//! revisions can repeat. So each backup and each part of the change log belongs to a life, and a [`Moment`] names its life.
+//! An incarnation is one history of changes. It ends when etcd is reset or restored. The cluster ID
+//! often stays the same and revisions can repeat, so every backup, segment and [`Moment`] belongs
+//! to an incarnation.
 //!
-//! - `known`: everything on the disk that knows something about the past, by its life.
-//! - `life`: its types.
-//! - `link`: which parts of the change log are of the same life as which backups.
-//! - `text`: a life in words.
-//! - `at_time`: from a time to a moment. `exact_time`: more exactly than the log was read.
+//! - `sources`: builds the [`Timeline`] from a repository.
+//! - `segment_links`: matches segments to the incarnations of backups.
+//! - `incarnation`, `describe`: the data types and their display.
+//! - [`at_time`], [`exact_time`]: resolve timestamps and revisions.
 
 pub mod at_time;
 mod describe;

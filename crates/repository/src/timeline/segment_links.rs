@@ -1,7 +1,7 @@
-//! Which parts of the change log are of the same life as which backups.
+//! Determines which change log segments and backups belong to the same incarnation.
 //!
-//! Backups are compared with one another, and the log with each database that it reads. Both use their own numbers. Here, one record decides: the last one of
-//! a part of the log must be in a later backup of the same life.
+//! Backups and the change log number their incarnations independently. A single MVCC record links
+//! them: the last one of a segment must be present in a later backup of the same incarnation.
 
 use crate::change_log::ChangeLog;
 use crate::directory::compared_pages::ComparedSnapshot;
@@ -11,16 +11,16 @@ use change_log::{Database, SegmentName};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A damaged backup is left out, and an older one of the same life is asked. So many are.
+/// How many backups of an incarnation are tried, newest first, if some are corrupt.
 const ASKED: usize = 3;
 
-/// Backups and parts of the log, which are joined step by step.
+/// Groups of backups and chunks of the change log, merged step by step into incarnations.
 pub(super) struct Groups {
-    /// The life of each group of backups.
+    /// The incarnation of each group of backups.
     backups: BTreeMap<(usize, bool), usize>,
-    /// The life of each part of the log.
+    /// The incarnation of each chunk of consecutive segments.
     chunks: Vec<usize>,
-    /// The newest backup with data.
+    /// The sequence number of the newest non-empty backup.
     newest_with_data: Option<u64>,
 }
 
@@ -41,7 +41,8 @@ impl Groups {
         groups
     }
 
-    /// An etcd that was emptied has begun again, although nothing in it shows that yet.
+    /// Returns the group of a backup. An emptied etcd is a new incarnation, although its data does
+    /// not show that yet.
     fn key(&self, backup: &KnownBackup) -> (usize, bool) {
         let newest = self.newest_with_data;
         let is_emptied = backup.revision <= 1 && newest.is_some_and(|newest| backup.order > newest);
@@ -56,7 +57,7 @@ impl Groups {
         self.key(backup) == group
     }
 
-    /// A part of the log and a group of backups are of one life.
+    /// Merges a chunk and a group of backups into one incarnation.
     pub(super) fn join(&mut self, chunk: usize, group: (usize, bool)) {
         let (Some(life), Some(other)) = (
             self.backups.get(&group).copied(),
@@ -80,16 +81,17 @@ impl Groups {
     }
 }
 
-/// What the data of backups says about a part of the log.
+/// How well a chunk of the change log matches a group of backups, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Link {
     Different,
-    /// Compactions have removed what both had. Then the one that was made next to it counts, so many seconds before or after it.
+    /// Compaction removed the records that both had. The backup closest in time wins; the value is
+    /// its distance in seconds.
     Possible(Reverse<u64>),
     Same,
 }
 
-/// Compares backups of one life, the newest one first, with a part of the log.
+/// Compares a chunk of the change log with the backups of one incarnation, given newest first.
 pub(super) fn link(log: &ChangeLog, segments: &[SegmentName], backups: &[&KnownBackup]) -> Link {
     let ids = segments.first().map(|first| first.life.cluster_id);
     let of_cluster = backups.iter().filter(|one| Some(one.cluster_id) == ids);
@@ -103,7 +105,7 @@ pub(super) fn link(log: &ChangeLog, segments: &[SegmentName], backups: &[&KnownB
     found
 }
 
-/// `None` if one of them cannot be read, or is damaged.
+/// Returns `None` if the backup or a segment is unreadable or corrupt.
 fn compare(log: &ChangeLog, segments: &[SegmentName], backup: &KnownBackup) -> Option<Link> {
     let (first, last) = (segments.first()?, segments.last()?);
     let of = |is_same| if is_same { Link::Same } else { Link::Different };

@@ -1,4 +1,4 @@
-//! Everything on the disk that knows something about the past.
+//! Builds the timeline from the backups and the change log of a repository.
 
 use super::error::TimelineError;
 use crate::change_log::{ChangeLog, taken_at};
@@ -10,12 +10,12 @@ use jiff::Timestamp;
 use policy::metadata::Level;
 use std::collections::BTreeMap;
 
-/// All lives of the cluster that the backups and the change log of a node know.
+/// All cluster incarnations that a node's backups and change log cover.
 pub struct Timeline {
     pub log: ChangeLog,
-    /// In the order in which they were read, with their lives.
+    /// Segments in the order in which they were recorded, each with its incarnation.
     pub(super) segments: Vec<(SegmentName, usize)>,
-    /// By their time.
+    /// Sorted by time.
     pub(super) backups: Vec<KnownBackup>,
 }
 
@@ -34,7 +34,7 @@ fn known_of(repository: &Repository, entries: &[Entry]) -> Vec<KnownBackup> {
         let recorded = candidate.and_then(|one| one.recorded_life.as_ref());
         Some(KnownBackup {
             path: repository.root().join(&entry.name),
-            // One whose life is unknown is of none that others are of.
+            // Backups of unknown incarnation must not be grouped with a known one.
             life: candidate.and_then(|one| one.life).unwrap_or(usize::MAX),
             began: recorded.map(|life| life.since),
             revision: record.snapshot.reached_revision(),
@@ -50,10 +50,7 @@ fn known_of(repository: &Repository, entries: &[Entry]) -> Vec<KnownBackup> {
 }
 
 impl Timeline {
-    /// What the backups among `entries` and the change log know.
-    ///
-    /// # Errors
-    /// The change log cannot be read.
+    /// Builds the timeline from the verified backups in `entries` and the change log.
     pub fn of(repository: &Repository, entries: &[Entry]) -> Result<Self, TimelineError> {
         let log = ChangeLog::of(repository);
         let names: Vec<_> = log.stored()?.into_iter().map(|one| one.name).collect();
@@ -91,13 +88,14 @@ impl Timeline {
         })
     }
 
-    /// The proven backups, by their time.
+    /// Returns the verified backups, oldest first.
     #[must_use]
     pub fn backups(&self) -> &[KnownBackup] {
         &self.backups
     }
 
-    /// The parts of the change log of a life, each without another life between, as the log counts them.
+    /// Returns the segments of an incarnation, split wherever the change log's own incarnation
+    /// changes.
     pub fn logged(&self, life: usize) -> Vec<Vec<SegmentName>> {
         let of_life = self.segments.iter().filter(|(_, of)| *of == life);
         let names: Vec<_> = of_life.map(|(name, _)| *name).collect();
@@ -105,7 +103,7 @@ impl Timeline {
         chunks.map(<[_]>::to_vec).collect()
     }
 
-    /// All parts of the change log in their order, each with its life.
+    /// Returns all chunks of the change log in order, each with its incarnation.
     pub fn parts(&self) -> Vec<(usize, Vec<SegmentName>)> {
         let parts = self
             .segments
@@ -117,19 +115,19 @@ impl Timeline {
         parts.collect()
     }
 
-    /// The number of a life that the log counts so.
+    /// Maps an incarnation of the change log to its number in the timeline.
     pub fn life_in_log(&self, life: LogLife) -> Option<usize> {
         let mut segments = self.segments.iter();
         let (_, found) = segments.find(|(name, _)| name.life == life)?;
         Some(*found)
     }
 
-    /// Everything that the change log knows about some of its segments. What cannot be read counts as missing.
+    /// Loads the history of the given segments. Unreadable segments count as missing.
     pub fn history_of(&self, names: &[SegmentName]) -> History<'static> {
         self.log.history_of(names.iter()).0
     }
 
-    /// The lives by their numbers, the newest one first.
+    /// Returns the incarnations and their numbers, newest first.
     #[must_use]
     pub fn lives(&self) -> Vec<(usize, Life)> {
         let running = self.running();
@@ -167,7 +165,7 @@ impl Timeline {
         lives
     }
 
-    /// The life of a moment, if it is not the running one.
+    /// Returns the incarnation of `moment`, unless it is the running one.
     #[must_use]
     pub fn life_of(&self, moment: &Moment) -> Option<Life> {
         let mut lives = self.lives().into_iter();
@@ -175,7 +173,8 @@ impl Timeline {
         Some(life).filter(|life| !life.is_running)
     }
 
-    /// The life that runs now: that of the newest backup, whatever the clock said, or one that began since.
+    /// Returns the running incarnation: that of the backup with the highest sequence number,
+    /// regardless of the clock, or one that began after it.
     #[must_use]
     pub fn running(&self) -> Option<usize> {
         // An imported backup may be of another cluster, so it counts only if there is no local one.

@@ -1,4 +1,4 @@
-//! A backup that has arrived, until it is proven and published.
+//! Stages a received backup until it is verified and published.
 
 use super::error::TransferError;
 use crate::directory::names::{RECORD_FILE, snapshot_file};
@@ -14,15 +14,15 @@ use std::path::{Path, PathBuf};
 
 const CHUNK_BYTES: usize = 1 << 18;
 
-/// A received backup that is not published yet. Its files are removed if this is dropped before it is published.
+/// A received backup that is not published yet. Dropping it removes its files.
 pub struct Arrived {
-    /// Its record, as it was sent.
+    /// The metadata as it was sent.
     pub record: Record,
     pub(super) staging: Staging,
 }
 
 impl Arrived {
-    /// Begins a backup below `dir` whose files the caller writes, the record last.
+    /// Stages a backup under `dir`. The caller writes its files, and the metadata last.
     pub fn begin(dir: &Path, name: &str, record: Record) -> Result<Self, TransferError> {
         if time_of_name(name).is_none() {
             return Err(TransferError::Broken(format!(
@@ -37,7 +37,7 @@ impl Arrived {
         Ok(Arrived { record, staging })
     }
 
-    /// The path of one of its files, until it is published.
+    /// Returns the staging path of one of the backup's files.
     pub fn path(&self, file: &str) -> Result<PathBuf, TransferError> {
         if file.is_empty() || file.starts_with('.') || file.contains('/') || file == RECORD_FILE {
             return Err(TransferError::Broken(format!(
@@ -47,41 +47,31 @@ impl Arrived {
         Ok(self.staging.path(file))
     }
 
-    /// Whether this file is its snapshot.
     #[must_use]
     pub fn is_snapshot(&self, file: &str) -> bool {
         file == snapshot_file(self.name())
     }
 
-    /// Writes its record, after all other files.
-    ///
-    /// # Errors
-    /// The record cannot be written.
+    /// Writes the metadata. Call this after all other files are written.
     pub fn write_record(&self) -> Result<(), TransferError> {
         let json = self.record.to_json().map_err(io::Error::other);
         self.write(RECORD_FILE, |path| durable_file::write(path, &json?))
     }
 
-    /// The name of the backup, as the sender named it.
     #[must_use]
     pub fn name(&self) -> &str {
         self.staging.name()
     }
 
-    /// Gives it another position in the order of backups.
-    ///
-    /// # Errors
-    /// The record cannot be written.
+    /// Changes the backup's sequence number and rewrites its metadata.
     pub(crate) fn set_sequence(&mut self, sequence: u64) -> Result<(), TransferError> {
         self.record.sequence = sequence;
         let json = self.record.to_json().map_err(io::Error::other);
         self.write(RECORD_FILE, |path| durable_file::replace(path, &json?))
     }
 
-    /// Verifies it, and publishes it if it is intact.
-    ///
-    /// # Errors
-    /// Why nothing could be checked, or it cannot be published. Damage is in the report.
+    /// Verifies the backup and publishes it if it is intact. Corruption is not an error; it is in
+    /// the report.
     pub fn prove(mut self, monitor: &dyn Monitor) -> Result<(PathBuf, Report), TransferError> {
         let options = Options {
             level: Level::Content,
@@ -102,15 +92,15 @@ impl Arrived {
     }
 }
 
-/// The position of a backup among those that are in a directory: after the older ones. Its own number can be of a directory that was lost, and would make an old
-/// backup the latest one.
+/// Returns a sequence number that sorts the backup after the older ones in `dir`. Its own number
+/// may come from a lost directory and could make an old backup the latest.
 fn sequence_among(dir: &Path, name: &str, own: u64) -> u64 {
     let entries = Repository::open(dir).and_then(|there| there.entries());
     let entries = entries.unwrap_or_default();
     let there = entries
         .iter()
         .filter_map(|entry| Some((entry.record()?.sequence, entry.name.as_str())));
-    // Of the same position, the names decide.
+    // Equal sequence numbers are ordered by name.
     let older = there.clone().filter(|(_, other)| *other < name).max();
     let next = older.or_else(|| there.min());
     next.map_or(own, |(sequence, _)| sequence)
@@ -144,7 +134,7 @@ impl Arrived {
         })
     }
 
-    /// Copies a file, and returns its size in bytes. `also` gets the same data.
+    /// Copies `input` to a staged file and to `also`, and returns the number of bytes.
     pub(super) fn copy(
         &self,
         file: &str,

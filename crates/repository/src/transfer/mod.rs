@@ -1,7 +1,8 @@
-//! A backup on its way to another place.
+//! Transfers backups between repositories. A received backup is published only after verification.
 //!
-//! - `stream`: to another machine. `arrived`: until it is proven there.
-//! - [`volume`]: copies on a volume.
+//! - `stream`: sends and receives a backup as a tar stream.
+//! - `incoming`: stages and verifies a received backup.
+//! - [`volume`]: copies backups to a volume.
 
 mod error;
 mod incoming;

@@ -1,5 +1,7 @@
-//! Sending a backup to another machine: a tar archive of its directory, with the record first. The receiver accepts only
-//! the files that the record lists. The backup gets its name after it is complete and verified again.
+//! Sends and receives a backup as a tar archive of its directory, metadata first.
+//!
+//! The receiver accepts only the files that the metadata lists. The backup gets its final name once
+//! it is complete and verified again.
 
 use super::error::TransferError;
 use crate::directory::names::RECORD_FILE;
@@ -17,13 +19,10 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 const FILE_MODE: u32 = 0o600;
-/// A backup has only a few files.
 const MAX_FILES: usize = 32;
 
-/// Writes a backup as a tar archive; without a name, the newest proven one. The backup may be removed in the meantime.
-///
-/// # Errors
-/// The backup does not exist, cannot be read, or cannot be written to `out`.
+/// Writes the named backup, or else the newest verified one, as a tar archive. The backup may
+/// safely be removed during the transfer.
 pub fn send(
     repository: &Repository,
     name: Option<&str>,
@@ -46,7 +45,8 @@ pub fn send(
         header.set_mode(FILE_MODE);
         header.set_mtime(u64::try_from(backup.record.finished_at.as_second()).unwrap_or_default());
         let path = format!("{}/{file}", backup.name());
-        // As a run reads it: etcd waits for the same disk, and its own files must stay in the page cache.
+        // Bypass the page cache, as a backup run does: etcd shares the disk, and its files must
+        // stay cached.
         tar.append_data(&mut header, path, opened.into_reader())
             .map_err(send_error)?;
     }
@@ -54,10 +54,7 @@ pub fn send(
     out.flush().map_err(send_error)
 }
 
-/// A backup by its name; without a name, the newest verified one that is not imported.
-///
-/// # Errors
-/// There is no such backup, or the repository cannot be read.
+/// Returns the named backup, or else the newest verified one that is not imported.
 pub fn chosen(repository: &Repository, name: Option<&str>) -> Result<Backup, TransferError> {
     choose(repository, name, Entry::is_imported)
 }
@@ -99,14 +96,11 @@ fn choose(
     })
 }
 
-/// Receives a backup into a new directory below `dir`.
-///
-/// # Errors
-/// The received data is not a complete backup, or there is not enough space. Nothing is left behind then.
+/// Receives a backup into a staging directory under `dir`. Leaves nothing behind on failure.
 pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arrived, TransferError> {
     let broken = |error: io::Error| TransferError::Broken(error.to_string());
     let mut tar = tar::Archive::new(input);
-    // Raw entries: otherwise the library reads a long name into memory, whatever length the sender claims.
+    // Raw entries: otherwise `tar` reads a long name into memory, whatever its claimed length.
     let mut entries = tar.entries().map_err(broken)?.raw(true);
     let first = entries.next().transpose().map_err(broken)?;
     let mut first = first.ok_or_else(|| TransferError::Cut("no data was received".into()))?;
@@ -137,13 +131,13 @@ pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arriv
     if arrived.record.repository_id.is_some() {
         arrived.write(RECORD_FILE, |path| durable_file::write(path, &json))?;
     } else {
-        // An older version made it. Without an ID, it could pass as a local backup.
+        // Older versions wrote no repository ID. Without one, the backup could pass as local.
         arrived.record.repository_id = Some(UNKNOWN_REPOSITORY.into());
         arrived.write_record()?;
     }
     for entry in entries {
         let mut entry = entry.map_err(|error| match error.kind() {
-            // These are the errors of the library for a truncated header.
+            // The `tar` crate returns these for a truncated header.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::Other => {
                 TransferError::Cut(error.to_string())
             }
@@ -182,14 +176,15 @@ pub fn take(input: impl Read, dir: &Path, monitor: &dyn Monitor) -> Result<Arriv
     }
 }
 
-/// Copies the backup of this name from a repository on this machine. Its content is compared with the record when it is proven.
+/// Copies the backup that `staging` names from a local repository. The content is checked against
+/// the metadata later, during verification.
 pub(crate) fn take_from(
     repository: &Repository,
     staging: Staging,
     monitor: &dyn Monitor,
 ) -> Result<Arrived, TransferError> {
     let backup = chosen(repository, Some(staging.name()))?;
-    // It may be removed in the meantime.
+    // Open all files first, because the backup may be removed during the copy.
     let mut files = Vec::new();
     for file in backup.record.sha256.keys() {
         files.push((file, DeviceFile::open(&backup.path(file))?));
@@ -205,13 +200,13 @@ pub(crate) fn take_from(
     for (file, opened) in files {
         arrived.has_room_for(file, opened.size_bytes)?;
         monitor.step("copying", opened.size_bytes);
-        // The kernel could share the blocks on one filesystem. But then the disk would damage both copies at once.
+        // Do not let the kernel share the blocks: one disk error would corrupt both copies.
         arrived.copy(file, &mut opened.into_reader(), &mut io::sink(), monitor)?;
     }
     Ok(arrived)
 }
 
-/// The names of the backup and the file. All other paths are refused.
+/// Splits an entry's path into the backup name and the file name, and rejects any other path.
 fn names_of(entry: &tar::Entry<'_, impl Read>) -> Result<(String, String), TransferError> {
     let bytes = entry.path_bytes();
     let path = String::from_utf8_lossy(&bytes).into_owned();
@@ -297,7 +292,7 @@ mod tests {
         for (file, bytes) in files() {
             assert_eq!(std::fs::read(arrived.staging.path(&file)).unwrap(), bytes);
         }
-        // It was not proven.
+        // Dropping an unverified backup removes it.
         drop(arrived);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
@@ -316,7 +311,7 @@ mod tests {
     #[test]
     fn a_file_that_ends_too_soon_is_not_told_as_one_with_another_digest() {
         let whole = archive(&sent(&files()));
-        // In the middle of the snapshot: three headers and the record are before it.
+        // Cut the stream in the middle of the snapshot, which follows the metadata.
         let head = whole.len() - archive(&sent(&files())[1..]).len() + 512;
         let dir = tempfile::tempdir().unwrap();
         let taken = take(&whole[..head + 1000], dir.path(), &Silent);

@@ -1,4 +1,4 @@
-//! A backup that comes from elsewhere counts only if the disk has it.
+//! Tests that a received backup is verified against the disk, not the page cache.
 
 use crate::transfer::incoming::Arrived;
 use crate::verify::report::Report;
@@ -10,7 +10,7 @@ use test_support::faulty_disk::{FaultyDisk, Filesystem};
 
 const NAME: &str = "2026-12-20_153320";
 
-/// Writes a backup, and proves it after the disk has damaged so many of its blocks.
+/// Stages a backup, corrupts `damaged` of its blocks on the disk, and verifies it.
 fn prove_on(disk: &FaultyDisk, damaged: usize) -> Report {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lifeboat/tests/released");
     let read = |file: &str| std::fs::read(released.join("version-2").join(NAME).join(file));

@@ -1,7 +1,8 @@
-//! Copies the proven backups of a node's repository to a volume, which is a repository of its own. etcd is not asked again.
+//! Copies a node's verified backups to a volume, which is a repository of its own, without
+//! contacting etcd.
 //!
-//! The backup servers go on with the disks of the nodes. If they wrote to the volume themselves, one that is away, full or slow would stop
-//! all backups.
+//! Backup servers write only to the node's disk. If they wrote to the volume directly, an
+//! unavailable, full or slow volume would stop all backups.
 
 use crate::directory::{Entry, Locked, Repository, RepositoryError, Space, describe_imported};
 use crate::prune::prune;
@@ -17,25 +18,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use text::size::mib;
 
-/// What a volume needs beyond the files of a backup: directories, and the journal of its filesystem.
+/// Space needed beyond a backup's files, for directories and the filesystem journal.
 const MARGIN_BYTES: u64 = 4 << 20;
 
-/// How long to wait for the space of removed copies.
+/// How long to wait for the space of removed copies to become free.
 const FREED_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// What was done.
 #[derive(Debug, Default)]
 pub struct Copied {
-    /// The names of the new copies, oldest first.
+    /// Names of the new copies, oldest first.
     pub copied: Vec<String>,
-    /// What was removed on the volume, with the reason.
+    /// The name of each copy that was removed from the volume, and the reason.
     pub removed: Vec<(String, String)>,
-    /// What was left undone, and why.
     pub warnings: Vec<String>,
 }
 
-/// Why a backup is not on the volume.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum VolumeError {
@@ -61,15 +59,13 @@ pub enum VolumeError {
     },
 }
 
-/// Copies the proven backups that came after the newest one that is on the volume, oldest first, verifies each copy, and then applies
-/// retention.
+/// Copies the verified backups that are newer than the volume's newest one, oldest first, verifies
+/// each copy, and applies retention.
 ///
-/// A copy keeps its name and record. Only if the node's repository was begun anew, its position in the order is changed, so that it is
-/// newer than the older copies.
+/// A copy keeps its name and metadata. Its sequence number changes only if the node's repository
+/// was recreated, so that it still sorts after the older copies.
 ///
-/// # Errors
-/// Why a backup was not copied. A backup that cannot be copied, for example because the disk of the node has lost a part of it, does not stop
-/// the newer ones.
+/// A backup that cannot be copied does not block newer ones; the last such error is returned.
 pub fn copy_new(
     from: &Repository,
     volume: &Path,
@@ -95,19 +91,19 @@ pub fn copy_new(
             Ok(true) => done.copied.push(backup.name.into()),
             Ok(false) => continue,
             Err(error) => {
-                // The newest problem is the one to mend.
+                // Report the most recent error, which is the one to fix.
                 problem = Some(error);
                 continue;
             }
         }
-        // Otherwise the volume would have to hold one more than the policy for each new copy.
+        // Prune after each copy, so that the volume never holds more than one extra backup.
         let pruned = prune(&locked, Keep::newest(policy), None, monitor)?;
         let removed = pruned.removed.into_iter();
         done.removed
             .extend(removed.map(|removal| (removal.name, removal.reason)));
         done.warnings.extend(pruned.failed);
     }
-    // Reported with each new copy, and not each time that nothing is new.
+    // Warn only when something was copied, not on every idle pass.
     if let Some(imported) = imported.filter(|_| !done.copied.is_empty()) {
         done.warnings.push(format!(
             "skipped backups that were not taken by this node: {imported}"
@@ -144,7 +140,7 @@ fn make_room(volume: &Locked, backup: Listed<'_>, done: &mut Copied) -> Result<(
             done.removed.push((removal.name, removal.reason));
         }
     }
-    // Filesystems free space late, and a copy may just be read again.
+    // Filesystems free space lazily, and a reader may still have a removed copy open.
     let deadline = Instant::now() + FREED_WITHIN;
     free_bytes = space()?;
     while free_bytes < needed_bytes && !done.removed.is_empty() && Instant::now() < deadline {
@@ -162,7 +158,7 @@ fn make_room(volume: &Locked, backup: Listed<'_>, done: &mut Copied) -> Result<(
     })
 }
 
-/// Whether it was copied. One that has become history meanwhile is not.
+/// Returns `false`, without copying, if the backup has moved to tiered retention in the meantime.
 fn copy(
     from: &Repository,
     volume: &Arc<Locked>,
@@ -193,7 +189,7 @@ fn copy(
     if report.ok {
         return Ok(true);
     }
-    // Either disk can be the bad one.
+    // Check the original to find out which of the two disks is at fault.
     let of_bytes = Options {
         level: Level::Trailer,
         trailer_optional: false,

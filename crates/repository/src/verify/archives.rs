@@ -1,7 +1,7 @@
-//! Snapshots as people store them: compressed with gzip or zstd, in a tar or zip archive, or both. They are unpacked into a temporary file without a name.
+//! Extracts snapshots from gzip, zstd, tar and zip files into an unnamed temporary file.
 //!
-//! The checks read pages in any order, so a stream is not enough. What a file is, its first bytes say, and not its name. The free space limits each
-//! layer, so a small file cannot fill the disk.
+//! Verification needs random access, so a stream is not enough. Formats are detected by content,
+//! not by file name. Each layer is limited to the free space, so a small file cannot fill the disk.
 
 use crate::directory::Space;
 use crate::verify::zip;
@@ -18,22 +18,21 @@ use std::path::Path;
 
 /// Enough for the first meta page, and for the header of a tar archive.
 const HEAD_BYTES: usize = 512;
-/// Such as a compressed snapshot in a compressed archive.
+/// Maximum nesting depth, as for a compressed snapshot in a compressed archive.
 const MAX_LAYERS: u32 = 4;
 const PIECE_BYTES: usize = 1 << 18;
-/// A file that unpacks to more than this is no database that can be checked.
+/// Anything that unpacks to more than this is not a database that can be verified.
 const MAX_BYTES: u64 = 256 << 30;
 
-/// What a file is, by its first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
-    /// A database of bbolt, as the first of its two metas shows.
+    /// A bbolt database, recognized by its first meta page.
     Database,
     Gzip,
     Zstd,
     Tar,
     Zip,
-    /// One that this program does not read: what it is, and what to do.
+    /// An unsupported format, with a message that names it and says what to do.
     Other(&'static str),
     Unknown,
 }
@@ -54,14 +53,14 @@ impl Format {
         if magic {
             return Format::Database;
         }
-        // Its first byte above 0x7f became a replacement character.
+        // A text-mode transfer turned the magic number's first byte into a replacement character.
         if at(16, "\u{fffd}".as_bytes()) {
             return Format::Other(AS_TEXT);
         }
         if at(257, b"ustar") {
             return Format::Tar;
         }
-        // Also a frame that a reader skips, with which some programs begin.
+        // Some compressors start with a skippable frame.
         if at(0, &[0x28, 0xb5, 0x2f, 0xfd]) || at(1, &[0x2a, 0x4d, 0x18]) {
             return Format::Zstd;
         }
@@ -125,7 +124,7 @@ impl Format {
     }
 }
 
-/// Opens a snapshot. One that is packed is unpacked first.
+/// Opens a snapshot, extracting it first if it is compressed or in an archive.
 pub fn open_snapshot(path: &Path) -> Result<LocalFile, OpenError> {
     let file = LocalFile::open(path)?;
     let unusable = |problem: String| OpenError::Unusable {
@@ -135,7 +134,7 @@ pub fn open_snapshot(path: &Path) -> Result<LocalFile, OpenError> {
     let mut head = [0; HEAD_BYTES];
     let length = file.size_bytes().min(HEAD_BYTES as u64) as usize;
     let head = head.get_mut(..length).unwrap_or_default();
-    // What cannot be read is reported by the checks, with its place.
+    // Leave read errors to the checks, which report the offset.
     if file.read_exact_at(head, 0).is_err() {
         return Ok(file);
     }
@@ -150,7 +149,8 @@ pub fn open_snapshot(path: &Path) -> Result<LocalFile, OpenError> {
     }
 }
 
-/// Whether a file does not have the length of a snapshot, and each line feed comes after a carriage return, as a terminal writes it.
+/// Returns whether a file has the wrong length for a snapshot and only CRLF line endings, as if it
+/// had passed through a terminal.
 fn has_terminal_lines(file: &LocalFile) -> bool {
     const MIN_LINES: usize = 4;
     if !matches!(Trailer::of(file.size_bytes()), Trailer::Misplaced { .. }) {
@@ -168,7 +168,7 @@ fn has_terminal_lines(file: &LocalFile) -> bool {
 fn unpack(mut packed: LocalFile) -> io::Result<LocalFile> {
     let dir = scratch_file::dir();
     let space = Space::at(&dir).map_err(io::Error::other)?;
-    // The file is gone when the command ends.
+    // Most of the free space may be used, because the file is gone when the command exits.
     let free_bytes = space.free_bytes / 10 * 9;
     let mut search = Search {
         dir: &dir,
@@ -182,11 +182,11 @@ fn unpack(mut packed: LocalFile) -> io::Result<LocalFile> {
     }
 }
 
-/// Looks for the one snapshot in a packed file.
+/// Finds and extracts the single snapshot in an archive.
 struct Search<'d> {
     dir: &'d Path,
     found: Option<File>,
-    /// How much may still be unpacked: a small file can have endless data.
+    /// The remaining budget for extracted data, which guards against decompression bombs.
     left_bytes: u64,
 }
 
@@ -209,7 +209,7 @@ impl Search<'_> {
             Format::Gzip => self.read_limited(&mut MultiGzDecoder::new(whole), layers),
             Format::Zstd => self.read_limited(&mut Frames::new(&mut whole), layers),
             Format::Tar => {
-                // Raw: a long name is read completely otherwise, however long it is.
+                // Raw entries: otherwise `tar` reads a long name into memory, whatever its length.
                 let mut archive = tar::Archive::new(whole);
                 for entry in archive.entries()?.raw(true) {
                     let mut entry = entry?;
@@ -222,7 +222,7 @@ impl Search<'_> {
             Format::Zip => zip::read_files(&mut BufReader::new(whole), &mut |file| {
                 self.limited(file, |search, file| {
                     search.read(file, layers - 1)?;
-                    // The next one begins behind it.
+                    // Drain the entry to reach the next one.
                     io::copy(file, &mut io::sink()).map(drop)
                 })
             }),
@@ -230,7 +230,8 @@ impl Search<'_> {
         }
     }
 
-    /// Reads what is decompressed, as far as there is space for it: also what is only skipped takes time.
+    /// Reads a decompressed stream within the budget. Skipped data counts too, because it takes
+    /// time.
     fn read_limited(&mut self, source: &mut dyn Read, layers: u32) -> io::Result<()> {
         self.limited(source, |search, source| search.read(source, layers - 1))
     }
@@ -289,7 +290,7 @@ impl Read for Limited<'_> {
     }
 }
 
-/// What is in the frames of zstd, one after another: some programs write several.
+/// Decodes concatenated zstd frames, which some compressors write.
 struct Frames<'r> {
     source: BufReader<&'r mut dyn Read>,
     decoder: FrameDecoder,
@@ -303,7 +304,7 @@ impl<'r> Frames<'r> {
         }
     }
 
-    /// Begins the next frame. Returns whether there is one.
+    /// Starts the next frame. Returns `false` at the end of the input.
     fn begin(&mut self) -> io::Result<bool> {
         while !self.source.fill_buf()?.is_empty() {
             match self.decoder.reset(&mut self.source) {
@@ -347,7 +348,7 @@ mod tests {
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
     use tempfile::TempDir;
 
-    /// The first page of a database, and more.
+    /// Returns 3 MB of data with the bbolt magic number.
     fn database(fill: u8) -> Vec<u8> {
         let mut database = vec![fill; 3_000_000];
         database[16..20].copy_from_slice(&0xED0C_DAEDu32.to_le_bytes());
@@ -376,14 +377,14 @@ mod tests {
         archive.into_inner().unwrap()
     }
 
-    /// Where a writer puts the sizes of a file, and how.
+    /// The position and encoding of a zip entry's sizes.
     #[derive(Clone, Copy, PartialEq)]
     enum Sizes {
         Before,
         Behind,
-        /// With 8 bytes each.
+        /// Zip64, with 8 bytes per size.
         BehindLarge,
-        /// Without the four letters before them.
+        /// Without the data descriptor signature.
         BehindUnnamed,
     }
 
@@ -453,7 +454,7 @@ mod tests {
         {
             assert!(open(packed) == Ok(plain.clone()), "{number}");
         }
-        // What is only damaged is for the checks.
+        // Files that are merely corrupt are left to the checks.
         assert_eq!(open(b"\0\xd3"), Ok(b"\0\xd3".to_vec()));
         assert_eq!(open(b""), Ok(Vec::new()));
     }

@@ -1,4 +1,4 @@
-//! Whether a snapshot has the bytes that were written: by its block hashes, or by the SHA-256 at its end.
+//! Checks a snapshot's bytes against its block hashes or its SHA-256 trailer.
 
 use crate::directory::block_hashes;
 use crate::directory::{Backup, MAX_RECORD_BYTES};
@@ -14,8 +14,9 @@ use text::hex::hex;
 
 pub(super) const TRAILER: &str = "trailer";
 
-/// Compares the snapshot of an own backup with its block hashes, which is much faster than one SHA-256: these bytes had the right one when the
-/// backup was made. `None` if that cannot be said, or if a block differs.
+/// Checks a backup's snapshot against its block hashes. This is much faster than SHA-256 and
+/// equivalent, because the trailer was verified when the backup was taken. Returns `None` if the
+/// hashes are unusable or a block differs.
 pub(super) fn check_blocks(
     file: &LocalFile,
     dir: &Path,
@@ -85,10 +86,10 @@ pub(super) fn check_trailer(
     }
 }
 
-/// The parts of a snapshot that differ from the block hashes.
+/// Describes the byte ranges of a snapshot that do not match the block hashes.
 pub(super) fn damaged_blocks(file: &LocalFile, dir: &Path) -> Vec<String> {
     const REPORTED: usize = 20;
-    // A truncated snapshot has more hashes than blocks. Some more are accepted, but the memory is limited.
+    // A truncated snapshot has more hashes than blocks, so allow a bounded surplus.
     let max_bytes = block_hashes::max_bytes(file.size_bytes()).saturating_add(MAX_RECORD_BYTES);
     let Ok(hashes) = read_small(&dir.join(block_hashes::FILE), max_bytes) else {
         return Vec::new();
@@ -108,7 +109,7 @@ pub(super) fn damaged_blocks(file: &LocalFile, dir: &Path) -> Vec<String> {
     }
 }
 
-/// The name of the backup that a snapshot belongs to, by the name of its file.
+/// Derives the backup name from a snapshot's file name.
 pub fn name_in(snapshot: &Path) -> String {
     let file = file_name(snapshot);
     let name = file.strip_prefix("snapshot_").unwrap_or(&file);

@@ -1,10 +1,10 @@
-//! SHA-256 of a stream.
+//! Computes the SHA-256 of a stream.
 
 use ring::digest::{Context, SHA256};
 use std::io::{self, Write};
 use text::hex::hex;
 
-/// Hashes and counts what is written through it.
+/// A writer that hashes and counts the bytes that pass through it.
 pub struct Hashed<W> {
     pub out: W,
     digest: Context,
@@ -20,7 +20,7 @@ impl<W: Write> Hashed<W> {
         }
     }
 
-    /// The digest so far, as hex digits.
+    /// Returns the digest so far in hex.
     pub fn hex(&self) -> String {
         hex(self.digest.clone().finish().as_ref())
     }

@@ -1,21 +1,19 @@
-//! Compares HashKV of a snapshot with HashKV of a member.
+//! Compares the HashKV of a snapshot with that of a live member.
 
 use etcd_client::{HashKv, HashKvAnswer, MemberClient};
 use etcd_file::bolt::Bolt;
 use etcd_file::mvcc::{Summary, hash_kv};
 use etcd_file::{Progress, ReadAt};
 
-/// The result of comparing.
 pub enum Comparison {
-    /// Both have this hash.
     Equal(u32),
-    /// The hash of the snapshot, which is not the member's.
+    /// Holds the snapshot's hash.
     Differs(u32),
-    /// The snapshot's hash could not be computed, and why.
+    /// The snapshot's hash could not be computed, for the given reason.
     Impossible(String),
 }
 
-/// Asks the member for its hash at the revision of a snapshot.
+/// Requests the member's HashKV at the snapshot's revision.
 pub async fn ask(member: &MemberClient, summary: &Summary) -> Result<HashKv, String> {
     let revision = summary.current_revision;
     let theirs = match member.hash_kv(revision).await {
@@ -44,7 +42,7 @@ pub async fn ask(member: &MemberClient, summary: &Summary) -> Result<HashKv, Str
     Ok(theirs)
 }
 
-/// Computes the hash of a snapshot in the same way, and compares.
+/// Computes the snapshot's HashKV as the member does, and compares the two.
 pub fn compare(
     data: &dyn ReadAt,
     summary: &Summary,

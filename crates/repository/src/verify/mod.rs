@@ -1,9 +1,10 @@
-//! Whether a snapshot is intact, today and when it is read again.
+//! Verifies that snapshots and backups are intact.
 //!
-//! - [`verify`]: all checks of a file or a backup. `hash_comparison`: one more, against the member.
-//! - `report`, `snapshot_facts`: what they found, for people and for the record.
-//! - `packed`: a snapshot that is compressed.
-//! - [`scrub`]: kept backups are read again, and repaired.
+//! - [`snapshot`]: runs all checks of a file or a backup, using [`checksums`] and
+//!   [`hash_comparison`].
+//! - [`report`], [`snapshot_facts`]: the results, for output and for the metadata.
+//! - [`archives`]: extracts compressed snapshots.
+//! - [`scrub`]: rereads and repairs retained backups.
 
 pub mod archives;
 pub mod checksums;

@@ -1,4 +1,4 @@
-//! The result of a verification.
+//! Defines the report that a verification produces.
 
 use etcd_file::Failure;
 use serde::Serialize;
@@ -8,10 +8,10 @@ use std::time::Instant;
 /// The result of a verification. Scripts may rely on the fields up to `checks`.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// Whether every requested check was made and passed.
+    /// True if every requested check ran and passed.
     pub ok: bool,
-    /// The hash that `etcdutl snapshot status` shows, as 8 hex digits. Missing if the pages are damaged or
-    /// were not checked. The same applies to the numbers below.
+    /// The hash that `etcdutl snapshot status` shows, as 8 hex digits. Like the numbers below, it
+    /// is `None` if the pages are corrupt or were not checked.
     pub hash: Option<String>,
     /// The revision of the last record.
     pub revision: Option<i64>,
@@ -19,16 +19,13 @@ pub struct Report {
     pub total_keys: Option<u64>,
     /// High-water mark × page size, in bytes.
     pub size_bytes: Option<u64>,
-    /// The checks, in order.
     pub checks: Vec<Check>,
-    /// The file that was checked.
     pub file: PathBuf,
-    /// More details of the file.
     #[serde(flatten)]
     pub details: Option<Details>,
 }
 
-/// More details of a file.
+/// Additional properties of a verified snapshot.
 #[derive(Debug, Clone, Serialize)]
 pub struct Details {
     /// The revision at which a member starts from this file.
@@ -43,25 +40,25 @@ pub struct Details {
     pub storage_version: Option<String>,
     /// The cluster version, from etcd 3.5 on.
     pub cluster_version: Option<String>,
-    /// Number of members of the cluster that the file comes from.
+    /// Number of members in the source cluster.
     pub members: u64,
 }
 
-/// One check of a verification.
+/// The result of one check in a verification.
 #[derive(Debug, Clone, Serialize)]
 pub struct Check {
     /// `trailer`, `structure`, `content`, `member`, or `files` for the other files of a backup.
     pub name: &'static str,
-    /// Whether the check passed; none if it could not be made.
+    /// `None` if the check could not be run.
     pub ok: Option<bool>,
     /// The result in one line.
     pub detail: String,
-    /// How long it took, in milliseconds. Structure and content share one pass, counted for structure.
+    /// Structure and content share one pass, whose duration is attributed to structure.
     pub took_ms: u64,
-    /// The first errors, with their place. `detail` has the number of all errors.
+    /// The first errors, with their locations. `detail` has the total count.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<String>,
-    /// What is unusual but not damage.
+    /// Findings that are unusual but do not indicate corruption.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -84,7 +81,8 @@ impl Check {
     }
 
     pub(crate) fn failed(name: &'static str, failure: &Failure, since: Instant) -> Self {
-        // A file that cannot be read fails the check. A full temporary directory does not mean that the file is damaged.
+        // A read error fails the check. Other failures, such as a full temporary directory, say
+        // nothing about the file.
         let ok = match failure {
             Failure::Read { .. } => Some(false),
             _ => None,

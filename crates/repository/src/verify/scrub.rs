@@ -1,9 +1,11 @@
-//! Kept backups are read again, because a disk can lose what it has kept.
+//! Rereads retained backups to detect and repair disk corruption.
 //!
-//! A block that is damaged is written again from another backup that has the same block. If none has it, the backup is marked as damaged: it
-//! does not count for retention any more, and no new backup shares its pages. A later backup may have the block again.
+//! A corrupt block is rewritten from another backup that has the same block. If none has it, the
+//! backup is marked as corrupt: retention ignores it, and new backups do not share its pages. A
+//! later backup may make a repair possible.
 //!
-//! Pods have no field for the I/O class, and a process can set it only with `unsafe`. So the speed of this reading is limited instead.
+//! Reads are rate-limited, because Pods have no field for the I/O class and a process can set it
+//! only with `unsafe`.
 
 use crate::directory::block_hashes;
 use crate::directory::block_hashes::{BLOCK_BYTES, Hashes};
@@ -24,32 +26,30 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// When each backup was last read again. If it is lost, some are read earlier.
+/// Records when each backup was last scrubbed. Losing it only causes earlier scrubs.
 const TIMES_FILE: &str = ".scrub.json";
 const MAX_TIMES_BYTES: u64 = 1 << 20;
-/// etcd must not notice it.
+/// Low enough not to affect etcd.
 const BYTES_PER_S: u64 = 16 << 20;
-/// More damaged blocks than this are not repaired.
+/// A backup with this many corrupt blocks is not repaired.
 const MAX_PLACES: usize = 4096;
-/// Runs wait for a repair, and a failing disk takes seconds for each bad block. The rest is repaired on another day.
+/// Backup runs wait for a repair, and a failing disk takes seconds per bad block. Blocks that
+/// remain are repaired on another day.
 const REPAIRS_WITHIN: Duration = Duration::from_secs(20);
 
-/// What was found in a kept backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ScrubResult {
-    /// It is as it was written.
     Whole,
-    /// Some blocks were damaged, and are as they were written again.
+    /// All corrupt blocks were rewritten.
     Repaired {
         blocks: usize,
-        /// The backups that had the same blocks.
+        /// The backups that supplied the blocks.
         from: Vec<String>,
     },
-    /// It is damaged, and marked as that.
+    /// The backup could not be repaired and is marked as corrupt.
     Damaged { problem: String },
 }
 
-/// Why a backup was not read again.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScrubError {
@@ -63,20 +63,20 @@ pub enum ScrubError {
     Removed,
 }
 
-/// Reads the backups of a repository again.
+/// Scrubs the backups of a repository.
 #[derive(Clone)]
 pub struct Scrubber {
     pub repository: Repository,
-    /// Its disk, as this work sees it: a bad sector can take long, and runs must not take that for a disk that hangs.
+    /// A separate handle: a bad sector can be slow, and backup runs must not mistake that for a
+    /// hung disk.
     pub disk: Disk,
-    /// Can stop the work.
     pub monitor: SharedMonitor,
-    /// Not more than this is read in a second, if it is less than usual.
+    /// An optional limit below the default read rate.
     pub max_bytes_per_s: Option<u64>,
 }
 
 impl Scrubber {
-    /// The backups to read now.
+    /// Returns the backups that are due for a scrub.
     pub async fn due(&self, now: Timestamp) -> Result<Due, ScrubError> {
         let repository = self.repository.clone();
         let listing = move || Ok(due(&kept(&repository)?, &times(&repository), now));
@@ -85,17 +85,15 @@ impl Scrubber {
             .await?
     }
 
-    /// Reads a backup, slowly. Returns what is damaged.
-    ///
-    /// # Errors
-    /// The disk hangs, the work was stopped, or the backup was removed. A file that cannot be read is damaged.
+    /// Reads a backup at a limited rate and returns any corruption. An unreadable file counts as
+    /// corruption, not as an error.
     pub async fn read(&self, name: &str) -> Result<Option<Damage>, ScrubError> {
         let rate = self.max_bytes_per_s.unwrap_or(BYTES_PER_S).min(BYTES_PER_S);
         let limited: SharedMonitor = Arc::new(Limited::new(self.monitor.clone(), Some(rate)));
         let (dir, name) = (self.repository.root().join(name), name.to_string());
         let reading = move |monitor: &SharedMonitor| match Backup::read(&dir, &name) {
             Ok(backup) => damage_of(&backup, &**monitor),
-            // It is removed, or listed as unreadable anyway.
+            // The backup was removed, or is already listed as unreadable.
             Err(_) => Err(ScrubError::Removed),
         };
         self.disk
@@ -103,7 +101,8 @@ impl Scrubber {
             .await?
     }
 
-    /// Repairs a backup, or marks it, and remembers that it was read. No run may use the repository meanwhile.
+    /// Repairs or marks a backup and records the scrub. No backup run may use the repository
+    /// meanwhile.
     pub async fn settle(
         &self,
         name: &str,
@@ -124,10 +123,10 @@ impl Scrubber {
             .await?
     }
 
-    /// Remembers that a backup could not be read because its disk did not respond, so that others get their turn.
+    /// Records a scrub that failed because the disk hung, so that other backups get their turn.
     pub async fn postpone(&self, name: &str, now: Timestamp) -> Result<(), ScrubError> {
         let (repository, name) = (self.repository.clone(), name.to_string());
-        // Its own disk still waits for the sector.
+        // `self.disk` is still blocked on the bad sector.
         Disk::default()
             .run("postponing a scrub", move || {
                 remember(&repository, name, now)
@@ -136,16 +135,16 @@ impl Scrubber {
     }
 }
 
-/// What is damaged in a backup.
+/// The corruption that a scrub found in a backup.
 #[derive(Debug, Clone)]
 pub struct Damage {
-    /// Parts of the snapshot that differ from what was written, as offsets in bytes.
+    /// Corrupt byte ranges of the snapshot.
     places: Vec<Range<u64>>,
-    /// Another file that is damaged.
+    /// A problem with any other file.
     other: Option<String>,
 }
 
-/// The backups with block hashes, newest first, also those that are marked as damaged.
+/// Lists the backups with block hashes, newest first, including those marked as corrupt.
 fn kept(repository: &Repository) -> Result<Vec<KeptBackup>, RepositoryError> {
     let entries = repository.entries()?.into_iter();
     let kept = entries.filter_map(|entry| {
@@ -200,7 +199,8 @@ fn damage_of(backup: &Backup, monitor: &dyn Monitor) -> Result<Option<Damage>, S
         if monitor.advance(bytes).is_break() {
             end = Some(ScrubError::Stopped);
         } else if is_removed(backup) {
-            // As long as it is open, its space is not free, and a run may wait for that.
+            // An open file keeps its space allocated, and a backup run may be waiting for that
+            // space.
             end = Some(ScrubError::Removed);
         }
         match end {
@@ -225,7 +225,7 @@ fn is_removed(backup: &Backup) -> bool {
     backup.snapshot().symlink_metadata().is_err()
 }
 
-/// Writes damaged blocks again from other backups. What is damaged afterwards is marked.
+/// Rewrites corrupt blocks from other backups, and marks the backup if corruption remains.
 fn repair(
     repository: &Repository,
     name: &str,
@@ -243,7 +243,7 @@ fn repair(
         !is_stopped && Instant::now() < deadline
     };
     let mut places = damage.places;
-    // It may have been an error that passes, or a removal that was undone.
+    // Check again: the error may have been transient, or caused by a removal that was undone.
     let other = damage.other.and_then(|_| unchanged_files(&backup).err());
     if let (Ok(hashes), Ok(file)) = (backup.block_hashes(), DeviceFile::open(&backup.snapshot()))
         && let Ok(hashes) = Hashes::parse(&hashes)
@@ -299,7 +299,8 @@ fn repair(
     Ok(ScrubResult::Damaged { problem })
 }
 
-/// Writes those of the blocks again that another backup has, too. What is then on the disk as it was written is no longer in `places`.
+/// Rewrites the corrupt blocks that backup `other` also has, and removes from `places` those that
+/// then read back intact.
 fn copy_blocks(
     repository: &Repository,
     other: &str,
@@ -334,7 +335,7 @@ fn copy_blocks(
     Ok(())
 }
 
-/// Whether a block is on the disk as it was written. `block` gets its bytes.
+/// Reads a block from the disk into `block` and returns whether its hash matches.
 fn is_whole(
     file: &DeviceFile,
     place: &Range<u64>,
@@ -350,7 +351,7 @@ fn is_whole(
     read.is_ok() && Some(*blake3::hash(block).as_bytes()) == wanted
 }
 
-/// A backup that was damaged may be whole again.
+/// Clears the corruption mark of a backup that was found intact.
 fn unmark(repository: &Repository, name: &str) -> Result<ScrubResult, ScrubError> {
     let backup = Backup::read(&repository.root().join(name), name);
     if backup.is_ok_and(|backup| backup.record.damage.is_some()) {

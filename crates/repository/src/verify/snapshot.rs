@@ -1,7 +1,7 @@
-//! Verification: whether a snapshot is intact and restorable, and what it contains.
+//! Verifies that a snapshot is intact and restorable, and reports what it contains.
 //!
-//! Levels are cumulative: `trailer` compares the file's SHA-256 with the one at its end, `structure`
-//! walks all pages, `content` reads all records, `member` compares HashKV with that of a live member.
+//! Levels are cumulative: `trailer` checks the SHA-256 at the end of the file, `structure` walks
+//! all pages, `content` reads all records, and `member` compares HashKV with a live member.
 
 use crate::directory::Backup;
 use crate::directory::block_hashes;
@@ -33,7 +33,6 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 use text::escape::counted;
 
-/// The level of a verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     /// The SHA-256 at the end of the file.
@@ -44,16 +43,15 @@ pub enum Level {
     Content,
 }
 
-/// The settings of a verification.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The highest level to check. It includes all lower levels.
     pub level: Level,
-    /// Whether a file without a trailer, such as a member's own `db`, is accepted.
+    /// Accept a file without a trailer, such as a member's own `db`.
     pub trailer_optional: bool,
 }
 
-/// Why nothing could be verified.
+/// An error that prevented verification from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum VerifyError {
@@ -74,10 +72,8 @@ pub enum VerifyError {
     },
 }
 
-/// Verifies a backup directory or a file.
-///
-/// # Errors
-/// Why nothing could be checked. Damage is not an error but a [`Check`] that is not ok.
+/// Verifies a backup directory or a file. Corruption is not an error; it is reported as a failed
+/// [`Check`].
 pub fn verify(
     path: &Path,
     options: &Options,
@@ -86,7 +82,8 @@ pub fn verify(
     Ok(Verification::of(path, options, Age::Any, monitor)?.report())
 }
 
-/// Verifies a backup directory that was just written and synced. As in a run, its bytes are read from the disk, and its pages and records from the page cache.
+/// Verifies a backup directory that was just written and synced. As in a backup run, checksums are
+/// read from the disk, and pages and records from the page cache.
 pub(crate) fn verify_new(
     dir: &Path,
     options: &Options,
@@ -98,7 +95,7 @@ pub(crate) fn verify_new(
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Age {
     Any,
-    /// The page cache has the file. To drop that and read it again takes longer than all checks.
+    /// The file is in the page cache. Evicting and rereading it would take longer than all checks.
     New,
 }
 
@@ -114,7 +111,7 @@ pub async fn verify_against_member(
     Ok(verification.report())
 }
 
-/// A file, and what was found in it so far.
+/// A file under verification and the results so far.
 struct Verification {
     path: PathBuf,
     file: LocalFile,
@@ -148,7 +145,7 @@ impl Verification {
             }
             opened => opened?,
         };
-        // The memory may still have what the disk has lost.
+        // The page cache can hide corruption on the disk.
         let forget = || rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap_or(());
         let on_disk = (age == Age::New).then(|| DeviceFile::open(&path));
         let on_disk = on_disk.transpose()?;
@@ -243,7 +240,7 @@ impl Verification {
     }
 
     fn report(mut self) -> Report {
-        // A member commits several times a second: the time stamp alone may not show the last commit.
+        // A member commits several times a second, so the mtime alone may miss the last commit.
         let data = Part::first(&self.file, self.data_bytes);
         let meta = Bolt::open(&data).ok().map(|bolt| *bolt.meta());
         let checked = self.checked.as_ref();
@@ -260,7 +257,7 @@ impl Verification {
                 );
             }
         }
-        // Every check must be made, except that of the trailer of a member's own database.
+        // Every check must have run, except the trailer check of a member's own database.
         let ok = self.checks.iter().all(|check| match check.ok {
             Some(ok) => ok,
             None => check.name == TRAILER && self.trailer_optional,
@@ -296,7 +293,7 @@ fn details(summary: &Summary) -> Details {
     }
 }
 
-/// The snapshot of a backup directory, or the path itself.
+/// Returns the snapshot in a backup directory, or `path` itself if it is not a directory.
 pub fn snapshot_in(path: &Path) -> Result<PathBuf, VerifyError> {
     const NAMED: usize = 5;
     if !path.is_dir() {
@@ -330,11 +327,12 @@ pub fn snapshot_in(path: &Path) -> Result<PathBuf, VerifyError> {
     }
 }
 
-/// Checks the other files of a backup by the SHA-256 in its record. Directories of other programs have no such check.
+/// Checks a backup's other files against the SHA-256 digests in its metadata. Directories written
+/// by other tools get no such check.
 fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
     let start = Instant::now();
     if !dir.join(RECORD_FILE).exists() {
-        // Only this program writes block hashes.
+        // Only etcd-lifeboat writes block hashes.
         let has_hashes = dir.join(block_hashes::FILE).exists();
         let detail = format!(
             "{RECORD_FILE} is missing, so only the snapshot can be verified, not the \
@@ -360,11 +358,8 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
     (Some(check), Some(backup))
 }
 
-/// Compares the files of a backup with their SHA-256 in the record, except the snapshot, which has checks of its own. Returns their
-/// number.
-///
-/// # Errors
-/// The file that is different or can't be read.
+/// Checks all files of a backup except the snapshot, which has its own checks, against the digests
+/// in the metadata. Returns their number, or describes the first bad file.
 pub fn unchanged_files(backup: &Backup) -> Result<usize, String> {
     let mut unchanged = 0;
     let snapshot = backup.snapshot();
@@ -392,7 +387,7 @@ pub fn unchanged_files(backup: &Backup) -> Result<usize, String> {
     Ok(unchanged)
 }
 
-/// Compares the record with the content of the snapshot.
+/// Fails `check` if the metadata disagrees with the snapshot's content.
 fn compare_with_record(recorded: &SnapshotRecord, found: &SnapshotRecord, check: &mut Check) {
     let text = |id: Option<u64>| id.map_or("none".to_string(), |id| id.to_string());
     for (name, recorded, found) in [

@@ -1,4 +1,4 @@
-//! The content of a snapshot, as it is written into the record.
+//! Summarizes a snapshot's content for the backup metadata.
 
 use etcd_file::mvcc::Summary;
 use policy::metadata::SnapshotRecord;
@@ -15,7 +15,7 @@ pub fn snapshot_record(summary: &Summary, data_bytes: u64, file_bytes: u64) -> S
         file_bytes: None,
         storage_version: summary.storage_version.clone(),
     };
-    // The usual length is not recorded.
+    // The file size is stored only if it differs from the expected one.
     if record.file_bytes() != Some(file_bytes) {
         record.file_bytes = Some(file_bytes);
     }

@@ -1,19 +1,21 @@
-//! The files in a zip archive, one after another, as they stand in it: k3s and RKE2 write compressed snapshots so. Layout: APPNOTE.TXT of PKWARE, chapter 4.3.
+//! Reads the entries of a zip archive sequentially. k3s and RKE2 compress snapshots as zip.
+//!
+//! See PKWARE's APPNOTE.TXT, section 4.3, for the layout.
 
 use flate2::bufread::DeflateDecoder;
 use std::io::{self, BufRead, Read};
 
-/// How a file in an archive begins.
+/// The signature of a local file header.
 pub(crate) const FILE: &[u8; 4] = b"PK\x03\x04";
 const SIZES: &[u8; 4] = b"PK\x07\x08";
 
 const ENCRYPTED: u16 = 1;
-/// The sizes are behind the content, because the writer did not know them before.
+/// The sizes are in a data descriptor after the content.
 const SIZES_FOLLOW: u16 = 1 << 3;
 const STORED: u16 = 0;
 const DEFLATED: u16 = 8;
 
-/// Gives each file to `take`, which reads all of it.
+/// Passes each entry to `take`, which must read it to the end.
 pub(crate) fn read_files(
     source: &mut dyn BufRead,
     take: &mut dyn FnMut(&mut dyn Read) -> io::Result<()>,
@@ -48,7 +50,7 @@ pub(crate) fn read_files(
             }
             bytes::<8>(source)?;
             next = bytes(source)?;
-            // Those of a large file have 8 bytes each.
+            // Zip64 sizes have 8 bytes each.
             if !next.starts_with(b"PK") {
                 bytes::<4>(source)?;
                 next = bytes(source)?;

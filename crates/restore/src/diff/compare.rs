@@ -1,4 +1,4 @@
-//! What a restore changes: the keys of one source, compared with those of another.
+//! Compares the keys of two sources to show what a restore would change.
 
 use crate::data_dir_lock::{DB_FILE, SNAP_DIR, is_locked};
 use crate::database_facts::read_facts;
@@ -19,19 +19,19 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use text::hex::hex;
 
-/// A source of keys.
+/// One of the two sources in a comparison.
 #[derive(Debug, Clone, Serialize)]
 pub struct Side {
     /// The file, or the data directory.
     pub path: PathBuf,
     /// The revision of its last change.
     pub revision: i64,
-    /// What the log of a data directory added to its database. `None` without a log.
+    /// `None` if the source has no WAL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogPart>,
 }
 
-/// What the log of a data directory added to its database.
+/// The WAL entries that were replayed on top of a data directory's database.
 #[derive(Debug, Clone, Serialize)]
 pub struct LogPart {
     /// Number of entries that were applied.
@@ -46,20 +46,19 @@ pub struct LogPart {
 /// A key that a restore changes. Scripts depend on its JSON.
 #[derive(Debug, Clone, Serialize)]
 pub struct ChangedKey {
-    /// What happens to it.
     pub change: ChangeType,
-    /// The key. Bytes that are not UTF-8 are replaced.
+    /// The key, converted lossily to UTF-8.
     pub key: String,
     /// The bytes of the key, if it is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_hex: Option<String>,
-    /// The object of Kubernetes that it is, if it is one.
+    /// The Kubernetes object stored at the key, if any.
     #[serde(flatten)]
     pub object: Option<Object>,
-    /// What is there before the restore.
+    /// The state before the restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<KeyRecord>,
-    /// What is there after it.
+    /// The state after the restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<KeyRecord>,
 }
@@ -68,7 +67,6 @@ pub struct ChangedKey {
 #[derive(Debug, Clone, Serialize)]
 pub struct KeyRecord {
     pub mod_revision: i64,
-    /// Length of the value, in bytes.
     pub value_bytes: u64,
 }
 
@@ -102,22 +100,19 @@ impl ChangedKey {
     }
 }
 
-/// Two sources that can be compared.
+/// The keys of two sources, loaded for comparison.
 pub struct Difference {
-    /// What is there before the restore.
+    /// The source before the restore.
     pub from: Side,
-    /// What is there after it.
+    /// The source after the restore.
     pub to: Side,
     keys: [(SortedKeys, Replayed); 2],
     fingerprints: Fingerprints,
 }
 
 impl Difference {
-    /// Reads the keys of both sources: a backup, a snapshot, a database, or the data directory of a stopped member, whose log is in
-    /// `wal_dir` if it is not in it.
-    ///
-    /// # Errors
-    /// A source can't be read, or etcd runs in it.
+    /// Reads the keys of both sources. Each is a backup, a snapshot, a database, or the data
+    /// directory of a stopped member. `wal_dir` locates a WAL outside the data directory.
     pub fn read(
         from: &Path,
         to: &Path,
@@ -133,7 +128,7 @@ impl Difference {
             });
         }
         let one = read_side(from, wal_dir, "old keys", &mut fingerprints, monitor)?;
-        // The log belongs to the first data directory.
+        // `wal_dir` applies only to the first data directory.
         let wal_dir = wal_dir.filter(|_| one.0.log.is_none());
         let other = read_side(to, wal_dir, "new keys", &mut fingerprints, monitor)?;
         Ok(Difference {
@@ -144,7 +139,7 @@ impl Difference {
         })
     }
 
-    /// Shows what changes, in the order of the keys. Returns the number of keys that stay as they are.
+    /// Calls `on_change` for each changed key, in key order. Returns the number of unchanged keys.
     pub fn each(
         &self,
         on_change: &mut dyn FnMut(ChangedKey),
@@ -226,8 +221,8 @@ fn read_side(
     Ok((side, (keys, replayed)))
 }
 
-/// The database that a member starts from: after a crash, that may be one that it has received from the leader and not yet put in its
-/// place (etcd-io/etcd: `server/storage/backend.go`).
+/// Returns the database that the member would start from. After a crash, that can be one received
+/// from the leader but not yet moved into place (etcd-io/etcd: `server/storage/backend.go`).
 fn database_of(data_dir: &Path, db: PathBuf, log: &LogSummary) -> Result<PathBuf, RestoreError> {
     let reflected = read_facts(&LocalFile::open(&db)?, &db)?.consistent_index;
     match log.snapshot {
@@ -250,7 +245,7 @@ fn database_of(data_dir: &Path, db: PathBuf, log: &LogSummary) -> Result<PathBuf
     }
 }
 
-/// Whether the member of the log is one of those in the database, if it has any.
+/// Checks that the WAL's member is a current or removed member in the database, if it lists any.
 fn belongs_to(
     log: &LogSummary,
     file: &LocalFile,

@@ -1,4 +1,4 @@
-//! A difference for people and for scripts.
+//! Summarizes a keyspace diff for display, or writes it as JSON.
 
 use crate::diff::compare::{ChangedKey, Difference, Side};
 use crate::error::RestoreError;
@@ -9,19 +9,19 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use text::escape::{json_line, one_line};
 
-/// Keys that a table shows. JSON has all.
+/// Maximum number of keys in the table. The JSON output has all of them.
 const MAX_ROWS: usize = 50;
-/// Rows of the summary. All other groups share one row.
+/// Maximum number of summary rows. Further groups share one row.
 const MAX_GROUPS: usize = 1000;
-/// Objects that change all the time. They are counted, but a table does not show them one by one.
+/// Kinds that change constantly. They are counted but not listed in the table.
 const COUNTED_ONLY: [&str; 2] = ["Event", "Lease"];
 
-/// How many keys change.
+/// The number of keys for each type of change.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
 pub struct Totals {
-    /// Only there before the restore.
+    /// Keys that exist only before the restore.
     pub vanish: u64,
-    /// Only there after it.
+    /// Keys that exist only after the restore.
     pub r#return: u64,
     pub differ: u64,
 }
@@ -41,7 +41,6 @@ impl Totals {
     }
 }
 
-/// Why a difference was not written.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     #[error(transparent)]
@@ -56,7 +55,7 @@ impl From<serde_json::Error> for WriteError {
     }
 }
 
-/// Writes each change when it is found, because there can be millions. A closed pipe is not an error.
+/// Streams the changes as JSON, because there can be millions. A closed pipe is not an error.
 pub fn write_json(
     difference: &Difference,
     out: &mut dyn Write,
@@ -96,28 +95,26 @@ pub fn write_json(
     Ok(())
 }
 
-/// What tables for people have.
+/// A bounded summary of a diff, for table output.
 #[derive(Debug, Clone)]
 pub struct Summary {
-    /// What is there before the restore.
+    /// The source before the restore.
     pub from: Side,
-    /// What is there after it.
+    /// The source after the restore.
     pub to: Side,
-    /// Keys that stay as they are.
     pub unchanged: u64,
-    /// By kind and namespace.
+    /// Totals by kind and namespace.
     pub groups: BTreeMap<[String; 2], Totals>,
-    /// Of further groups.
+    /// Totals of the groups beyond the row limit.
     pub others: Totals,
     pub totals: Totals,
-    /// The first changes that are worth a look.
+    /// The first changes, excluding Events and Leases.
     pub changes: Vec<ChangedKey>,
-    /// How many changes are not among them.
+    /// Number of changes that are not in `changes`.
     pub not_shown: u64,
 }
 
 impl Summary {
-    /// Counts all changes.
     pub fn of(difference: &Difference, monitor: &dyn Monitor) -> Result<Self, RestoreError> {
         let mut all = Summary {
             from: difference.from.clone(),
@@ -152,7 +149,7 @@ impl Summary {
     }
 }
 
-/// The kind of the object of a key, or its resource.
+/// Returns the kind of the key's object, falling back to its resource.
 #[must_use]
 pub fn kind_of(key: &ChangedKey) -> &str {
     let object = key.object.as_ref();

@@ -1,10 +1,10 @@
-//! The members of the cluster that begins, as etcd's flags name them (etcd-io/etcd: `client/pkg/types/{urls,urlsmap}.go`,
-//! `server/config/config.go`).
+//! Parses and validates the members of a new cluster as etcd does (etcd-io/etcd:
+//! `client/pkg/types/{urls,urlsmap}.go`, `server/config/config.go`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 
-/// What is wrong with the flags. The texts name flags as `etcdutl` has them.
+/// An invalid membership flag. Messages use the flag names of `etcdutl`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterProblem {
@@ -32,9 +32,9 @@ pub enum ClusterProblem {
     )]
     Differ {
         name: String,
-        /// Its URLs in `--initial-advertise-peer-urls`.
+        /// The member's URLs in `--initial-advertise-peer-urls`.
         advertised: Vec<String>,
-        /// Its URLs in `--initial-cluster`.
+        /// The member's URLs in `--initial-cluster`.
         listed: Vec<String>,
     },
 }
@@ -52,7 +52,8 @@ pub fn peer_urls(flag: &'static str, list: &str) -> Result<Vec<String>, ClusterP
     Ok(urls)
 }
 
-/// The URL as etcd keeps it, with its scheme in lower case. The ids of members follow from these texts.
+/// Normalizes a URL as etcd does, by lowercasing the scheme. Member IDs are derived from the
+/// result.
 fn peer_url(flag: &'static str, text: &str) -> Result<String, ClusterProblem> {
     let refused = |problem| ClusterProblem::Url {
         flag,
@@ -63,7 +64,7 @@ fn peer_url(flag: &'static str, text: &str) -> Result<String, ClusterProblem> {
         .split_once("://")
         .ok_or_else(|| refused("has no scheme; expected a URL such as https://10.0.0.1:2380"))?;
     let scheme = scheme.to_ascii_lowercase();
-    // Other characters would be escaped by etcd, and the ids of members follow from the escaped text.
+    // etcd would escape other characters and derive member IDs from the escaped text.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/[]@?#%+=,".contains(&byte);
     if !rest.bytes().all(is_plain) {
         return Err(refused("contains an invalid character"));
@@ -102,7 +103,7 @@ fn is_host_and_port(text: &str) -> bool {
 }
 
 impl InitialCluster {
-    /// Reads `--initial-cluster`: `NAME=URL,NAME=URL`. A member with several URLs is named several times.
+    /// Parses `--initial-cluster`: `NAME=URL,NAME=URL`. A name is repeated for each of its URLs.
     pub fn parse(text: &str) -> Result<Self, ClusterProblem> {
         const FLAG: &str = "--initial-cluster";
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -124,14 +125,13 @@ impl InitialCluster {
         Ok(InitialCluster(members))
     }
 
-    /// The members, by name.
     #[must_use]
     pub fn members(&self) -> &BTreeMap<String, Vec<String>> {
         &self.0
     }
 
-    /// Checks that the member is in the list, with the URLs that it advertises. `are_same` compares URLs that differ as texts, such
-    /// as a name and its address.
+    /// Checks that the member is listed with the URLs that it advertises. `are_same` compares URLs
+    /// that differ textually, such as a hostname and its address.
     pub fn check(
         &self,
         name: &str,

@@ -1,54 +1,53 @@
-//! The revision at which a restored cluster begins.
+//! Decides the revision at which a restored cluster starts.
 //!
-//! Clients that watch remember the last revision that they saw. If a restored cluster goes on below it, they see nothing of what
-//! happens until it is reached again, and then they take new revisions for old ones. So a restore can begin above every revision
-//! that anyone may have seen, and mark all earlier ones as compacted: then clients read everything again.
+//! Watchers remember the last revision that they saw. If a restored cluster continues below it,
+//! they miss all events until it is reached again, and then mistake new revisions for old ones. A
+//! restore can therefore start above every revision that a client may have seen and mark all
+//! earlier ones as compacted, which makes clients relist.
 //!
-//! If several members are restored, only the first one decides the revision: `auto` could give another one on another node.
+//! If several members are restored, only the first decides: `auto` could differ between nodes.
 
 use jiff::Timestamp;
 use text::shell::ShellCommand;
 
-/// How far above the highest known revision `auto` begins, at least.
+/// The minimum that `auto` adds to the highest known revision.
 pub const MARGIN: i64 = 1_000_000_000;
-/// A cluster does not make more revisions in a second.
+/// An upper bound on a cluster's write rate.
 const PER_SECOND: i64 = 10_000;
-/// A higher revision is not believed: there would be no room above it for later restores.
+/// Higher revisions are rejected, because they would leave no headroom for later restores.
 const HIGHEST: i64 = 1 << 62;
 
-/// What was asked for.
+/// The revision bump that the user requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bump {
-    /// The revision stays as it is.
     None,
-    /// Above the last record of the snapshot by so many, as `etcdutl` counts.
+    /// Relative to the snapshot's last record, as in `etcdutl`.
     By(i64),
     To(i64),
-    /// Above every revision that is known of, with a margin.
+    /// Above every known revision, plus a margin.
     Auto,
 }
 
-/// A revision that someone may have seen.
+/// A revision that a client may have seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
-    /// Where it is known from, for messages.
+    /// Where the revision was found, for messages.
     pub from: String,
     pub revision: i64,
-    /// When it was reached. `None` if that is not known.
+    /// When the revision was reached, if known.
     pub at: Option<Timestamp>,
 }
 
-/// The revision at which the cluster begins, and why.
+/// The revision at which the restored cluster starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub revision: i64,
-    /// The highest revision that was found, and how far above it `revision` is.
+    /// Explains to the user how `revision` was computed.
     pub reason: String,
-    /// For example evidence that was not believed.
+    /// For example, evidence that was ignored as invalid.
     pub warnings: Vec<String>,
 }
 
-/// Why there is no such revision.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RevisionProblem {
@@ -70,7 +69,7 @@ pub enum RevisionProblem {
     },
 }
 
-/// Decides the revision. `last_record` and `current` are those of the snapshot (`History`).
+/// Computes the starting revision. `last_record` and `current` are the snapshot's revisions.
 pub fn target(
     bump: Bump,
     last_record: i64,
@@ -125,7 +124,7 @@ fn auto(current: i64, evidence: &[Evidence], now: Timestamp) -> (i64, i64, Strin
         // A time in the future is from a wrong clock.
         newest = newest.max(found.at.filter(|at| *at <= now));
     }
-    // Since the newest evidence, the cluster may have gone on.
+    // The cluster may have kept writing since the newest evidence.
     let age_s = newest.map_or(0, |at| now.duration_since(at).as_secs());
     let by = age_s.saturating_mul(PER_SECOND).max(MARGIN);
     let reason = format!(
@@ -182,10 +181,10 @@ mod tests {
         let found = decide(&[evidence(6, None), restored.clone()]);
         assert_eq!(found.revision, 7_000_000_000 + MARGIN);
         assert!(found.reason.contains("from backup x"), "{}", found.reason);
-        // The newest is ten days old: the cluster may have made 10,000 revisions a second since.
+        // The newest evidence is ten days old, which allows for 10,000 revisions a second since.
         let old = evidence(100, Some("2026-11-12T00:00:00Z"));
         assert_eq!(decide(&[old]).revision, 100 + 10 * 24 * 3600 * 10_000);
-        // What can't be is named, and a time in the future says nothing.
+        // Invalid revisions cause warnings, and future times are ignored.
         let found = decide(&[
             evidence(i64::MAX, None),
             evidence(-1, None),

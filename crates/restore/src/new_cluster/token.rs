@@ -1,19 +1,20 @@
-//! The token of the cluster that begins. Ids of members and of the cluster follow from it, so members with different tokens never
-//! form a cluster.
+//! Derives the token of a restored cluster. Member and cluster IDs follow from the token, so
+//! members with different tokens never form a cluster.
 //!
-//! Members that were restored from different snapshots with one token form a cluster that looks healthy and serves different data.
-//! So a token contains what was restored.
+//! Members restored from different snapshots with the same token would form a cluster that looks
+//! healthy but serves inconsistent data. The token therefore includes a hash of the restored data.
 
 use ring::digest::{Context, SHA256};
 use text::hex::hex;
 
-/// The text before every token that is made here, to be recognised in etcd's flags.
+/// Makes generated tokens recognizable in etcd's flags.
 const PREFIX: &str = "etcd-lifeboat-";
-/// A token or an id has so many hex digits.
+/// Number of hex digits in a token or an ID.
 const DIGITS: usize = 32;
-/// So many of an id are random.
+/// Number of random digits at the start of an ID.
 const RANDOM_DIGITS: usize = 16;
-/// So many show that an id was made for certain data, and the same number shows for which.
+/// Length of each of an ID's two checksums. The first marks the ID as bound to data, and the second
+/// identifies that data.
 const CHECK_DIGITS: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,7 +26,8 @@ pub struct NotARestoreId {
     found: String,
 }
 
-/// Names one restore of several members. It is partly random; the same members can be restored again with another one.
+/// Identifies one restore of several members. It is partly random, so restoring the same members
+/// again gives a different ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreId(String);
 
@@ -35,7 +37,7 @@ impl RestoreId {
         RestoreId(hex(&bytes))
     }
 
-    /// Reads an id that was printed on another node.
+    /// Parses an ID that was printed on another node.
     pub fn parse(text: &str) -> Result<Self, NotARestoreId> {
         let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         if text.len() == DIGITS && text.bytes().all(is_digit) {
@@ -44,13 +46,13 @@ impl RestoreId {
         Err(NotARestoreId { found: text.into() })
     }
 
-    /// The id, as it is printed.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The id that the first node prints. With it, the others know whether they restore the same.
+    /// Returns the ID that the first node prints. It lets the other nodes check that they restore
+    /// the same data and revision.
     #[must_use]
     pub fn made_for(&self, data_sha256: &[u8; 32], revision: Option<i64>) -> Self {
         let start = self.start();
@@ -58,32 +60,33 @@ impl RestoreId {
         RestoreId(start + &check)
     }
 
-    /// Whether it was made for other data or another revision. An older program makes ids that are only random, and fit all.
+    /// Returns whether the ID is bound to other data or another revision. IDs from older versions
+    /// are fully random and match everything.
     #[must_use]
     pub fn is_for_other(&self, data_sha256: &[u8; 32], revision: Option<i64>) -> bool {
         self.0.starts_with(&self.start()) && *self != self.made_for(data_sha256, revision)
     }
 
-    /// The random digits, and those that show an id which was made for certain data.
+    /// Returns the random digits, followed by the checksum that marks the ID as bound to data.
     fn start(&self) -> String {
         let random: String = self.0.chars().take(RANDOM_DIGITS).collect();
         let check = digits(&random, &[0; 32], None, CHECK_DIGITS);
         random + &check
     }
 
-    /// The token for this restore of this data. Another snapshot or another revision gives another token.
+    /// Returns the cluster token, which depends on the ID, the data and the revision.
     #[must_use]
     pub fn token(&self, data_sha256: &[u8; 32], revision: Option<i64>) -> String {
         format!("{PREFIX}{}", digits(&self.0, data_sha256, revision, DIGITS))
     }
 }
 
-/// The start of a hash of all three.
+/// Returns the first `count` hex digits of a hash of the other arguments.
 fn digits(id: &str, data_sha256: &[u8; 32], revision: Option<i64>, count: usize) -> String {
     let mut hash = Context::new(&SHA256);
     hash.update(id.as_bytes());
     hash.update(data_sha256);
-    // No revision is different from every revision.
+    // -1 distinguishes `None` from every valid revision.
     hash.update(&revision.unwrap_or(-1).to_be_bytes());
     hex(hash.finish().as_ref()).chars().take(count).collect()
 }

@@ -1,4 +1,5 @@
-//! The backups of one history as recovery options, alone and rolled forward by the change log.
+//! Lists the backups of one incarnation as recovery options, both alone and rolled forward with the
+//! change log.
 
 use super::cross_check::Reference;
 use crate::error::RestoreError;
@@ -14,13 +15,13 @@ use repository::change_log::{ChangeLog, ChangeLogError, taken_at};
 use repository::directory::{Entry, Kind, Repository};
 use std::path::Path;
 
-/// Which backups to consider.
+/// Selects the backups to consider as recovery options.
 pub struct Backups<'b> {
     /// The backup directory. It may not exist.
     pub root: &'b Path,
-    /// The backup that `latest` selects, if there is one. Only its history counts.
+    /// The backup that `latest` selects, if any. Only its incarnation is considered.
     pub latest: Option<&'b str>,
-    /// Whether the backup in a directory can be of this cluster.
+    /// Returns whether the backup at a path can belong to this cluster.
     pub is_of_cluster: &'b dyn Fn(&Path) -> bool,
 }
 
@@ -29,13 +30,13 @@ pub(super) struct Found {
     pub(super) options: Vec<RecoveryOption>,
     /// The newest valid backup.
     pub(super) reference: Option<Reference>,
-    /// The last revision of the change log that continues it.
+    /// The last revision of the change log that continues `reference`.
     pub(super) logged: Option<i64>,
 }
 
 impl Backups<'_> {
-    /// Stops at the newest valid backup. The change log leads at least as far from there as from any
-    /// older one.
+    /// Lists options down to the newest valid backup. The change log reaches at least as far from
+    /// there as from any older backup.
     pub(super) fn options(&self, accepted: Accepted, monitor: &dyn Monitor) -> Found {
         let mut found = Found::default();
         let Ok(repository) = Repository::open(self.root) else {
@@ -78,7 +79,8 @@ impl Backups<'_> {
         found
     }
 
-    /// The backups of the selected history, and unreadable ones, whose history is unknown.
+    /// Returns the backups of the selected incarnation, and unreadable ones, whose incarnation is
+    /// unknown.
     fn newest_first(&self, repository: &Repository) -> Vec<Entry> {
         let entries = repository.entries().unwrap_or_default();
         let candidates = repository.candidates(&entries, &|| ());
@@ -99,7 +101,7 @@ impl Backups<'_> {
     }
 }
 
-/// The source of a backup that a restore accepts, and what is in it.
+/// Opens and verifies a backup as a restore would, or returns the reason for rejecting it.
 fn open(
     entry: &Entry,
     path: &Path,
@@ -121,7 +123,7 @@ fn open(
 struct Continuation {
     /// The intact segments, from the one that ends with the backup.
     intact: Vec<SegmentName>,
-    /// What is wrong with the next segment.
+    /// The error in the segment after `intact`, if any.
     damage: Option<ChangeLogError>,
     last: SegmentName,
 }
@@ -178,8 +180,8 @@ impl Found {
     }
 }
 
-/// If etcd was set back to a backup, several histories in the change log continue it. The newest one
-/// is what the cluster had last.
+/// Finds the segments that continue a backup. If etcd was restored to that backup, several
+/// incarnations continue it, and the newest one has the cluster's last state.
 fn continuation(reference: &Reference) -> Option<Continuation> {
     let Reference { source, log, .. } = reference;
     let end = Position::end_of(reference.revision);
@@ -207,7 +209,7 @@ fn continuation(reference: &Reference) -> Option<Continuation> {
                 }
             }
         }
-        // Where the segments around the backup are lost, only the cluster ID is left to go by.
+        // If the segments around the backup are lost, only the cluster ID can be compared.
         let is_comparable = intact.first().is_some_and(|first| first.after <= end);
         let belongs = match is_comparable {
             true => continues(reference, &intact).unwrap_or(is_of_cluster),
