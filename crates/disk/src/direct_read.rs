@@ -1,9 +1,9 @@
-//! Reads a file from the disk and not from the page cache.
+//! Reads a file from the disk, bypassing the page cache.
 //!
-//! etcd waits for the same disk when it syncs its log, so large files are read in pieces, one after another. With the kernel's own reading
-//! ahead, several megabytes are requested at once: on a disk like that of a virtual machine, a put then took 17 ms instead of 1.5 ms in the
-//! median. Pauses between the pieces lowered the p99 of a put from 7.8 to 4.6 ms, but a backup took more than twice as long, and meanwhile
-//! the member cannot reuse pages.
+//! etcd syncs its WAL to the same disk, so large files are read one chunk at a time. Kernel
+//! readahead requests several megabytes at once, which raised the median put latency from 1.5 ms to
+//! 17 ms on a VM-like disk. Pausing between chunks lowered the p99 from 7.8 to 4.6 ms, but more
+//! than doubled the duration of a backup, during which the member cannot reuse pages.
 
 use crate::regular_file::{LocalFile, OpenError};
 use etcd_file::ReadAt;
@@ -15,27 +15,23 @@ use std::io::{self, BufReader};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// With O_DIRECT, addresses, offsets and lengths must be multiples of this. It is sufficient on all filesystems.
+/// O_DIRECT requires aligned addresses, offsets and lengths. This value suits all filesystems.
 const ALIGNMENT: usize = 4096;
-/// At most this many bytes are read at once.
+/// The maximum size of a single read.
 pub(crate) const BUFFER_BYTES: usize = 1 << 20;
-/// What `statfs` says of btrfs.
+/// The `statfs` magic number of btrfs.
 pub const BTRFS: i64 = 0x9123_683e;
 
-/// A file that is read from its disk and not from the page cache. It must be synced.
+/// A file that is read from the disk instead of the page cache. It must already be synced.
 pub struct DeviceFile {
     file: File,
-    /// Its size, in bytes.
     pub size_bytes: u64,
     pub how: ReadBack,
     buffer: RefCell<Vec<u8>>,
 }
 
 impl DeviceFile {
-    /// Opens the file with O_DIRECT if the filesystem supports it. Otherwise drops it from the page cache.
-    ///
-    /// # Errors
-    /// It cannot be opened, or is not a file.
+    /// Opens the file with O_DIRECT or, if that is unsupported, evicts it from the page cache.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let cached = LocalFile::open(path)?;
         let size_bytes = cached.size_bytes();
@@ -47,13 +43,13 @@ impl DeviceFile {
             file: cached.into_file(),
             size_bytes,
             how: ReadBack::Uncached,
-            // A piece can begin and end within a unit.
+            // Leave room to align the buffer and both ends of a chunk.
             buffer: RefCell::new(vec![0; BUFFER_BYTES + 3 * ALIGNMENT]),
         };
         if let Ok(direct) = direct {
             let buffered = std::mem::replace(&mut opened.file, direct);
             opened.how = ReadBack::Direct;
-            // Some filesystems open a file with O_DIRECT, but cannot read it.
+            // Some filesystems accept O_DIRECT on open but fail on read.
             if opened.read_exact_at(&mut [0], 0).is_err() && size_bytes > 0 {
                 opened.file = buffered;
                 opened.how = ReadBack::Uncached;
@@ -66,16 +62,13 @@ impl DeviceFile {
         Ok(opened)
     }
 
-    /// Reads it from its beginning to its end, in pieces of a buffer.
+    /// Returns a buffered sequential reader.
     #[must_use]
     pub fn into_reader(self) -> impl io::Read {
         BufReader::with_capacity(BUFFER_BYTES, Reader { file: self, at: 0 })
     }
 
-    /// Reads at most one buffer, and shows it without a copy.
-    ///
-    /// # Errors
-    /// As [`ReadAt::read_exact_at`].
+    /// Reads up to `BUFFER_BYTES` and passes the bytes to `show` without copying.
     pub(crate) fn read_piece<T>(
         &self,
         bytes: usize,
@@ -91,7 +84,8 @@ impl DeviceFile {
             .get_mut(start..start + wanted.next_multiple_of(ALIGNMENT))
             .ok_or_else(too_short)?;
         let mut read = 0;
-        // A direct read ends at the end of the file or at a multiple of ALIGNMENT, so the next one is aligned.
+        // A short direct read stops at EOF or at a multiple of ALIGNMENT, so the next read is
+        // aligned.
         while read < wanted {
             let at = offset - skipped as u64 + read as u64;
             let rest = aligned.get_mut(read..).unwrap_or_default();
@@ -106,7 +100,6 @@ impl DeviceFile {
     }
 }
 
-/// Reads a file from its beginning to its end.
 struct Reader {
     file: DeviceFile,
     at: u64,
@@ -114,7 +107,7 @@ struct Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        // Where O_DIRECT is not possible, the file is in the page cache now.
+        // Without O_DIRECT, reading has filled the page cache.
         let _ = rustix::fs::fadvise(&self.file.file, 0, None, Advice::DontNeed);
     }
 }
@@ -134,8 +127,9 @@ impl io::Read for Reader {
     }
 }
 
-/// Whether O_DIRECT never reads this file through the page cache. btrfs does that for compressed files, and ext4 if the data is in its
-/// journal. `false` if the kernel does not say it (before Linux 6.1).
+/// Returns true if O_DIRECT never falls back to the page cache for this file. btrfs falls back for
+/// compressed files, and ext4 for journaled data. Returns false before Linux 6.1, which cannot
+/// tell.
 fn is_always_direct(file: &File) -> bool {
     let wanted = StatxFlags::DIOALIGN;
     let is_btrfs = rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type == BTRFS);

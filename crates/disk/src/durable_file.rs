@@ -1,10 +1,10 @@
-//! Durable changes to files: they are on the disk when a call returns, also after a power failure.
+//! Changes files so that the changes survive a power failure.
 //!
-//! A file or a directory appears under its name by one rename, after everything in it was synced; the
-//! rename is durable after the directory that contains it was synced.
+//! A file or directory gets its final name through a single rename, after its contents are synced.
+//! The rename is durable once the parent directory is synced.
 //!
-//! Every change to the disk goes through this module, one system call per step, so that a test can end the process
-//! before each step.
+//! Every change to the disk goes through this module, one system call per step, so that tests can
+//! kill the process before any step.
 
 use crate::regular_file::LocalFile;
 use etcd_file::ReadAt;
@@ -17,15 +17,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// A large file is synced after this many bytes. If etcd uses the same disk, its own syncs wait for all unwritten data.
+/// The sync interval for large files. If etcd shares the disk, its syncs wait for all dirty data.
 pub const SYNCED_EVERY_BYTES: u64 = 8 << 20;
-/// Mode of new directories: only the owner has access.
 pub const DIR_MODE: u32 = 0o700;
-/// Mode of new files: a backup contains the keys of the cluster.
+/// Files are private because a backup contains the cluster's keys.
 const FILE_MODE: u32 = 0o600;
 
-/// In a debug build, ends the process before its n-th step as SIGKILL would, or lets that step fail (`12:ENOSPC`). The environment
-/// variables below set the step.
+/// Injects faults in debug builds. Depending on the environment variables below, aborts the process
+/// before the nth step or fails that step (`12:ENOSPC`).
 #[cfg(debug_assertions)]
 fn step() -> io::Result<()> {
     use std::sync::LazyLock;
@@ -47,7 +46,7 @@ fn step() -> io::Result<()> {
     static STEPS: AtomicU64 = AtomicU64::new(0);
     let step = STEPS.fetch_add(1, Ordering::Relaxed) + 1;
     if *KILLED_AT == Some(step) {
-        // No destructor runs, and nothing is flushed, as with SIGKILL.
+        // Like SIGKILL, this runs no destructors and flushes nothing.
         std::process::abort();
     }
     match *FAILS_AT {
@@ -72,7 +71,7 @@ pub fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Copies a program, under a name that it only gets when it is complete.
+/// Copies an executable atomically.
 pub fn copy_program(source: &LocalFile, place: &Path) -> io::Result<()> {
     let mut partial = place.as_os_str().to_owned();
     partial.push(".partial");
@@ -102,10 +101,8 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a directory and those above it that do not exist. Only the owner can access them. They stay after a power failure.
-///
-/// # Errors
-/// The error of the operating system. Some of the directories may exist then.
+/// Durably creates a directory and its missing ancestors, accessible only to the owner. On error,
+/// some of them may exist.
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
     if let Some(parent) = path
         .parent()
@@ -120,11 +117,8 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates the directories above a path that do not exist. Every user can go through them, whatever the umask is: what is at the path has rights
-/// of its own, and may be given to another user.
-///
-/// # Errors
-/// The error of the operating system. Some of the directories may exist then.
+/// Creates the missing ancestors of `path` with mode 0755, regardless of the umask: `path` has its
+/// own permissions and may belong to another user. On error, some of them may exist.
 pub fn create_parents(path: &Path) -> io::Result<()> {
     let Some(parent) = path
         .parent()
@@ -146,13 +140,14 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync(&file)
 }
 
-/// Appends bytes to a file. They are not durable before the file is synced.
+/// Appends bytes without syncing.
 pub fn append(file: &mut File, bytes: &[u8]) -> io::Result<()> {
     step()?;
     file.write_all(bytes)
 }
 
-/// Opens a regular file to which several processes append. What each of them writes at once stays together. Creates the file if it does not exist.
+/// Opens or creates a regular file that several processes append to. Individual writes are not
+/// interleaved.
 pub fn open_to_append(path: &Path) -> io::Result<File> {
     step()?;
     let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW;
@@ -169,10 +164,8 @@ pub fn open_to_append(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Makes an empty file a clone of another one, which shares its blocks until one of them is changed.
-///
-/// # Errors
-/// The error of the operating system. `Ok(false)` if the filesystem cannot do it, or the files are not on the same one.
+/// Turns an empty file into a reflink of `source`. Returns false if the filesystem does not support
+/// reflinks or the files are on different filesystems.
 pub fn clone_from(file: &File, source: &LocalFile) -> io::Result<bool> {
     step()?;
     match rustix::fs::ioctl_ficlone(file, source) {
@@ -184,10 +177,8 @@ pub fn clone_from(file: &File, source: &LocalFile) -> io::Result<bool> {
     }
 }
 
-/// Copies a part of a file to the same place of another one, in the kernel where it can. Both files are at most `end` long after it.
-///
-/// # Errors
-/// The error of the operating system; [`io::ErrorKind::UnexpectedEof`] if the source ends before.
+/// Copies `start..end` of `source` to the same offsets in `file`, in the kernel if possible. Fails
+/// with [`io::ErrorKind::UnexpectedEof`] if `source` is too short.
 pub fn copy_range(file: &File, source: &LocalFile, start: u64, end: u64) -> io::Result<()> {
     step()?;
     let (mut from, mut to) = (start, start);
@@ -219,26 +210,26 @@ fn copy_in_memory(file: &File, source: &LocalFile, start: u64, end: u64) -> io::
     Ok(())
 }
 
-/// Writes bytes at an offset. They are not durable before the file is synced.
+/// Writes bytes at an offset without syncing.
 pub fn write_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     step()?;
     file.write_all_at(bytes, offset)
 }
 
-/// Writes bytes at an offset where the file shares its blocks with another one. They are not durable before the file is synced.
+/// Overwrites a reflinked range without syncing.
 ///
-/// The file gives its part of these blocks up first. For a write over shared blocks, XFS sets 128 KiB aside, which are free again after
-/// five minutes.
+/// Punches a hole first, because XFS reserves 128 KiB for each write to shared blocks and releases
+/// it only after five minutes.
 pub fn write_over_shared(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     step()?;
     let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    // Without the hole, the write only takes more space.
+    // If this fails, the write merely uses more space.
     let _ = rustix::fs::fallocate(file, hole, offset, bytes.len() as u64);
     file.write_all_at(bytes, offset)
 }
 
-/// Reserves the space of a file that will have this length, so that it comes in few pieces. The file has that length then. On a filesystem that
-/// cannot do it, nothing changes.
+/// Preallocates the file to a length of `bytes` to limit fragmentation. Does nothing if the
+/// filesystem does not support it.
 pub fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     step()?;
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
@@ -247,13 +238,13 @@ pub fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Sets the length of a file, in bytes. It is not durable before the file is synced.
+/// Sets the file's length without syncing.
 pub fn set_len(file: &File, bytes: u64) -> io::Result<()> {
     step()?;
     file.set_len(bytes)
 }
 
-/// Gives everything in a directory, and the directory itself, to a user and a group.
+/// Changes the owner and group of `path` recursively.
 pub fn give_to(path: &Path, user: u32, group: u32) -> io::Result<()> {
     if path.symlink_metadata()?.is_dir() {
         for entry in std::fs::read_dir(path)? {
@@ -263,10 +254,10 @@ pub fn give_to(path: &Path, user: u32, group: u32) -> io::Result<()> {
     set_owner(path, user, group)
 }
 
-/// Gives a file or a directory, with everything in it, the `SELinux` label of another one. Does nothing if that has none.
+/// Applies the SELinux label of `like`, if it has one, to `path` recursively.
 pub fn label_like(like: &Path, path: &Path) -> io::Result<()> {
     const NAME: &str = "security.selinux";
-    // A label has some fifty bytes.
+    // A label is typically about 50 bytes.
     let mut label = [0; 4096];
     let length = match rustix::fs::lgetxattr(like, NAME, &mut label) {
         Ok(length) => length,
@@ -288,11 +279,10 @@ fn set_label(path: &Path, name: &str, label: &[u8]) -> io::Result<()> {
     sync(&File::open(path)?)
 }
 
-/// Gives a file or a directory to a user and a group, and syncs it.
+/// Changes the owner and group of a file or directory, and syncs it.
 pub fn set_owner(path: &Path, user: u32, group: u32) -> io::Result<()> {
     step()?;
     std::os::unix::fs::lchown(path, Some(user), Some(group))?;
-    // The owner is in the inode, which a sync of the file writes.
     sync(&File::open(path)?)
 }
 
@@ -301,7 +291,7 @@ pub fn sync(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Syncs the data of a file, without all of its metadata. Used between the pieces of a long write.
+/// Syncs a file's data but not all of its metadata. Used between the chunks of a long write.
 pub fn sync_data(file: &File) -> io::Result<()> {
     step()?;
     file.sync_data()
@@ -312,15 +302,14 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path)
 }
 
-/// Replaces the content of a file. After a crash the file has either the old or the new content.
-///
-/// # Errors
-/// The error of the operating system. The file then has its old content, unless only the last step failed.
+/// Replaces a file's content atomically. On error the old content remains, unless only the final
+/// directory sync failed.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_with(path, bytes, &|_| Ok(()))
 }
 
-/// Replaces a file of others, which keeps its owner and its mode. A link to it stays a link.
+/// Replaces a file's content atomically, preserving its owner, mode and SELinux label. Follows
+/// symlinks instead of replacing them.
 pub fn replace_like(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = std::fs::canonicalize(path)?;
     let before = path.metadata()?;
@@ -364,10 +353,8 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)
 }
 
-/// Moves a file or a directory to another directory of the same filesystem. The new name is durable first: it must never be lost.
-///
-/// # Errors
-/// The error of the operating system. If only a sync failed, it has its new name.
+/// Moves a file or directory within a filesystem. The destination directory is synced first, so
+/// that a crash cannot lose the entry. If only a sync fails, the move has still happened.
 pub fn move_to(from: &Path, to: &Path) -> io::Result<()> {
     rename(from, to)?;
     for dir in [to.parent(), from.parent()].into_iter().flatten() {
@@ -376,16 +363,14 @@ pub fn move_to(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a directory with its content, or a file. Does not follow symbolic links.
-///
-/// # Errors
-/// The error of the operating system. Some files may already be removed.
+/// Removes a file, or a directory recursively, without following symlinks. On error, some files may
+/// already be removed.
 pub fn remove_dir(path: &Path) -> io::Result<()> {
     if !path.symlink_metadata()?.is_dir() {
         step()?;
         return std::fs::remove_file(path);
     }
-    // A filesystem that is mounted there does not belong to the backup.
+    // A filesystem mounted here is not part of the backup.
     if is_mount(path)? {
         return Err(io::ErrorKind::ResourceBusy.into());
     }
@@ -396,21 +381,20 @@ pub fn remove_dir(path: &Path) -> io::Result<()> {
     std::fs::remove_dir(path)
 }
 
-/// Whether the directory is a mount point, also of a bind mount.
+/// Returns true if `path` is a mount point, including a bind mount.
 fn is_mount(path: &Path) -> io::Result<bool> {
     let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty())?;
     Ok(found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
-/// Renames a directory of synced files to its final name, which must not exist yet.
-///
-/// # Errors
-/// The error of the operating system. If only the last step failed, the new name may exist.
+/// Renames a directory of synced files to its final name, which must not exist. If only the final
+/// sync fails, the rename has still happened.
 pub fn publish(partial: &Path, place: &Path) -> io::Result<()> {
     sync_dir(partial)?;
     step()?;
     match rustix::fs::renameat_with(CWD, partial, CWD, place, RenameFlags::NOREPLACE) {
-        // Some filesystems, such as NFS, do not support this flag. In a repository the caller holds the lock.
+        // Some filesystems, such as NFS, lack `NOREPLACE`. In a repository, the caller's lock
+        // prevents a race.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
             if place.symlink_metadata().is_ok() {
                 return Err(io::ErrorKind::AlreadyExists.into());

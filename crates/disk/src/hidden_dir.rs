@@ -1,5 +1,7 @@
-//! A hidden directory for data that is on its way. Its owner removes it. If that was killed, the next one that makes such a directory does: it can have a whole
-//! database, which is not encrypted.
+//! Creates hidden staging directories.
+//!
+//! The creator removes its directory. If it is killed, the next process that creates one cleans up,
+//! because a leftover can hold an entire unencrypted database.
 
 use crate::durable_file;
 use rustix::fs::{FlockOperation, OFlags, flock};
@@ -10,19 +12,17 @@ use std::path::{Path, PathBuf};
 
 const RANDOM_LETTERS: usize = 6;
 
-/// A directory that nobody else removes as long as this exists.
+/// A staging directory that is locked against cleanup for the lifetime of this value.
 pub struct HiddenDir {
-    /// Its path.
     pub path: PathBuf,
     _lock: Option<File>,
 }
 
 impl HiddenDir {
-    /// Creates a directory whose name is a dot, `name`, `purpose` and random letters. Those of killed processes with the same purpose are removed before, if
-    /// `is_name` accepts their names: others can have similar ones.
+    /// Creates `.{name}{purpose}{random}` in `parent`.
     ///
-    /// # Errors
-    /// It cannot be created.
+    /// First removes abandoned directories with the same `purpose` whose name `is_name` accepts.
+    /// The check protects unrelated directories with similar names.
     pub fn create(
         parent: &Path,
         name: &str,
@@ -38,10 +38,10 @@ impl HiddenDir {
                 .tempdir_in(parent)?
                 .keep();
             match lock(&path) {
-                // Somebody was faster, and removes it as one that was left.
+                // Another process took it for abandoned and is removing it.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 _ if !path.exists() => {}
-                // Where a filesystem has no locks, nobody removes anything.
+                // On a filesystem without locks, no process cleans up, so continue unlocked.
                 locked => {
                     return Ok(HiddenDir {
                         path,
@@ -68,13 +68,14 @@ fn remove_left(parent: &Path, purpose: &str, is_name: fn(&str) -> bool) {
             && let Ok(dir) = lock(&entry.path())
             && is_own(&dir)
         {
-            // The next one tries again.
+            // The next cleanup retries on failure.
             let _ = durable_file::remove_dir(&entry.path());
         }
     }
 }
 
-/// In a directory that all users share, somebody else can have chosen such a name.
+/// Checks the owner and mode, because another user may have picked the same name in a shared
+/// directory.
 fn is_own(dir: &File) -> bool {
     let is_private = |found: Metadata| {
         let own = rustix::process::geteuid().as_raw();
@@ -83,7 +84,7 @@ fn is_own(dir: &File) -> bool {
     dir.metadata().is_ok_and(is_private)
 }
 
-/// Locks a directory, unless another process has done so.
+/// Locks a directory without blocking.
 fn lock(dir: &Path) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;
     let dir = OpenOptions::new()
@@ -104,7 +105,7 @@ mod tests {
         let create = |name, purpose| {
             HiddenDir::create(dir.path(), name, purpose, |name| name.len() == 1).unwrap()
         };
-        // A backup server makes a backup there, and locks its repository instead.
+        // A backup server stages backups under such names, and locks its repository instead.
         let others = [
             ".partial-2026-12-23_004943",
             ".partial-abcdef",

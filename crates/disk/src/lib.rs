@@ -1,10 +1,11 @@
-//! Files, and the disks below them.
+//! Provides file I/O that tolerates crashes and hung disks.
 //!
-//! - `hanging`: work on a disk that may hang.
-//! - [`durable_file`]: durable changes to files.
-//! - [`local_file`]: a regular file, opened for reading. [`device_file`]: one that is read from the device.
-//! - [`hidden_dir`]: directories for what is on its way.
-//! - `scratch_file`: temporary files. `size`: sizes in messages.
+//! - [`durable_file`]: changes that survive a power failure.
+//! - [`regular_file`], [`direct_read`]: reads through and around the page cache.
+//! - [`hidden_dir`], [`scratch_file`]: staging directories and temporary files.
+//! - [`watchdog`]: timeouts for disk operations.
+//! - [`progress`]: progress reporting, cancellation and rate limiting.
+//! - [`random`]: random bytes for unique names.
 
 pub mod direct_read;
 pub mod durable_file;

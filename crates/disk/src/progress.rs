@@ -1,26 +1,24 @@
-//! Progress of long work.
+//! Reports the progress of long-running operations, and cancels or throttles them.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Receives the progress of long work, for example a progress bar.
+/// Receives progress updates, for example to draw a progress bar.
 pub trait Monitor {
-    /// A step of `total_bytes` starts.
+    /// Starts a step that will process `total_bytes`.
     fn step(&self, name: &'static str, total_bytes: u64);
 
-    /// `bytes` more of the step are done. Returns whether to continue.
+    /// Reports that `bytes` more were processed. Returns `Break` to cancel the operation.
     fn advance(&self, bytes: u64) -> ControlFlow<()>;
 
-    /// The work is done, and its result is printed next: a progress bar disappears.
+    /// Clears any progress display before the result is printed.
     fn finish(&self) {}
 }
 
-/// A monitor that can be used from any thread.
 pub type SharedMonitor = Arc<dyn Monitor + Send + Sync>;
 
-/// A monitor that ignores all progress.
 pub struct Silent;
 
 impl Monitor for Silent {
@@ -31,16 +29,16 @@ impl Monitor for Silent {
     }
 }
 
-/// Limits the speed of work by delaying its progress reports. Work that was slower for a while does not get faster afterwards.
+/// A monitor that throttles an operation by blocking in `advance`. Slow periods earn no credit for
+/// later bursts.
 pub struct Limited {
     monitor: SharedMonitor,
     max_bytes_per_s: Option<u64>,
-    /// When the work that was reported may be done.
+    /// The earliest time at which the bytes reported so far may be complete.
     due: Mutex<Instant>,
 }
 
 impl Limited {
-    /// Reports to `monitor`, and limits the work to `max_bytes_per_s`, if given.
     #[must_use]
     pub fn new(monitor: SharedMonitor, max_bytes_per_s: Option<u64>) -> Self {
         Limited {
@@ -64,7 +62,7 @@ impl Monitor for Limited {
                 *due = (*due).max(Instant::now()) + takes;
                 *due
             };
-            // Sleeps only briefly each time, so that a request to stop is noticed.
+            // Sleep in short intervals to notice cancellation.
             while let Some(rest) = due.checked_duration_since(Instant::now())
                 && self.monitor.advance(0).is_continue()
                 && !rest.is_zero()
@@ -76,7 +74,8 @@ impl Monitor for Limited {
     }
 }
 
-/// Does `other` on a thread of its own beside `work`, which alone reports its progress. A request to stop ends both.
+/// Runs `other` on a separate thread, concurrently with `work`. Only `work` reports progress, but
+/// cancellation stops both.
 pub fn side_by_side<O: Send, W>(
     monitor: &dyn Monitor,
     other: impl FnOnce(&mut dyn FnMut(u64) -> ControlFlow<()>) -> O + Send,
@@ -108,7 +107,7 @@ pub fn side_by_side<O: Send, W>(
     })
 }
 
-/// A monitor that also stops another thread.
+/// A monitor that forwards cancellation to another thread.
 struct Stopping<'m>(&'m dyn Monitor, &'m AtomicBool);
 
 impl Monitor for Stopping<'_> {

@@ -1,9 +1,8 @@
-//! Random bytes from the operating system, for names and IDs that must be unique.
+//! Gets random bytes from the operating system for unique names and IDs.
 
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::io;
 
-/// Returns 128 random bits.
 pub fn random_bytes() -> io::Result<[u8; 16]> {
     let mut bytes = [0; 16];
     match getrandom(&mut bytes, GetRandomFlags::empty()) {

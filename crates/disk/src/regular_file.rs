@@ -1,4 +1,4 @@
-//! Opens a file for reading, and refuses everything that is not a regular file.
+//! Opens regular files for reading and rejects all other file types.
 
 use etcd_file::ReadAt;
 use rustix::fs::OFlags;
@@ -8,7 +8,6 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// Why a file can't be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -30,7 +29,7 @@ pub struct LocalFile {
     before: Stamp,
 }
 
-/// Reads a complete small file.
+/// Reads a whole file. Fails if it is larger than `max_bytes`.
 pub fn read_small(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let file = LocalFile::open(path).map_err(|error| match error {
         OpenError::Open { source, .. } => source,
@@ -47,8 +46,8 @@ pub fn read_small(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The text of a file, as editors save it: UTF-8, UTF-16 with a byte order mark, or else Latin-1, in which every byte is a character. A byte order mark
-/// stays in the text, because not every program skips it.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, falling back to Latin-1. The byte order mark is
+/// kept, because not every program skips it.
 #[must_use]
 pub fn text_of(bytes: Vec<u8>) -> String {
     let read_as: fn([u8; 2]) -> u16 = match bytes.get(..2) {
@@ -72,7 +71,7 @@ pub fn text_of(bytes: Vec<u8>) -> String {
         .collect()
 }
 
-/// The size and the time of the last change. A write to the file changes them.
+/// The size and modification time, used to detect writes to the file.
 #[derive(PartialEq, Eq)]
 struct Stamp {
     size_bytes: u64,
@@ -103,11 +102,7 @@ impl io::Read for LocalFile {
 }
 
 impl LocalFile {
-    /// Opens a regular file.
-    ///
-    /// # Errors
-    /// The file cannot be opened, or is a directory, a pipe or a device. Never waits for
-    /// a process that writes into a pipe.
+    /// Opens a regular file. Rejects directories, devices and pipes, and never blocks on a pipe.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let open_error = |source| OpenError::Open {
             path: path.into(),
@@ -141,7 +136,6 @@ impl LocalFile {
         })
     }
 
-    /// Takes a regular file that is open already.
     pub fn of(file: File) -> io::Result<Self> {
         Ok(LocalFile {
             before: Stamp::of(&file.metadata()?),
@@ -153,13 +147,13 @@ impl LocalFile {
         self.file
     }
 
-    /// The size of the file when it was opened, in bytes.
+    /// Returns the size that the file had when it was opened.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.before.size_bytes
     }
 
-    /// Whether the file was changed since it was opened.
+    /// Returns true if the file was modified since it was opened.
     #[must_use]
     pub fn changed(&self) -> bool {
         self.file
@@ -196,7 +190,7 @@ mod tests {
         ] {
             assert_eq!(text_of(bytes), text);
         }
-        // Half a character at the end.
+        // A truncated code unit at the end is dropped.
         assert_eq!(text_of(vec![0xff, 0xfe, b'a', 0, b'b']), "\u{feff}a");
     }
 }

@@ -1,17 +1,16 @@
-//! Temporary files without a name. They are removed when they are closed, also after a crash.
+//! Creates unnamed temporary files, which disappear when closed, even after a crash.
 
 use etcd_file::{ReadAt, Scratch, ScratchSource};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// The default directory of temporary files. `/tmp` is in memory on many systems, and these files are for data that
-/// does not fit in memory.
+/// These files hold data that does not fit in memory, and `/tmp` is often a tmpfs.
 const DEFAULT_DIR: &str = "/var/tmp";
 
 struct ScratchFile(File);
 
-/// Creates temporary files in `$TMPDIR`, or else in a directory.
+/// Creates temporary files in `$TMPDIR`, or else in the given directory.
 #[derive(Debug, Clone)]
 pub struct ScratchDir(PathBuf);
 
@@ -39,12 +38,12 @@ pub fn create_beside(dir: &Path) -> io::Result<Box<dyn Scratch>> {
     Ok(Box::new(ScratchFile(create_file(Path::new(&dir))?)))
 }
 
-/// `$TMPDIR`, or else `/var/tmp`.
+/// Returns `$TMPDIR`, or else `/var/tmp`.
 pub fn dir() -> PathBuf {
     std::env::var_os("TMPDIR").map_or_else(|| DEFAULT_DIR.into(), PathBuf::from)
 }
 
-/// Creates a temporary file in a directory.
+/// Creates a temporary file in `dir`, ignoring `$TMPDIR`.
 pub fn create_file(dir: &Path) -> io::Result<File> {
     tempfile::tempfile_in(dir).map_err(|error| {
         let dir = dir.display();

@@ -1,8 +1,8 @@
-//! Work on a disk that may hang. It runs on its own threads, and waiting for it has a time limit. So the code that reads
-//! from etcd, answers health checks or handles signals never waits for a disk.
+//! Runs disk operations on separate threads with a timeout, so that a hung disk never blocks the
+//! code that reads from etcd, answers health checks or handles signals.
 //!
-//! A thread that is stuck in a system call cannot be ended. As long as one is stuck, no other work starts: it would only get
-//! stuck as well.
+//! A thread that is stuck in a system call cannot be killed. While one is stuck, new operations are
+//! rejected, because they would hang too.
 
 use crate::progress::{Monitor, SharedMonitor};
 use std::ops::ControlFlow;
@@ -10,25 +10,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A disk without any progress for this long hangs.
+/// A disk that makes no progress for this long is considered hung.
 pub const HANGS_AFTER: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The disk does not respond.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
     "the backup disk is not responding: no progress for {}s while {what}; check the disk \
      and the kernel log (dmesg)", .for_at_least.as_secs()
 )]
 pub struct DiskHangs {
-    /// The work that waits for the disk.
+    /// A description of the blocked operation.
     pub what: &'static str,
     /// Time without progress.
     pub for_at_least: Duration,
 }
 
 impl DiskHangs {
-    /// The same as when it was first noticed. So it can be recognised, and reported once.
+    /// Returns the error as it was first reported, so that repeats can be deduplicated.
     #[must_use]
     pub fn at_first(&self) -> Self {
         DiskHangs {
@@ -38,7 +37,7 @@ impl DiskHangs {
     }
 }
 
-/// Runs work on the disk of a repository, and detects when the disk hangs.
+/// Runs operations on a repository's disk and detects hangs.
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
     stuck: Arc<Mutex<Option<Stuck>>>,
@@ -51,14 +50,14 @@ struct Stuck {
     over: Arc<AtomicBool>,
 }
 
-/// Work in progress.
+/// A handle to a running disk operation.
 pub struct Working<T> {
     task: tokio::task::JoinHandle<T>,
     what: &'static str,
     over: Arc<AtomicBool>,
 }
 
-/// Marks work as ended, even if it panics.
+/// Marks an operation as finished on drop, even after a panic.
 struct Over(Arc<AtomicBool>);
 
 impl Drop for Over {
@@ -67,14 +66,14 @@ impl Drop for Over {
     }
 }
 
-/// Counts progress, and stops the work after its caller has stopped waiting.
+/// A monitor that counts progress updates and cancels the operation once its caller stops waiting.
 struct Pulse {
     monitor: SharedMonitor,
     beats: AtomicU64,
     given_up: AtomicBool,
 }
 
-/// Ends the work when the wait for it ends.
+/// Cancels the operation on drop.
 struct GivenUp(Arc<Pulse>);
 
 impl Drop for GivenUp {
@@ -99,10 +98,8 @@ impl Monitor for Pulse {
 }
 
 impl Disk {
-    /// Runs short work, and stops waiting for it after 30 s.
-    ///
-    /// # Errors
-    /// The disk hangs, or it has not recovered from an earlier hang.
+    /// Runs a short operation. Fails after [`HANGS_AFTER`], or at once if an earlier one is still
+    /// hung.
     pub async fn run<T: Send + 'static>(
         &self,
         what: &'static str,
@@ -115,7 +112,7 @@ impl Disk {
         }
     }
 
-    /// Runs long work that reports progress, and stops waiting after 30 s without progress.
+    /// Runs a long operation. Fails after [`HANGS_AFTER`] without progress.
     pub async fn run_watched<T: Send + 'static>(
         &self,
         what: &'static str,
@@ -128,7 +125,7 @@ impl Disk {
             given_up: AtomicBool::new(false),
         });
         let shared: SharedMonitor = pulse.clone();
-        // Also if the caller drops this.
+        // This also cancels the operation if the future is dropped.
         let _given_up = GivenUp(pulse.clone());
         let mut working = self.start(what, move || work(&shared))?;
         let mut last = (0, Instant::now());
@@ -146,7 +143,7 @@ impl Disk {
         }
     }
 
-    /// Starts work on its own thread.
+    /// Starts an operation on a blocking thread, unless an earlier one is still hung.
     pub fn start<T: Send + 'static>(
         &self,
         what: &'static str,
@@ -171,7 +168,7 @@ impl Disk {
         Ok(Working { task, what, over })
     }
 
-    /// Stops waiting for work that has made no progress for this long.
+    /// Marks an operation as hung and returns the error to report.
     pub fn hangs<T>(&self, working: &Working<T>, for_at_least: Duration) -> DiskHangs {
         let since = Instant::now();
         *self.stuck.lock().unwrap_or_else(PoisonError::into_inner) = Some(Stuck {
@@ -185,7 +182,7 @@ impl Disk {
         }
     }
 
-    /// Waits for the end of started work, at most 30 s.
+    /// Waits up to [`HANGS_AFTER`] for an operation to finish.
     pub async fn end<T>(&self, mut working: Working<T>) -> Result<T, DiskHangs> {
         match tokio::time::timeout(HANGS_AFTER, &mut working.task).await {
             Ok(ended) => Ok(finished(ended)),
@@ -194,10 +191,7 @@ impl Disk {
     }
 }
 
-/// Runs short work for a caller without a runtime, and stops waiting for it after 30 s.
-///
-/// # Errors
-/// The disk hangs.
+/// Runs a short operation without an async runtime. Fails after [`HANGS_AFTER`].
 pub fn run_without_runtime<T: Send + 'static>(
     what: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -213,7 +207,7 @@ pub fn run_without_runtime<T: Send + 'static>(
 fn finished<T>(ended: Result<T, tokio::task::JoinError>) -> T {
     match ended {
         Ok(value) => value,
-        // The task is never cancelled, so this is a panic. Who waits for the work decides what it ends.
+        // The task is never canceled, so this is a panic. Propagate it to the caller.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }
@@ -229,7 +223,7 @@ mod tests {
         assert_eq!(disk.run("a look", || 7).await.unwrap(), 7);
         let (let_go, waits) = channel::<()>();
         let working = disk.start("writing a file", move || waits.recv()).unwrap();
-        // As `run` does after its time limit.
+        // Simulate the timeout in `run`.
         let message = disk.hangs(&working, HANGS_AFTER).to_string();
         assert!(
             message.contains("no progress for 30s while writing a file"),

@@ -1,20 +1,19 @@
-//! Alarms of etcd.
+//! Defines etcd's alarms.
 
-/// Why etcd refuses requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AlarmKind {
-    /// A database has reached its quota.
+    /// NOSPACE: a member's database has reached its quota.
     NoSpace,
-    /// The data of a member differs from that of the others.
+    /// CORRUPT: a member's data differs from that of its peers.
     Corrupt,
-    /// One that this program does not know.
+    /// An alarm type that etcd-lifeboat does not know.
     Other(i32),
 }
 
-/// An alarm. It stays until a person clears it, also over restarts.
+/// An active alarm. It persists across restarts until it is disarmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Alarm {
-    /// The member that has raised it. It may have left the cluster since.
+    /// The member that raised the alarm. It may have left the cluster since.
     pub member_id: u64,
     pub kind: AlarmKind,
 }

@@ -1,4 +1,4 @@
-//! A connection: the address, TLS, and the time that it may take.
+//! Opens a gRPC channel to a member, with TLS, keepalives and timeouts.
 
 use crate::error::MemberError;
 use crate::socket::BufferedConnector;
@@ -11,40 +11,37 @@ use std::time::Duration;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How much of a snapshot a member may send ahead. With HTTP/2's default of 64 KiB it waits after every
-/// second piece.
+/// The HTTP/2 stream window. With the default of 64 KiB, a member stalls after every second
+/// snapshot chunk.
 pub const WINDOW_BYTES: u32 = 1 << 20;
-/// The largest HTTP/2 frame that a member may send. With TLS, etcd serves gRPC through Go's `net/http`,
-/// which hands each frame to another goroutine. This size lets a piece of a snapshot fit into one frame.
+/// The maximum HTTP/2 frame size, chosen so that a snapshot chunk fits in one frame. With TLS, etcd
+/// serves gRPC through Go's `net/http`, which hands each frame to another goroutine.
 const FRAME_BYTES: u32 = 128 << 10;
 
-/// How often a silent member is asked whether it is still there. etcd closes the connection if it is asked more often than each 5 s
+/// etcd closes the connection if it is pinged more often than every 5 s
 /// (`DefaultGRPCKeepAliveMinTime` in `server/embed/config.go`).
 const ALIVE_EVERY: Duration = Duration::from_secs(10);
-/// Longer than the limit of a stream without data, which has a better message.
+/// Together with the ping interval this exceeds `STALL_TIMEOUT`, which gives a better message.
 const ALIVE_WITHIN: Duration = Duration::from_secs(30);
 
-/// How to connect to a member.
+/// The endpoint and credentials for connecting to a member.
 #[derive(Debug, Clone, Default)]
 pub struct Connection {
     /// `https://host:port`, `http://host:port`, or `host:port`.
     pub endpoint: String,
-    /// The certificate authority of the member's certificate, as PEM.
+    /// The CA certificate, in PEM format.
     pub ca_file: Option<PathBuf>,
-    /// The client's certificate, as PEM.
+    /// The client certificate, in PEM format.
     pub cert_file: Option<PathBuf>,
-    /// The key of the client's certificate, as PEM.
+    /// The client's private key, in PEM format.
     pub key_file: Option<PathBuf>,
-    /// A user and its password, where authentication is enabled.
     pub user: Option<User>,
 }
 
-/// A user of etcd.
+/// Credentials for etcd's password authentication. `Debug` output omits the password.
 #[derive(Clone)]
 pub struct User {
-    /// Its name in etcd's authentication.
     pub name: String,
-    /// Its password, in plain text. `Debug` output does not contain it.
     pub password: String,
 }
 
@@ -56,10 +53,7 @@ impl std::fmt::Debug for User {
     }
 }
 
-/// Opens a connection, and gives the URL with it.
-///
-/// # Errors
-/// The address or the certificates cannot be used, or nothing answers.
+/// Connects to the member. Returns the normalized URL and the channel.
 pub async fn open(connection: &Connection) -> Result<(String, Channel), MemberError> {
     let url = url_of(connection)?;
     let endpoint_error = |problem: String| MemberError::Endpoint {
@@ -68,12 +62,13 @@ pub async fn open(connection: &Connection) -> Result<(String, Channel), MemberEr
     };
     let mut endpoint = Endpoint::from_shared(url.clone())
         .map_err(|error| endpoint_error(error.to_string()))?
-        // Some requests take minutes. Without this, a machine that has lost its power is noticed only at their end.
+        // Some requests take minutes. Without keepalives, a power loss on the member would go
+        // unnoticed until they time out.
         .http2_keep_alive_interval(ALIVE_EVERY)
         .keep_alive_timeout(ALIVE_WITHIN)
         .max_frame_size(FRAME_BYTES)
         .initial_stream_window_size(WINDOW_BYTES)
-        // A stream can wait while other requests are answered.
+        // Leave room for other responses while a stream is not being read.
         .initial_connection_window_size(2 * WINDOW_BYTES);
     if url.starts_with("https://") {
         let (config, trust) = tls(connection).await?;
@@ -81,7 +76,7 @@ pub async fn open(connection: &Connection) -> Result<(String, Channel), MemberEr
             .tls_config_with_verifier(config, Arc::new(trust))
             .map_err(|error| endpoint_error(causes(&error)))?;
     }
-    // The limit includes the TLS handshake: a frozen member still accepts connections.
+    // The timeout covers the TLS handshake, because a frozen member still accepts connections.
     let connecting = endpoint.connect_with_connector(BufferedConnector::new(DIAL_TIMEOUT));
     let channel = tokio::time::timeout(DIAL_TIMEOUT, connecting)
         .await
@@ -102,7 +97,7 @@ fn is_refused(error: &(dyn std::error::Error + 'static)) -> bool {
     is_io(error, &[io::ErrorKind::ConnectionRefused])
 }
 
-/// What may be the cause of an error in a TLS handshake.
+/// Suggests a likely cause for a failed TLS handshake.
 fn hint(url: &str, error: &(dyn std::error::Error + 'static)) -> &'static str {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     let text = causes(error);
@@ -125,7 +120,7 @@ fn is_io(error: &(dyn std::error::Error + 'static), kinds: &[io::ErrorKind]) -> 
     })
 }
 
-/// The URL of the endpoint. An address without a scheme uses TLS if a certificate is given.
+/// Returns the endpoint as a URL. The scheme defaults to https if a certificate is configured.
 fn url_of(connection: &Connection) -> Result<String, MemberError> {
     let wrong = |problem: &str| MemberError::Endpoint {
         endpoint: connection.endpoint.clone(),
@@ -152,7 +147,7 @@ fn url_of(connection: &Connection) -> Result<String, MemberError> {
     }
 }
 
-/// The client's certificate, and whose certificates are accepted.
+/// Loads the client identity and the server certificate verifier.
 async fn tls(connection: &Connection) -> Result<(ClientTlsConfig, Trust), MemberError> {
     let wrong = |problem: &str| MemberError::Endpoint {
         endpoint: connection.endpoint.clone(),
@@ -184,7 +179,8 @@ async fn tls(connection: &Connection) -> Result<(ClientTlsConfig, Trust), Member
     Ok((config, trust))
 }
 
-/// Reads a certificate or a key on its own thread, because the file may be a pipe or on a disk that hangs.
+/// Reads a certificate or key on a blocking thread, because the file may be a pipe or on a hung
+/// disk.
 async fn read<T: Send + 'static>(
     path: &Path,
     how: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -202,7 +198,7 @@ async fn read<T: Send + 'static>(
     })
 }
 
-/// An error with all its causes. The outermost error alone is only "transport error".
+/// Formats an error with all its sources, because tonic's own message is just "transport error".
 pub fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

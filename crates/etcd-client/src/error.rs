@@ -1,13 +1,13 @@
-//! Why a request to a member failed.
+//! Defines and classifies the errors of requests to a member.
 
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A stream without data for this long is dead: a frozen member keeps its connections open.
+/// A stream that is idle for this long is considered dead. A frozen member keeps its connections
+/// open.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why a request to a member failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemberError {
@@ -34,12 +34,12 @@ pub enum MemberError {
     Closed {
         endpoint: String,
         problem: String,
-        /// What may be the cause, after a semicolon, or nothing.
+        /// A likely cause, starting with a semicolon, or empty.
         hint: &'static str,
     },
     #[error("no data received from {endpoint} for {}s; the member or its disk may be hung", STALL_TIMEOUT.as_secs())]
     Stalled { endpoint: String },
-    /// A server whose disk fails in the middle of a snapshot sends empty pieces forever.
+    /// A server whose disk fails during a snapshot sends empty chunks forever.
     #[error(
         "{endpoint} stopped sending data with {remaining_bytes} bytes remaining. The member \
          probably cannot read its own database. Check its disk and logs"
@@ -56,13 +56,13 @@ pub enum MemberError {
 }
 
 impl MemberError {
-    /// Whether nothing listens at the address of the member, so that its etcd does not run.
+    /// Returns true if nothing listens at the endpoint, which means that etcd is not running.
     #[must_use]
     pub fn is_refused_connection(&self) -> bool {
         matches!(self, MemberError::Dial { refused: true, .. })
     }
 
-    /// Whether the member may only be slow: it was reached, or nothing says that it cannot be.
+    /// Returns true if the request timed out, so the member may merely be slow.
     #[must_use]
     pub fn is_silence(&self) -> bool {
         matches!(
@@ -71,13 +71,13 @@ impl MemberError {
         )
     }
 
-    /// Whether the connection failed or broke, as it does when the member restarts.
+    /// Returns true if the connection failed or broke, as it does when the member restarts.
     #[must_use]
     pub fn is_disconnection(&self) -> bool {
         use tonic::Code::{Cancelled, Unavailable};
         match self {
             MemberError::Dial { .. } | MemberError::Closed { .. } => true,
-            // An answer of etcd has no source, unlike an error of the transport.
+            // Transport errors have a source; errors returned by etcd do not.
             MemberError::Refused { status, .. } => {
                 matches!(status.code(), Cancelled | Unavailable)
                     || std::error::Error::source(&**status).is_some()
@@ -86,26 +86,25 @@ impl MemberError {
         }
     }
 
-    /// Whether the disk of the member is full.
     #[must_use]
     pub fn is_full_disk(&self) -> bool {
         self.answers("no space left on device")
     }
 
-    /// Whether the cluster takes no new member yet, because one of the others is not connected, or was not for long enough (etcd-io/etcd:
-    /// `api/v3rpc/rpctypes/error.go`).
+    /// Returns true if the cluster rejects a new member because an existing one is disconnected or
+    /// connected too recently (etcd-io/etcd: `api/v3rpc/rpctypes/error.go`).
     #[must_use]
     pub fn is_of_unhealthy_cluster(&self) -> bool {
         self.answers("etcdserver: unhealthy cluster")
     }
 
-    /// Whether authentication is on, and no user was given (the same file).
+    /// Returns true if authentication is enabled and no user was given (`ErrGRPCUserEmpty`).
     #[must_use]
     pub fn needs_user(&self) -> bool {
         self.answers("etcdserver: user name is empty")
     }
 
-    /// Whether the user does not exist, or the password is wrong (`ErrGRPCAuthFailed`).
+    /// Returns true if the user is unknown or the password is wrong (`ErrGRPCAuthFailed`).
     #[must_use]
     pub fn is_wrong_password(&self) -> bool {
         self.answers("etcdserver: authentication failed")
@@ -116,8 +115,8 @@ impl MemberError {
     }
 }
 
-/// Why a member may not answer at all. With TLS 1.3 a server rejects a client certificate only after the handshake. The client sees only
-/// a broken connection.
+/// Suggests why a member closed the connection. With TLS 1.3, a server rejects a client certificate
+/// after the handshake, so the client sees only a broken connection.
 pub(crate) fn hint(endpoint: &str, had_certificate: bool) -> &'static str {
     match (endpoint.starts_with("https://"), had_certificate) {
         (false, _) => "; if the member uses TLS, specify an https:// endpoint and --cacert",
@@ -129,7 +128,7 @@ pub(crate) fn hint(endpoint: &str, had_certificate: bool) -> &'static str {
     }
 }
 
-/// What to do about an answer of etcd's authentication (etcd-io/etcd: `api/v3rpc/rpctypes/error.go`).
+/// Suggests a fix for an authentication error (etcd-io/etcd: `api/v3rpc/rpctypes/error.go`).
 fn hint_to_user(message: &str) -> &'static str {
     // Without --user, the common name of the client certificate is the user.
     const UNKNOWN: [&str; 3] = [

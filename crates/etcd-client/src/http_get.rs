@@ -1,4 +1,4 @@
-//! What a member says by HTTP, and not by gRPC.
+//! Fetches the HTTP (non-gRPC) endpoints of a member.
 
 use super::channel::{Connection, DIAL_TIMEOUT, causes, open};
 use super::error::MemberError;
@@ -11,12 +11,12 @@ use std::future::poll_fn;
 use tokio::net::TcpStream;
 use tonic::codegen::{Service, http};
 
-/// etcd has some hundred KiB of metrics.
+/// etcd's metrics take a few hundred KiB.
 const MAX_BYTES: usize = 16 << 20;
 
 type AnyError = Box<dyn Error + Send + Sync>;
 
-/// Reads what is at a path of the URL for clients.
+/// Fetches `path` from the connection's endpoint.
 pub(super) async fn get(connection: &Connection, path: &str) -> Result<Bytes, MemberError> {
     let within = DIAL_TIMEOUT;
     let answer = tokio::time::timeout(within, bytes(connection, path)).await;
@@ -34,7 +34,7 @@ async fn bytes(connection: &Connection, path: &str) -> Result<Bytes, MemberError
         problem: format!("cannot read {path}: {}", causes(error)),
     };
     let text = if let Some(address) = url.strip_prefix("http://") {
-        // Without TLS, etcd takes HTTP/2 only for gRPC (`server/embed/serve.go`).
+        // Without TLS, etcd accepts HTTP/2 only for gRPC (`server/embed/serve.go`).
         plain(address.trim_end_matches('/'), path).await
     } else {
         let request = http::Request::get(format!("{}{path}", url.trim_end_matches('/')));

@@ -6,7 +6,7 @@ use prost::Message;
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same as the largest value in the change log, with room for its key.
+/// Matches the largest value in the change log, with room for its key.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// The current state of a key.
@@ -14,12 +14,12 @@ const MAX_RESPONSE_BYTES: usize = 16 << 20;
 pub struct LiveKey {
     pub value: Vec<u8>,
     pub mod_revision: i64,
-    /// 0 if it has none.
+    /// The lease ID, or 0 for none.
     pub lease: i64,
 }
 
 impl MemberClient {
-    /// A linearizable read. `None` if the key does not exist.
+    /// Performs a linearizable read. Returns `None` if the key does not exist.
     pub async fn get(&self, key: &[u8]) -> Result<Option<LiveKey>, MemberError> {
         let range = api::RangeRequest {
             key: key.into(),
@@ -47,8 +47,8 @@ impl MemberClient {
         }))
     }
 
-    /// Writes a key if its last change is still `mod_revision`, which is 0 for a key that must not
-    /// exist. Returns whether it was written.
+    /// Writes a key if its mod revision is still `mod_revision`; 0 requires that the key does not
+    /// exist. Returns true if it was written.
     pub async fn put_if_unchanged(
         &self,
         key: &[u8],

@@ -1,5 +1,9 @@
-//! The client of one etcd member: TLS, authentication, calls. It uses only one endpoint, so that the answer comes
-//! from the member that was asked.
+//! Provides [`MemberClient`], a client for a single etcd member. It never fails over, so every
+//! response comes from the member that was asked.
+//!
+//! - [`channel`], [`tls`]: connection setup and certificate verification.
+//! - `keys`, `maintenance`, `membership`, [`watch`]: the gRPC calls.
+//! - `metrics`, `peer_api`, [`v2_api`]: the HTTP endpoints.
 
 mod alarm;
 pub mod channel;
@@ -45,68 +49,56 @@ const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
 /// A cluster with a quorum answers a linearizable read much faster than this.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
-/// The stream fails after more empty pieces in a row than this: a member whose disk failed sends them
-/// forever.
+/// The limit on consecutive empty snapshot chunks. A member whose disk failed sends them forever.
 const MAX_EMPTY_PIECES: u32 = 64;
-/// A member hashes a few hundred MB per second, and answers at the end.
+/// A member hashes a few hundred MB per second and responds only when it is done.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A member's own HashKV.
+/// The result of a member's HashKV computation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HashKv {
     /// CRC-32C over the member's records up to the requested revision.
     pub hash: u32,
-    /// The compact revision it was computed with.
     pub compact_revision: i64,
-    /// The member that answered.
     pub member_id: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// Its id. etcd prints it in hexadecimal.
     pub member_id: u64,
-    /// Its cluster's id.
     pub cluster_id: u64,
-    /// The etcd version it runs.
     pub version: String,
-    /// Size of its database, in bytes.
     pub db_bytes: u64,
-    /// Its size without free pages. After a compaction of a full etcd it is too large, until something is written.
+    /// The database size without free pages. After a full etcd is compacted, this is too high until
+    /// the next write.
     pub in_use_bytes: u64,
-    /// At which size it refuses writes. Only etcd 3.6 and newer say it here.
+    /// The backend quota. Only etcd 3.6 and later report it here.
     pub quota_bytes: Option<u64>,
-    /// The leader it knows; 0 for none.
+    /// The leader's ID, or 0 if the member knows of none.
     pub leader: u64,
-    /// Whether it has no vote yet.
     pub learner: bool,
-    /// The newest revision that it has applied.
+    /// The latest applied revision.
     pub revision: i64,
-    /// The raft index of the newest entry that it has applied. 0 if it does not say it.
+    /// The Raft index of the latest applied entry, or 0 if not reported.
     pub applied_index: u64,
-    /// The Raft term of that entry.
+    /// The Raft term of the latest applied entry.
     pub term: u64,
 }
 
-/// A member of the cluster, as the asked member knows it.
+/// An entry in the cluster's member list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its id. etcd prints it in hexadecimal.
     pub id: u64,
-    /// Its name; empty before it has started.
+    /// Empty until the member has started.
     pub name: String,
-    /// The URLs that other members use to reach it.
     pub peer_urls: Vec<String>,
-    /// The URLs for clients; none before it has started.
+    /// Empty until the member has started.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote yet.
     pub learner: bool,
 }
 
-/// The answer of a member to a HashKV request.
 #[derive(Debug)]
 pub enum HashKvAnswer {
-    /// The member has computed the hash.
     Hash(HashKv),
     /// The member has compacted its history beyond the requested revision.
     Compacted,
@@ -114,7 +106,7 @@ pub enum HashKvAnswer {
     Future,
 }
 
-/// A connection to one member.
+/// A client that is connected to one etcd member.
 pub struct MemberClient {
     endpoint: String,
     channel: Channel,
@@ -145,11 +137,13 @@ impl MemberClient {
         &self.endpoint
     }
 
-    /// The member's hash of its records up to `revision`. The member does not write while it computes the hash.
+    /// Requests the member's hash of its records up to `revision`. The member does not write while
+    /// it computes the hash.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvAnswer, MemberError> {
         let request = || self.request(api::HashKvRequest { revision }, HASH_TIMEOUT);
         let mut answer = self.ask_for_hash(request()).await?;
-        // A member forgets a login after five minutes by default (`--auth-token-ttl`), and a backup can take longer until it is compared.
+        // Tokens expire after five minutes by default (`--auth-token-ttl`), and a backup can take
+        // longer than that to reach this comparison.
         let is_forgotten = matches!(&answer, Err(status) if status.code() == Code::Unauthenticated);
         if let Some(user) = self.user.as_ref().filter(|_| is_forgotten) {
             let mut request = request();
@@ -188,7 +182,6 @@ impl MemberClient {
             .await
     }
 
-    /// The member's status.
     pub async fn status(&self) -> Result<Status, MemberError> {
         let request = self.request(api::StatusRequest {}, DIAL_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
@@ -216,7 +209,7 @@ impl MemberClient {
         })
     }
 
-    /// All members of the cluster, as this member knows them. It may lag behind.
+    /// Returns this member's view of the member list, which may be stale.
     pub async fn members(&self) -> Result<Vec<Peer>, MemberError> {
         let request = self.request(
             api::MemberListRequest {
@@ -237,7 +230,7 @@ impl MemberClient {
         Ok(response.members.into_iter().map(peer).collect())
     }
 
-    /// The revision that the cluster has agreed on, if it has a quorum within 2 s.
+    /// Reads the current revision linearizably. Returns `None` if no quorum responds within 2 s.
     pub async fn agreed_revision(&self) -> Result<Option<i64>, MemberError> {
         let request = api::RangeRequest {
             key: b"\0".to_vec(),
@@ -261,8 +254,8 @@ impl MemberClient {
         }
     }
 
-    /// Like [`Self::agreed_revision`], but sends no request if `status` shows no leader, because etcd
-    /// would count its failure toward an alert.
+    /// Like [`Self::agreed_revision`], but sends no request if `status` shows no leader, because
+    /// etcd would count its failure toward an alert.
     pub async fn agreed_revision_given(&self, status: &Status) -> Result<Option<i64>, MemberError> {
         match status.leader {
             0 => Ok(None),
@@ -270,7 +263,8 @@ impl MemberClient {
         }
     }
 
-    /// The value of a key as this member has it, without asking the others. `None` if there is none.
+    /// Performs a serializable read, which needs no quorum. Returns `None` if the key does not
+    /// exist.
     pub async fn own_value(&self, key: &str) -> Result<Option<Vec<u8>>, MemberError> {
         let request = api::RangeRequest {
             key: key.into(),
@@ -288,10 +282,11 @@ impl MemberClient {
         Ok(found.map(|found| found.value))
     }
 
-    /// Starts to stream the member's database. The member forces a commit, and keeps old pages
-    /// until the stream ends, so read the stream quickly.
+    /// Starts streaming the member's database. The member forces a commit and retains old pages
+    /// until the stream ends, so read it promptly.
     pub async fn snapshot(&self) -> Result<SnapshotStream, MemberError> {
-        // No deadline: how long the stream takes depends on the network. STALL_TIMEOUT detects a stream that stopped.
+        // Set no deadline, because the duration depends on the network. STALL_TIMEOUT catches a
+        // stalled stream.
         let mut request = Request::new(api::SnapshotRequest {});
         self.authorize(&mut request);
         let mut client = MaintenanceClient::new(self.channel.clone());
@@ -308,7 +303,7 @@ impl MemberClient {
         })
     }
 
-    /// Waits for an answer a little longer than the request's own timeout, because the connection may be dead.
+    /// Waits slightly longer than the request's own deadline, in case the connection is dead.
     async fn answered<T>(
         &self,
         what: &'static str,
@@ -366,7 +361,7 @@ impl MemberClient {
     }
 }
 
-/// A quota below zero is none (etcd-io/etcd: `NewBackendQuota` in `server/storage/quota.go`).
+/// A negative quota means unlimited (etcd-io/etcd: `NewBackendQuota` in `server/storage/quota.go`).
 fn quota_bytes(quota: i64) -> u64 {
     quota.try_into().unwrap_or(u64::MAX)
 }
@@ -381,7 +376,7 @@ fn peer(member: api::Member) -> Peer {
     }
 }
 
-/// Whether the time of the request was over. The client notices it first, or the member does.
+/// Returns true if the deadline expired, whether the client or the member noticed first.
 fn is_timeout(status: &tonic::Status) -> bool {
     let source = std::error::Error::source(status);
     let mut causes = std::iter::successors(source, |cause| cause.source());
@@ -389,14 +384,15 @@ fn is_timeout(status: &tonic::Status) -> bool {
 }
 
 fn refused(endpoint: &str, hint: &'static str, status: tonic::Status) -> MemberError {
-    // An error that the member sent has no local cause. With a local cause, the connection broke.
+    // A status that the member sent has no source. One with a source means that the connection
+    // broke.
     let source = std::error::Error::source(&status);
     let mut causes_of = std::iter::successors(source, |cause| cause.source());
     let is_silence = |cause: &(dyn std::error::Error + 'static)| {
         let error = cause.downcast_ref::<hyper::Error>();
         error.is_some_and(hyper::Error::is_timeout)
     };
-    // It did not even say that it is still there.
+    // The member did not answer a keepalive ping.
     if causes_of.any(is_silence) {
         return MemberError::Stalled {
             endpoint: endpoint.into(),
@@ -415,7 +411,7 @@ fn refused(endpoint: &str, hint: &'static str, status: tonic::Status) -> MemberE
     }
 }
 
-/// The stream of a member's database with its trailer.
+/// A stream of a member's database, followed by its checksum trailer.
 pub struct SnapshotStream {
     endpoint: String,
     pieces: tonic::Streaming<api::SnapshotResponse>,
@@ -423,7 +419,8 @@ pub struct SnapshotStream {
 }
 
 impl SnapshotStream {
-    /// The next bytes; none at the end. Only the trailer shows whether the stream is complete.
+    /// Returns the next chunk, or `None` at the end. Only the trailer shows whether the stream is
+    /// complete.
     pub async fn next(&mut self) -> Result<Option<tonic::codegen::Bytes>, MemberError> {
         loop {
             let piece = tokio::time::timeout(STALL_TIMEOUT, self.pieces.message())

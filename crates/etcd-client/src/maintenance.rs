@@ -1,4 +1,5 @@
-//! What frees space in etcd: compaction, defragmentation, and what belongs to them.
+//! Implements the calls for reclaiming space: compaction, defragmentation, alarms and leadership
+//! transfer.
 
 use super::alarm::{Alarm, AlarmKind};
 use super::api;
@@ -9,14 +10,14 @@ use super::{MemberClient, MemberError};
 use crate::membership::CHANGE_TIMEOUT;
 use std::time::Duration;
 
-/// etcd answers after all its work. A compaction of millions of revisions takes minutes, and so does the defragmentation of a database with
-/// many GiB on a slow disk.
+/// etcd responds only when it is done. Compacting millions of revisions takes minutes, as does
+/// defragmenting many GiB on a slow disk.
 const WORK_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// The lease of an attempt to write ends by itself if it cannot be revoked.
+/// The TTL of the lease used to probe for writes, in case it cannot be revoked.
 const ATTEMPT_TTL_S: i64 = 10;
 
 impl MemberClient {
-    /// Asks for alarms, or changes one. It needs a quorum.
+    /// Lists or changes alarms. Requires a quorum.
     pub(super) async fn alarm(
         &self,
         action: api::AlarmAction,
@@ -35,7 +36,7 @@ impl MemberClient {
         Ok(answer.into_inner().alarms)
     }
 
-    /// All alarms of the cluster. It needs a quorum.
+    /// Lists the cluster's alarms. Requires a quorum.
     pub async fn alarms(&self) -> Result<Vec<Alarm>, MemberError> {
         let alarms = self.alarm(api::AlarmAction::Get, 0, 0).await?;
         let alarm = |one: api::AlarmMember| Alarm {
@@ -49,7 +50,7 @@ impl MemberClient {
         Ok(alarms.into_iter().map(alarm).collect())
     }
 
-    /// Clears the alarm of a member for a full database. etcd takes writes again when there is no other alarm.
+    /// Disarms a member's NOSPACE alarm. etcd accepts writes again once no alarm remains.
     pub async fn clear_no_space(&self, member_id: u64) -> Result<(), MemberError> {
         let kind = api::AlarmType::Nospace.into();
         self.alarm(api::AlarmAction::Deactivate, member_id, kind)
@@ -57,8 +58,9 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Removes all versions that were replaced up to this revision, in the whole cluster. Returns when they are gone from the database of this
-    /// member, also if another request has begun it: etcd waits for that one then (`updateCompactRev` in `server/storage/mvcc/kvstore.go`).
+    /// Compacts the cluster's history up to `revision` and waits until this member has physically
+    /// removed it. If another request started the compaction, etcd waits for that one
+    /// (`updateCompactRev` in `server/storage/mvcc/kvstore.go`).
     pub async fn compact(&self, revision: i64) -> Result<(), MemberError> {
         let request = api::CompactionRequest {
             revision,
@@ -79,7 +81,7 @@ impl MemberClient {
         }
     }
 
-    /// Writes the database of this member anew, without its free pages. Meanwhile the member answers almost nothing.
+    /// Defragments this member's database. The member serves almost no requests meanwhile.
     pub async fn defragment(&self) -> Result<(), MemberError> {
         let request = self.request(api::DefragmentRequest {}, WORK_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
@@ -92,7 +94,7 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Makes another member the leader, if this one still leads.
+    /// Transfers leadership to `target_id`. Does nothing if this member is not the leader.
     pub async fn move_leader(&self, target_id: u64) -> Result<(), MemberError> {
         let request = self.request(api::MoveLeaderRequest { target_id }, CHANGE_TIMEOUT);
         let mut client = MaintenanceClient::new(self.channel.clone());
@@ -107,8 +109,9 @@ impl MemberClient {
         }
     }
 
-    /// Writes, and leaves nothing: grants a lease, and revokes it. A full etcd refuses leases like puts (etcd-io/etcd:
-    /// `server/etcdserver/apply/capped.go`), and no key and no revision changes. `Ok(false)` if etcd is full.
+    /// Probes for writes by granting and revoking a lease, which changes no key or revision.
+    /// Returns false if etcd is out of space, when it rejects leases just like puts (etcd-io/etcd:
+    /// `server/etcdserver/apply/capped.go`).
     pub async fn takes_writes(&self) -> Result<bool, MemberError> {
         let mut client = LeaseClient::new(self.channel.clone());
         let ttl = api::LeaseGrantRequest { ttl: ATTEMPT_TTL_S };
@@ -123,7 +126,7 @@ impl MemberClient {
             Err(status) => return Err(self.refused(status)),
         };
         let request = self.request(api::LeaseRevokeRequest { id }, CHANGE_TIMEOUT);
-        // If this fails, the lease ends in some seconds.
+        // If this fails, the lease expires within seconds.
         let _ = tokio::time::timeout(CHANGE_TIMEOUT, client.lease_revoke(request)).await;
         Ok(true)
     }

@@ -1,4 +1,4 @@
-//! Changes of the members of a cluster.
+//! Lists and changes the members of a cluster.
 
 use super::api;
 use super::api::cluster_client::ClusterClient;
@@ -6,11 +6,11 @@ use super::{MemberClient, MemberError, Peer, peer};
 use std::time::Duration;
 use tonic::Code;
 
-/// A change needs the agreement of a quorum.
+/// The timeout for requests that need a quorum.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl MemberClient {
-    /// All members of the cluster, as a quorum knows them.
+    /// Reads the member list linearizably.
     pub async fn agreed_members(&self) -> Result<Vec<Peer>, MemberError> {
         let request = self.request(
             api::MemberListRequest { linearizable: true },
@@ -29,7 +29,7 @@ impl MemberClient {
         Ok(response.members.into_iter().map(peer).collect())
     }
 
-    /// Adds a member without a vote to the cluster, and gives its id.
+    /// Adds a learner and returns its ID.
     pub async fn add_learner(&self, peer_urls: Vec<String>) -> Result<u64, MemberError> {
         let request = api::MemberAddRequest {
             peer_ur_ls: peer_urls,
@@ -49,7 +49,6 @@ impl MemberClient {
         Ok(response.member.unwrap_or_default().id)
     }
 
-    /// Removes a member from the cluster, for ever.
     pub async fn remove_member(&self, id: u64) -> Result<(), MemberError> {
         let request = self.request(api::MemberRemoveRequest { id }, CHANGE_TIMEOUT);
         let mut client = ClusterClient::new(self.channel.clone());
@@ -62,7 +61,7 @@ impl MemberClient {
         Ok(())
     }
 
-    /// Gives a learner its vote. `Ok(false)` while it does not have all data yet.
+    /// Promotes a learner. Returns false if it has not caught up yet.
     pub async fn promote(&self, id: u64) -> Result<bool, MemberError> {
         let request = self.request(api::MemberPromoteRequest { id }, CHANGE_TIMEOUT);
         let mut client = ClusterClient::new(self.channel.clone());
@@ -83,8 +82,8 @@ impl MemberClient {
         }
     }
 
-    /// Removes the alarms of members that are not in the cluster any more, and gives their number. Nobody else removes them, and one for
-    /// a full database stops all writes.
+    /// Disarms the alarms of members that are not in `members`, and returns how many there were.
+    /// etcd never clears them, and a NOSPACE alarm blocks all writes.
     pub async fn remove_alarms_of_others(&self, members: &[u64]) -> Result<usize, MemberError> {
         let alarms = self.alarm(api::AlarmAction::Get, 0, 0).await?;
         let mut removed = 0;

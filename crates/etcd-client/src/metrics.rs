@@ -1,5 +1,5 @@
-//! What a member reports only in its metrics. They are served on the client port, unless
-//! `--listen-client-http-urls` reserves that port for gRPC, as k3s and RKE2 do.
+//! Reads the values that a member exposes only as metrics. They are served on the client port,
+//! unless `--listen-client-http-urls` reserves that port for gRPC, as k3s and RKE2 do.
 
 use super::channel::Connection;
 use super::http_get::get;
@@ -15,17 +15,17 @@ const STARTED: &str = "grpc_server_started_total{";
 const ENDED: &str = "grpc_server_handled_total{";
 const SNAPSHOT: &str = "grpc_method=\"Snapshot\"";
 
-/// What a member says of its database. `None`: it does not say it.
+/// Selected metrics of a member. A field is `None` if the member does not report it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Metrics {
     pub member_id: Option<u64>,
-    /// At which size it refuses writes; `u64::MAX` if never.
+    /// The backend quota, or `u64::MAX` if unlimited.
     pub quota_bytes: Option<u64>,
-    /// Whether it defragments its database.
     pub is_defragmenting: Option<bool>,
-    /// How many clients read a snapshot now. A defragmentation waits for them, and all else waits for it.
+    /// The number of snapshot streams in progress. A defragmentation waits for them and blocks all
+    /// other requests meanwhile.
     pub open_snapshots: Option<u64>,
-    /// The members to which it has a peer connection.
+    /// The IDs of the peers that the member is connected to.
     pub connected_peers: Vec<u64>,
 }
 
@@ -48,7 +48,6 @@ async fn first_answer(connection: &Connection, urls: Vec<String>, id: Option<u64
     for endpoint in urls.into_iter().chain([connection.endpoint.clone()]) {
         let connection = Connection {
             endpoint,
-            // Metrics need no password.
             user: None,
             ..connection.clone()
         };
@@ -56,7 +55,7 @@ async fn first_answer(connection: &Connection, urls: Vec<String>, id: Option<u64
             continue;
         };
         let metrics = read(&String::from_utf8_lossy(&text));
-        // A member that advertises "localhost" leads to the local member instead.
+        // If the peer advertises "localhost", the request reaches the local member instead.
         if id.is_none() || metrics.member_id == id {
             return metrics;
         }
@@ -69,7 +68,8 @@ fn on_this_node(url: &str) -> String {
         .replace("://[::]:", "://[::1]:")
 }
 
-/// The local listener `url` with the host of `endpoint`. `None` if it is bound to loopback.
+/// Replaces the host in the local listener `url` with that of `endpoint`. Returns `None` for a
+/// loopback listener.
 fn on_other_node(url: &str, endpoint: &str) -> Option<String> {
     let host = host_of(url);
     if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
@@ -98,7 +98,7 @@ fn read(text: &str) -> Metrics {
         let id = u64::from_str_radix(id, 16).ok()?;
         (count.parse::<f64>().ok()? > 0.0).then_some(id)
     });
-    // The ended ones have one line for each result.
+    // Finished calls have one series per status code.
     let snapshots = |name: &str| {
         let lines = text
             .lines()

@@ -1,14 +1,14 @@
-//! The member list that etcd serves on its peer URLs (etcd-io/etcd:
+//! Reads the member list that etcd serves on its peer URLs (etcd-io/etcd:
 //! `server/etcdserver/api/etcdhttp/peer.go`).
 
 use super::channel::Connection;
 use super::http_get::get;
 use etcd_file::membership::StoredMember;
 
-/// Asks the member at a peer URL for its client URLs. The result is empty if it does not tell.
+/// Asks the member at `peer_url` for its client URLs. Returns nothing on failure.
 ///
-/// A peer URL with TLS is not asked, because it may accept only the certificates of peers, and it
-/// would log every other attempt.
+/// TLS URLs are skipped, because the member may accept only peer certificates and would log each
+/// rejected attempt.
 pub async fn client_urls_of_peer(peer_url: &str) -> Vec<String> {
     if !peer_url.starts_with("http://") {
         return Vec::new();

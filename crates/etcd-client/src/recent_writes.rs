@@ -1,4 +1,4 @@
-//! What was changed since a revision.
+//! Inspects the changes in a range of revisions by replaying them through a watch.
 
 use super::api::event::EventType;
 use super::watch::WatchError;
@@ -6,14 +6,13 @@ use super::{MemberClient, MemberError, api};
 use prost::Message;
 use std::time::Duration;
 
-/// How long to read changes. With more of them than this, a backup is old.
+/// The time limit for reading changes. If there are too many to read in this time, the backup is
+/// stale.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
 impl MemberClient {
-    /// Whether all changes after `since`, up to `until`, are deletions. Also `false` if etcd does not have all of them any more.
-    ///
-    /// # Errors
-    /// The member does not tell its changes.
+    /// Returns true if all changes after `since`, up to `until`, are deletions. Returns false if
+    /// some have been compacted.
     pub async fn has_only_deletions(&self, since: i64, until: i64) -> Result<bool, MemberError> {
         if since >= until {
             return Ok(since == until);
@@ -23,10 +22,7 @@ impl MemberClient {
             .await
     }
 
-    /// Whether a revision has changed several keys, such as a deletion of all with the same prefix.
-    ///
-    /// # Errors
-    /// The member does not tell its changes.
+    /// Returns true if `revision` changed several keys, as a prefix deletion does.
     pub async fn has_several_changes(&self, revision: i64) -> Result<bool, MemberError> {
         let mut keys = 0;
         let count = |event: &api::Event| {
@@ -37,7 +33,8 @@ impl MemberClient {
         Ok(keys > 1)
     }
 
-    /// Whether etcd still has all changes of these revisions, and each is like this. It can also ask about some later ones.
+    /// Returns true if etcd still has all events in `first..=last` and each satisfies the
+    /// predicate, which may also see some later events.
     async fn all_changes(
         &self,
         first: i64,

@@ -22,7 +22,7 @@ impl BufferedConnector {
         // tonic adds TLS to the connection.
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        // With a limit, each address of a host name gets a share of it.
+        // The timeout is divided among the addresses of a host name.
         tcp.set_connect_timeout(Some(timeout));
         BufferedConnector(tcp)
     }

@@ -1,6 +1,6 @@
 //! Parses the URLs of etcd members.
 
-/// The host of a URL, without brackets.
+/// Returns the host of a URL, without IPv6 brackets.
 #[must_use]
 pub fn host_of(url: &str) -> &str {
     let address = url.split_once("://").map_or(url, |(_, rest)| rest);

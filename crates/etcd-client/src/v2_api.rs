@@ -1,4 +1,5 @@
-//! The API v2 of etcd, which up to 3.5 is served with `--enable-v2` (etcd-io/etcd: `server/etcdserver/api/v2http/client.go`).
+//! Queries the v2 API, which etcd 3.5 and earlier serve with `--enable-v2` (etcd-io/etcd:
+//! `server/etcdserver/api/v2http/client.go`).
 
 use super::channel::Connection;
 use super::http_get::get;
@@ -16,7 +17,8 @@ struct Root {
     nodes: Vec<IgnoredAny>,
 }
 
-/// Whether a member has keys there now. `false` if it does not serve this API, or does not allow to list them.
+/// Returns true if the member has v2 keys. Returns false if the API is disabled or listing is
+/// denied.
 pub async fn has_v2_keys(connection: &Connection) -> bool {
     let answer = get(connection, "/v2/keys/").await;
     answer.is_ok_and(|text| has_keys(&text))

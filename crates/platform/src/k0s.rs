@@ -1,7 +1,8 @@
-//! k0s, whose paths follow from its data directory, which a flag can change (k0sproject/k0s: `pkg/component/controller/etcd.go`, `certificates.go`).
+//! Detects the etcd of k0s, whose paths derive from its configurable data directory
+//! (k0sproject/k0s: `pkg/component/controller/etcd.go`, `certificates.go`).
 //!
-//! etcd's flags are only on the command line of its process, and it listens on loopback. The archive has what `k0s backup` has, except
-//! etcd's data.
+//! etcd listens on loopback, and its flags appear only on its command line. The archive matches
+//! `k0s backup`, minus etcd's data.
 
 use super::api_server::ApiServer;
 use super::node_files::NodeFiles;

@@ -1,8 +1,8 @@
-//! kOps, whose `etcd-manager` runs an etcd for everything and one for events (kubernetes/kops:
+//! Detects the main and events etcd clusters that `etcd-manager` runs on kOps (kubernetes/kops:
 //! `nodeup/pkg/model/kube_apiserver.go`, `docs/operations/etcd_administration.md`).
 //!
-//! Only the flags of the API server say where they are. Where `etcd-manager` has the data differs by cloud, so the data directory is
-//! unknown.
+//! Only the API server's flags give their endpoints. The data directory varies by cloud provider,
+//! so it is left unknown.
 
 use super::api_server::ApiServer;
 use super::node_files::NodeFiles;
@@ -12,7 +12,7 @@ use crate::etcd_settings::local_url;
 use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
 
 const MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.manifest";
-/// The last one is that of Google's `ContainerOS` (`nodeup/pkg/model/context.go`).
+/// The last path is used on Google's `ContainerOS` (`nodeup/pkg/model/context.go`).
 const RESOURCES: [&str; 3] = ["/etc/kubernetes", "/srv/kubernetes", "/etc/srv/kubernetes"];
 
 pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {

@@ -1,5 +1,6 @@
-//! The static pod that kubeadm writes (kubernetes/kubernetes: `cmd/kubeadm/app/phases/etcd/local.go`), also
-//! if kubespray uses kubeadm, which then has its certificates in another directory.
+//! Detects the etcd static pod that kubeadm writes (kubernetes/kubernetes:
+//! `cmd/kubeadm/app/phases/etcd/local.go`). This covers kubespray in kubeadm mode, which uses a
+//! different certificate directory.
 
 use super::api_server::ApiServer;
 use super::node_files::{NodeFiles, parent};
@@ -21,10 +22,10 @@ pub(super) const KUBELET: [&str; 4] = [
 ];
 const CONFIG_DIR: &str = "/etc/kubernetes";
 const CA: &str = "/etc/kubernetes/pki/etcd/ca.crt";
-/// Where kubespray has the certificates. It gives the data directory to the user `etcd` (kubernetes-sigs/kubespray:
-/// `roles/kubernetes/control-plane/tasks/kubeadm-etcd.yml`).
+/// kubespray's certificate directory. kubespray makes the `etcd` user own the data directory
+/// (kubernetes-sigs/kubespray: `roles/kubernetes/control-plane/tasks/kubeadm-etcd.yml`).
 const KUBESPRAY_PKI: &str = "/etc/kubernetes/ssl";
-/// kubeadm's feature gate that gives each part of the control plane a user of its own.
+/// The feature gate that runs each control-plane component as its own user.
 const ROOTLESS: &str = "RootlessControlPlane";
 
 pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
@@ -41,7 +42,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     let ca = on_node("trusted-ca-file").unwrap_or_else(|| CA.into());
     let etcd_pki = parent(&ca);
     let pki = parent(etcd_pki);
-    // The certificate of the API server is preferred. etcd's own certificate also works as a client certificate.
+    // Prefer the API server's certificate. etcd's server certificate works as a fallback.
     let mut clients: Vec<_> = [
         format!("{pki}/apiserver-etcd-client"),
         format!("{etcd_pki}/healthcheck-client"),
@@ -49,7 +50,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     .map(|name| (format!("{name}.crt"), format!("{name}.key")))
     .into();
     clients.extend(on_node("cert-file").zip(on_node("key-file")));
-    // With `certificatesDir` they are elsewhere, with the authority of the cluster.
+    // `certificatesDir` can move the whole PKI, including the cluster CA.
     let is_elsewhere = !format!("{pki}/").starts_with(&format!("{CONFIG_DIR}/"))
         && ca == format!("{pki}/etcd/ca.crt")
         && files.exists(&format!("{pki}/ca.crt"));
@@ -76,17 +77,17 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     Ok(Some(found))
 }
 
-/// What kubeadm wrote into its `ClusterConfiguration`, as far as it says where etcd is and whose its files are.
+/// The etcd-related settings in kubeadm's `ClusterConfiguration`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterConfiguration {
-    /// Where the certificate authority of etcd is, if kubeadm did not set up etcd itself.
+    /// The path of etcd's CA certificate, if etcd is external.
     pub etcd_ca_file: Option<String>,
-    /// Whether etcd's data belongs to a user of its own.
+    /// True if a dedicated user owns etcd's data.
     pub etcd_has_a_user: bool,
 }
 
 impl ClusterConfiguration {
-    /// Reads it, as it is in the cluster. What cannot be read says nothing.
+    /// Parses the YAML stored in the cluster. Invalid input yields the defaults.
     #[must_use]
     pub fn read(text: &str) -> Self {
         #[derive(Default, Deserialize)]
@@ -115,7 +116,8 @@ impl ClusterConfiguration {
     }
 }
 
-/// kubeadm always writes the kubelet's configuration. If it is not there, this process does not see it.
+/// Returns a warning if the kubelet's configuration is absent. kubeadm always writes it, so it must
+/// be hidden from this process.
 fn kubelet_missing(files: &dyn NodeFiles) -> Option<String> {
     let [config, ..] = KUBELET;
     let problem = "the file does not exist or is not visible to this process, so the backup does \

@@ -1,9 +1,15 @@
-//! Finds a node's etcd from the node's own files, so that it need not be configured.
+//! Detects a node's platform and etcd from the node's files, so that neither has to be configured.
 //!
-//! `discovery` has the table of the platforms. All paths are the node's own, and absolute.
+//! Platforms are tried in a fixed order. If one is recognized but incomplete, detection fails with
+//! an error that names what is missing, because a wrong guess is worse than a clear message. All
+//! paths are absolute paths on the node, read through [`NodeFiles`].
 //!
-//! The platforms are tried in a fixed order. An incomplete one is an error that names what is missing, and no reason to try the next one: a
-//! wrong guess is worse than a clear message.
+//! - `platforms`: the platform table and entry points. Each platform has its own module.
+//! - `located_etcd`: the detection result and its errors.
+//! - `host_mounts`: the host paths that pods mount.
+//! - [`control_plane`]: how each control-plane component is started.
+//! - [`join_settings`]: the settings that an empty member needs to join a cluster.
+//! - [`etcd_version`]: which etcd versions can open a database.
 
 mod api_server;
 pub mod control_plane;

@@ -1,4 +1,4 @@
-//! What is found on a node, or why nothing is found.
+//! Defines the result of etcd detection and its errors.
 
 use super::api_server::{ApiServer, ReferredFile};
 use super::node_files::{NodeFiles, parent, plain};
@@ -11,27 +11,22 @@ use text::shell::ShellCommand;
 /// etcd's default endpoint, used if no file sets another one.
 pub(super) const PLAIN_ENDPOINT: &str = "http://127.0.0.1:2379";
 
-/// What runs etcd on a node.
+/// The distribution or installer that runs etcd on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Platform {
-    /// A static pod of OpenShift's etcd operator.
+    /// A static pod managed by OpenShift's etcd operator.
     OpenShift,
-    /// A static pod as kubeadm writes it.
     Kubeadm,
-    /// A static pod of RKE2.
     Rke2,
-    /// The k3s process.
     K3s,
     MicroShift,
-    /// A service with kubespray's environment file.
+    /// A systemd service with kubespray's environment file.
     Kubespray,
-    /// An `etcd-manager` of kOps.
     Kops,
-    /// The k0s process.
     K0s,
     Talos,
-    /// Another systemd service.
+    /// Any other systemd service.
     Systemd,
     /// No known platform: an etcd at the default endpoint is assumed.
     #[serde(other)]
@@ -39,7 +34,7 @@ pub enum Platform {
 }
 
 impl Platform {
-    /// Its name in records.
+    /// Returns the name stored in backup metadata.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -58,25 +53,23 @@ impl Platform {
     }
 }
 
-/// Where etcd is on a node.
+/// The endpoint, certificates and files of a node's etcd member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FoundEtcd {
-    /// What runs etcd on this node. `Plain` if nothing was recognized.
     pub platform: Platform,
-    /// The files that say where etcd is. Empty for `Plain`.
+    /// The files that the settings were read from. Empty for `Plain`.
     pub found_in: Vec<String>,
-    /// Where the node's own member listens.
+    /// The client URL of the local member.
     pub endpoint: String,
-    /// Where the member serves metrics, as configured. Empty if it does so at `endpoint`.
+    /// The configured metrics URLs. Empty if metrics are served at `endpoint`.
     #[serde(skip)]
     pub metrics_urls: Vec<String>,
-    /// The certificate authority of the member's certificate. `None` if the endpoint has no TLS.
+    /// The path of the CA certificate. `None` without TLS.
     pub cacert: Option<String>,
-    /// A client certificate. `None` if the endpoint has no TLS, or if the node's files name no certificate.
+    /// The path of the client certificate. `None` without TLS, or if none is configured.
     pub cert: Option<String>,
-    /// The private key of `cert`. `None` if `cert` is `None`.
+    /// The path of the private key for `cert`.
     pub key: Option<String>,
-    /// etcd's data directory. `None` if it is unknown.
     pub data_dir: Option<String>,
     /// The files and directories to archive.
     pub resources: Vec<String>,
@@ -85,22 +78,22 @@ pub struct FoundEtcd {
     /// The files that should be archived but do not exist.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// Files that a restore on a new machine needs, and that are not visible here, and why.
+    /// Warnings about files that a restore on a new machine needs but this process cannot see.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_archived: Vec<String>,
-    /// How the API server encrypts what it stores.
+    /// The API server's encryption-at-rest configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub encryption: Vec<EncryptedResources>,
-    /// The version of the API server, if its static pod says it.
+    /// The API server's version, if its static pod manifest shows it.
     #[serde(skip)]
     pub kubernetes: Option<String>,
-    /// Other etcds with a part of the objects.
+    /// Additional etcd clusters that store some resources, such as events.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<OtherEtcd>,
 }
 
 impl FoundEtcd {
-    /// An etcd at an endpoint, of which nothing more is known.
+    /// Creates a `Plain` etcd for which only the endpoint is known.
     #[must_use]
     pub fn at(endpoint: String, found_in: Vec<String>) -> Self {
         FoundEtcd {
@@ -122,7 +115,7 @@ impl FoundEtcd {
         }
     }
 
-    /// Reads the names of encryption keys from a file.
+    /// Loads the key names from the encryption configuration at `path`.
     pub(super) fn read_encryption(&mut self, path: &str, files: &dyn NodeFiles) {
         let text = match files.read(path) {
             Ok(Some(text)) => text,
@@ -173,7 +166,8 @@ impl FoundEtcd {
         if let Some(path) = server.encryption {
             self.read_encryption(&path, files);
         }
-        // The first says more than the others: it was found by its own service.
+        // Keep the first entry for each name: it comes from that etcd's own service and is more
+        // complete.
         for etcd in server.etcds {
             if !self.others.iter().any(|known| known.name == etcd.name) {
                 self.others.push(etcd);
@@ -182,7 +176,7 @@ impl FoundEtcd {
     }
 }
 
-/// Why etcd cannot be found from the node's files.
+/// An error in detecting etcd from the node's files.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlatformError {
@@ -195,7 +189,7 @@ pub enum PlatformError {
     Incomplete { path: String, problem: String },
     #[error("this node has no etcd to back up: {0}")]
     NoEtcd(String),
-    /// The flags that bypass auto-detection do not help here.
+    /// Unlike `Incomplete`, this cannot be bypassed with flags.
     #[error("{path}: {problem}")]
     CannotJoin { path: String, problem: String },
 }
@@ -216,7 +210,7 @@ pub(super) fn read(files: &dyn NodeFiles, path: &str) -> Result<Option<String>, 
     })
 }
 
-/// What to do about files in a directory that pods see only if the installation says so.
+/// Builds the error message for a directory that pods mount only with `--node-directory`.
 pub(super) fn not_visible(what: &str, dir: &str) -> String {
     let flag = ShellCommand::fragment().option("--node-directory=", dir);
     format!(
@@ -225,12 +219,12 @@ pub(super) fn not_visible(what: &str, dir: &str) -> String {
     )
 }
 
-/// A member whose certificates are not checked yet.
+/// A detected member whose certificate files have not been checked yet.
 pub(super) struct FoundMember<'f> {
     pub(super) platform: Platform,
     pub(super) found_in: Vec<String>,
     pub(super) endpoint: String,
-    /// Path of its certificate authority, which may not exist.
+    /// The path of the CA certificate, which may not exist.
     pub(super) ca: Option<String>,
     /// Possible paths of a client certificate and its key. The first pair that exists is used.
     pub(super) clients: Vec<(String, String)>,
@@ -242,20 +236,20 @@ pub(super) struct FoundMember<'f> {
 }
 
 impl FoundMember<'_> {
-    /// Says that the certificate authority is missing.
+    /// Builds the error message for a missing CA certificate.
     fn no_authority(&self, ca: &str) -> String {
         let what = format!("the CA certificate {ca}");
         let own = parent(ca);
         if own.is_empty() || self.files.exists(own) {
             return format!("{what} does not exist");
         }
-        // Often the directory of the client's certificate has all others in it.
+        // The client certificate's directory often contains the CA's, so one mount covers both.
         let clients = self.clients.first().map(|(cert, _)| parent(cert));
         let all = clients.filter(|dir| !dir.is_empty() && own.starts_with(&format!("{dir}/")));
         not_visible(&what, all.unwrap_or(own))
     }
 
-    /// Checks that the certificates exist.
+    /// Checks that the certificates exist and collects the files to archive.
     pub(super) fn complete(self) -> Result<FoundEtcd, PlatformError> {
         let files = self.files;
         let source = self.found_in.last().cloned().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! MicroShift, whose paths cannot be configured (openshift/microshift: `pkg/config/files.go`,
-//! `pkg/util/cryptomaterial/certinfo.go`, `pkg/controllers/etcd.go`).
+//! Detects the etcd of MicroShift, whose paths are fixed (openshift/microshift:
+//! `pkg/config/files.go`, `pkg/util/cryptomaterial/certinfo.go`, `pkg/controllers/etcd.go`).
 //!
-//! The archive contains what MicroShift's own backup contains, except etcd's data, and also its configuration.
+//! The archive matches MicroShift's own backup, minus etcd's data, plus the configuration.
 
 use super::api_server::ApiServer;
 use super::node_files::NodeFiles;
@@ -15,7 +15,7 @@ const ENDPOINT: &str = "https://localhost:2379";
 pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError> {
     let data_dir = format!("{DATA_DIR}/etcd");
     if !files.exists(&data_dir) {
-        // Assuming a plain etcd instead would hide that MicroShift must be started.
+        // Falling back to a plain etcd would hide that MicroShift has to be started.
         return if files.exists(&format!("{CONFIG_DIR}/config.yaml.default")) {
             Err(PlatformError::NoEtcd(format!(
                 "MicroShift is installed but does not appear to have been started ({data_dir} is \
@@ -50,9 +50,9 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     member.complete().map(Some)
 }
 
-/// The etcd of `MicroShift`.
 pub(super) struct Etcd {
-    /// The service that starts it, without `.service`. Its process starts etcd in the scope `microshift-etcd.scope`, which ends with it.
+    /// The service name, without `.service`. The service starts etcd in `microshift-etcd.scope`,
+    /// which stops with it.
     pub(super) unit: &'static str,
     pub(super) name: String,
     pub(super) peer_url: &'static str,
@@ -76,16 +76,16 @@ pub(super) fn etcd(files: &dyn NodeFiles) -> Result<Option<Etcd>, PlatformError>
     }))
 }
 
-/// Which `MicroShift` wrote the data (openshift/microshift: `pkg/admin/prerun/version.go`).
+/// The MicroShift version that wrote the data (openshift/microshift:
+/// `pkg/admin/prerun/version.go`).
 #[derive(Deserialize)]
 struct DataVersion {
     version: String,
 }
 
-/// Where the version of the data is.
 pub const VERSION_FILE: &str = "/var/lib/microshift/version";
 
-/// The version in that file, in the form of an image's tag. Old files have nothing else.
+/// Parses [`VERSION_FILE`] into an image tag. Old files hold a bare version instead of JSON.
 #[must_use]
 pub fn version_tag(text: &str) -> Option<String> {
     let version = match serde_json::from_str::<DataVersion>(text) {

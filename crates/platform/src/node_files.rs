@@ -1,26 +1,23 @@
-//! Reads the files of a node.
+//! Abstracts read access to a node's files.
 
 use std::io;
 
 pub trait NodeFiles {
-    /// The text of a file; none if the file does not exist.
-    ///
-    /// # Errors
-    /// An existing file cannot be read.
+    /// Reads a file as text. Returns `None` if it does not exist.
     fn read(&self, path: &str) -> io::Result<Option<String>>;
 
-    /// Whether there is a file or a directory.
+    /// Returns true if a file or directory exists at `path`.
     fn exists(&self, path: &str) -> bool;
 
-    /// The path of the regular file that a path leads to, without links, `.` and `..`; none if there is no regular file.
+    /// Returns the canonical path, or `None` if `path` does not resolve to a regular file.
     fn real_file(&self, path: &str) -> Option<String>;
 
-    /// The sorted names in a directory; none if it does not exist.
+    /// Returns the sorted entry names of a directory, or nothing if it does not exist.
     fn names(&self, path: &str) -> Vec<String>;
 }
 
-/// Says where a file is not valid, without its content: such files contain tokens, and this text goes to logs, events and
-/// metrics.
+/// Describes a YAML error without quoting the file, which may contain tokens. The message ends up
+/// in logs, events and metrics.
 pub(super) fn not_yaml(error: &serde_saphyr::Error) -> String {
     match error.location() {
         Some(location) => format!("invalid or unexpected YAML at line {}", location.line()),
@@ -28,12 +25,11 @@ pub(super) fn not_yaml(error: &serde_saphyr::Error) -> String {
     }
 }
 
-/// The directory that a path is in.
 pub(super) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
-/// A path without empty parts, `.` and `..`, if no part of it is a link.
+/// Removes empty, `.` and `..` components without resolving symlinks.
 pub(super) fn plain(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {

@@ -1,10 +1,13 @@
-//! The static pod of OpenShift's etcd operator, also on a single node (openshift/cluster-etcd-operator:
-//! `bindata/etcd/pod.gotpl.yaml`, `pkg/etcdenvvar/etcd_env.go`, `bindata/etcd/cluster-backup.sh`).
+//! Detects the static pod of OpenShift's etcd operator, including on single-node clusters
+//! (openshift/cluster-etcd-operator: `bindata/etcd/pod.gotpl.yaml`, `pkg/etcdenvvar/etcd_env.go`,
+//! `bindata/etcd/cluster-backup.sh`).
 //!
-//! The container's environment has the client's certificate, as paths of the container. The archive has the
-//! same content as upstream's own backup, so that `cluster-restore.sh` accepts it: the directories of the running
-//! revisions, relative to `/etc/kubernetes`, and nothing else below `static-pod-resources`, because that script
-//! would overwrite newer certificates with it. The revision of etcd contains all of etcd's certificates.
+//! The container's environment names the client certificate by its container path.
+//!
+//! The archive matches upstream's backup so that `cluster-restore.sh` accepts it: the directories
+//! of the running revisions, relative to `/etc/kubernetes`. It includes nothing else from
+//! `static-pod-resources`, because the script would overwrite newer certificates with it. etcd's
+//! revision contains all of etcd's certificates.
 
 use super::api_server::ApiServer;
 use super::node_files::NodeFiles;
@@ -15,7 +18,7 @@ use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read}
 const CONFIG_DIR: &str = "/etc/kubernetes";
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd-pod.yaml";
 const RESOURCES: &str = "/etc/kubernetes/static-pod-resources";
-/// The configuration of encryption, if it is on, below the directory of the API server's revision.
+/// The encryption configuration, if enabled, relative to the API server's revision directory.
 const ENCRYPTION: &str = "secrets/encryption-config/encryption-config";
 const API_SERVER: &str = "kube-apiserver";
 const COMPONENTS: [&str; 4] = [
@@ -30,8 +33,9 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(MANIFEST);
-    // On two nodes with fencing, pacemaker starts etcd outside of the pod (ClusterLabs/resource-agents: `heartbeat/podman-etcd`). The other
-    // containers still have its variables and its directories.
+    // In a two-node cluster with fencing, Pacemaker runs etcd outside the pod
+    // (ClusterLabs/resource-agents: `heartbeat/podman-etcd`). The remaining containers still have
+    // etcd's variables and mounts.
     let (pod, is_in_pod) = match StaticPod::read(&manifest, "etcd") {
         Ok(pod) => (pod, true),
         Err(problem) => match StaticPod::read(&manifest, "etcdctl") {
@@ -83,8 +87,8 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
     Ok(Some(found))
 }
 
-/// A script starts etcd and contains its flags. etcd listens on all addresses. In the oldest versions the certificate
-/// contains the name `localhost`, but not its address.
+/// Extracts the endpoint from etcd's start script. etcd listens on all addresses, but in the oldest
+/// versions its certificate covers `localhost` and not the loopback address.
 fn endpoint(pod: &StaticPod) -> Option<String> {
     let script = pod.words().join(" ");
     let words: Vec<_> = script.split_whitespace().map(String::from).collect();
@@ -96,7 +100,7 @@ fn by_name(url: &str) -> String {
     url.replace("://127.0.0.1:", "://localhost:")
 }
 
-/// The endpoint of an etcd that has its settings in its data directory.
+/// Reads the endpoint from the `config.yaml` in etcd's data directory.
 fn endpoint_beside_data(
     files: &dyn NodeFiles,
     data_dir: &str,
@@ -112,8 +116,8 @@ fn endpoint_beside_data(
     Ok(settings.endpoint().map(|url| by_name(&url)))
 }
 
-/// The directory of the running revision, as the component's manifest names it. After a restore etcd's manifest names
-/// none, and the newest directory is used.
+/// Returns the revision directory that the component's manifest refers to, or else the newest one.
+/// After a restore, etcd's manifest refers to none.
 fn revision_dir(files: &dyn NodeFiles, component: &str) -> Result<Option<String>, PlatformError> {
     let manifest = read(
         files,

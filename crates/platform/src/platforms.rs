@@ -1,5 +1,5 @@
-//! The platforms that are known, one entry for each. Everything that depends on the platform of a node or of a cluster is found here: how its
-//! etcd is found, what a pod mounts, and how etcd is restored. `test-support` has a tree of files for each.
+//! Lists the supported platforms: how each is detected, what its pods mount, and how its etcd is
+//! restored. `test-support` has a fixture tree for each.
 
 use super::node_files::NodeFiles;
 use super::{k0s, kops, kubeadm, microshift, openshift, rancher, systemd, talos};
@@ -11,34 +11,33 @@ const PLAIN_DATA_DIR: &str = "/var/lib/etcd";
 
 type Find = fn(&dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformError>;
 
-/// What restores etcd on a platform.
+/// How etcd is restored on a platform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestoredBy {
-    /// We do: its control plane is made of manifests and of services of systemd.
+    /// etcd-lifeboat restores it. The control plane consists of static pods and systemd services.
     Parts,
-    /// We do: its control plane is one service.
+    /// etcd-lifeboat restores it. The control plane is a single service.
     OneService,
     ItsTools,
 }
 
-/// By what the API server shows the platform of a cluster.
+/// The evidence in the Kubernetes API that identifies a platform.
 #[derive(Debug, Clone, Copy)]
 enum Sign {
-    /// Nothing shows it.
     None,
-    /// `OpenShift`'s own objects.
+    /// OpenShift-specific objects.
     OpenShift,
-    /// `SecurityContextConstraints`. `OpenShift` has them, too, and comes first.
+    /// `SecurityContextConstraints`. OpenShift has them too, but is checked first.
     Constraints,
-    /// A part of the version of its kubelets.
+    /// A substring of the kubelet version.
     KubeletVersion(&'static str),
-    /// The beginning of the name of the operating system.
+    /// A prefix of the OS image name.
     OsImage(&'static str),
-    /// A label of its control-plane nodes.
+    /// A label on the control-plane nodes.
     NodeLabel(&'static str),
-    /// A label of its control-plane nodes, and the beginning of the name of their operating system.
+    /// A label on the control-plane nodes, and a prefix of their OS image name.
     NodeLabelOn(&'static str, &'static str),
-    /// The beginning of the path of etcd's certificates in the configuration of kubeadm.
+    /// A prefix of etcd's CA path in kubeadm's configuration.
     EtcdCertificates(&'static str),
 }
 
@@ -46,16 +45,15 @@ struct Entry {
     platform: Platform,
     find: Find,
     restored_by: RestoredBy,
-    /// What the pods on its nodes see.
     layout: NodeLayout,
     sign: Sign,
-    /// The kubeconfig of the administrator on a control-plane node.
+    /// The path of the admin kubeconfig on a control-plane node.
     admin: Option<&'static str>,
 }
 
 const KOPS_LABEL: &str = "kops.k8s.io/kops-controller-pki";
 
-/// In the order in which they are looked for. A platform has several entries if its nodes have several layouts.
+/// The platforms in detection order, with one entry per node layout.
 const PLATFORMS: [Entry; 10] = [
     Entry {
         platform: Platform::OpenShift,
@@ -131,7 +129,7 @@ const PLATFORMS: [Entry; 10] = [
         sign: Sign::OsImage("Talos"),
         admin: None,
     },
-    // Also finds every other service of systemd.
+    // This entry also detects any other etcd that systemd runs.
     Entry {
         platform: Platform::Kubespray,
         find: systemd::find,
@@ -147,7 +145,7 @@ impl Platform {
         PLATFORMS.iter().find(|entry| entry.platform == self)
     }
 
-    /// What restores etcd. `None` if it is unknown how etcd is started.
+    /// Returns `None` if it is unknown how etcd is started.
     #[must_use]
     pub fn restored_by(self) -> Option<RestoredBy> {
         match self {
@@ -156,31 +154,31 @@ impl Platform {
         }
     }
 
-    /// The kubeconfig of the administrator on a control-plane node, if there is one.
+    /// Returns the path of the admin kubeconfig on a control-plane node.
     #[must_use]
     pub fn admin_kubeconfig(self) -> Option<&'static str> {
         self.entry()?.admin
     }
 }
 
-/// What the API server shows of a cluster, as far as it depends on the platform.
+/// Facts from the Kubernetes API that identify a cluster's platform.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterSigns {
-    /// Whether it has `OpenShift`'s own objects.
+    /// True if the cluster has OpenShift-specific objects.
     pub openshift: bool,
-    /// Whether it has `SecurityContextConstraints`.
+    /// True if the cluster has `SecurityContextConstraints`.
     pub constraints: bool,
-    /// The version of the kubelet of a control-plane node.
+    /// The kubelet version of a control-plane node.
     pub kubelet_version: String,
-    /// The operating system of that node.
+    /// The OS image of a control-plane node.
     pub os_image: String,
-    /// The keys of the labels of that node.
+    /// The label keys of a control-plane node.
     pub node_labels: Vec<String>,
-    /// Where the certificate authority of etcd is, if kubeadm did not set up etcd itself.
+    /// The path of etcd's CA certificate, if kubeadm uses an external etcd.
     pub etcd_ca_file: Option<String>,
 }
 
-/// The platform of a cluster, and what the pods on its nodes see. If nothing shows another one, it is kubeadm.
+/// Identifies a cluster's platform and node layout. Defaults to kubeadm.
 #[must_use]
 pub fn of_cluster(signs: &ClusterSigns) -> (Platform, NodeLayout) {
     let has_label = |key: &str| signs.node_labels.iter().any(|label| label == key);
@@ -203,15 +201,18 @@ pub fn of_cluster(signs: &ClusterSigns) -> (Platform, NodeLayout) {
     })
 }
 
-/// Finds a node's etcd by the files that start it, and otherwise an etcd at the default endpoint.
+/// Locates a node's etcd from the files that start it. Falls back to the default endpoint.
 pub fn find(files: &dyn NodeFiles) -> Result<FoundEtcd, PlatformError> {
     Ok(started_here(files)?.unwrap_or_else(|| plain(files)))
 }
 
-/// Finds the member of etcd to back up on a node. Unlike [`find`], it also takes the word of the API server for it, which may be all that a
-/// pod sees, and says of which nodes a platform has no member. After a disaster, files that are missing say nothing of the kind.
+/// Locates the member to back up on a node.
 ///
-/// `is_here` says whether the address in a URL is one of this node.
+/// Unlike [`find`], this also consults the API server's flags, which may be all that a pod can see,
+/// and fails on a node that runs no member. Neither inference is safe after a disaster, when files
+/// may be missing.
+///
+/// `is_here` returns true if a URL points to this node.
 pub fn find_member(
     files: &dyn NodeFiles,
     is_here: &dyn Fn(&str) -> bool,

@@ -1,9 +1,10 @@
-//! k3s with its own etcd, and RKE2, which runs etcd as a static pod with the same configuration file
-//! (k3s-io/k3s: `pkg/etcd/etcd.go`, `pkg/daemons/executor/executor.go`, `pkg/daemons/control/deps/deps.go`,
-//! `pkg/configfilearg`, `install.sh`; rancher/rke2: `pkg/executor/staticpod/staticpod.go`, `bundle/lib/systemd/system`).
+//! Detects the embedded etcd of k3s and the static pod of RKE2, which share a configuration format
+//! (k3s-io/k3s: `pkg/etcd/etcd.go`, `pkg/daemons/executor/executor.go`,
+//! `pkg/daemons/control/deps/deps.go`, `pkg/configfilearg`, `install.sh`; rancher/rke2:
+//! `pkg/executor/staticpod/staticpod.go`, `bundle/lib/systemd/system`).
 //!
-//! etcd's configuration names the server's certificate. The client's certificate is in the same directory. A snapshot can
-//! only be used with the cluster's token, so the archive contains the token.
+//! etcd's configuration names only the server certificate; the client certificate is in the same
+//! directory. The archive includes the cluster token, because a snapshot is unusable without it.
 
 use super::api_server::ApiServer;
 use super::node_files::not_yaml;
@@ -19,11 +20,11 @@ use text::shell::ShellCommand;
 struct Distribution {
     platform: Platform,
     name: &'static str,
-    /// The service of a server, without `.service`.
+    /// The server's service name, without `.service`.
     unit: &'static str,
-    /// The beginning of its variables.
+    /// The prefix of the distribution's environment variables.
     variables: &'static str,
-    /// Paths below the data directory, in addition to those of both distributions.
+    /// Extra paths to archive, relative to the data directory.
     resources: &'static [&'static str],
 }
 
@@ -43,7 +44,7 @@ const K3S: Distribution = Distribution {
     resources: &[],
 };
 
-/// Paths below `server` in the data directory, for both distributions.
+/// Paths to archive for both distributions, relative to `server` in the data directory.
 const SERVER_RESOURCES: [&str; 8] = [
     "token",
     "node-token",
@@ -63,33 +64,32 @@ pub(super) fn find_k3s(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, Platf
     find(files, &K3S)
 }
 
-/// How a server is started, for the reset that the distribution has itself.
+/// How a k3s or RKE2 server is started, as needed to build its `--cluster-reset` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
-    /// The name of its program.
+    /// The name of the binary.
     pub name: &'static str,
-    /// Its service, without `.service`.
+    /// The service name, without `.service`.
     pub unit: &'static str,
-    /// The command of the service, as the unit has it.
+    /// The unit's `ExecStart` command.
     pub command: String,
-    /// The files with its environment, if they exist.
+    /// The unit's environment files that exist.
     pub environment_files: Vec<String>,
-    /// Whether the unit sets variables itself.
+    /// True if the unit sets variables with `Environment=`.
     pub has_own_variables: bool,
-    /// Whether there is such a unit.
+    /// True if the unit exists.
     pub is_installed: bool,
-    /// Its data directory.
     pub data_dir: String,
-    /// Where others reach it, if its etcd says so.
+    /// The host that etcd advertises to clients, if known.
     pub address: Option<String>,
-    /// The configuration files that let it join another server.
+    /// The configuration files that name a server to join.
     pub joins_by: Vec<String>,
-    /// Whether a variable lets it join another server.
+    /// True if an environment variable names a server to join.
     pub has_join_variable: bool,
 }
 
 impl Server {
-    /// As it is installed by default.
+    /// Returns the settings of a default installation, or `None` for other platforms.
     #[must_use]
     pub fn by_default(platform: Platform, address: Option<String>) -> Option<Self> {
         let Distribution { name, unit, .. } = distribution(platform)?;
@@ -107,13 +107,13 @@ impl Server {
         })
     }
 
-    /// Whether its data is where it is by default.
     #[must_use]
     pub fn has_usual_data_dir(&self) -> bool {
         self.data_dir == usual_data_dir(self.name)
     }
 
-    /// The command that makes it the only server of a new cluster: that of the unit, in its environment. It must not join another server.
+    /// Builds the shell command that resets the cluster to this server alone. It reuses the unit's
+    /// command and environment, minus any setting that joins another server.
     #[must_use]
     pub fn reset(&self) -> String {
         let files = self.environment_files.iter();
@@ -128,7 +128,8 @@ impl Server {
         if self.has_join_variable {
             text += &format!("unset {}_URL; ", self.name.to_uppercase());
         }
-        // Root wrote this line with its own quotes and variables, so it is not quoted again.
+        // The command comes from root's unit with its own quoting and variables, so do not quote it
+        // again.
         let mut words = self.command.split_whitespace();
         while let Some(word) = words.next() {
             match word {
@@ -155,16 +156,16 @@ fn distribution(platform: Platform) -> Option<Distribution> {
     }
 }
 
-/// Reads how the server of this platform is started. `None` for any other platform.
+/// Reads the server's startup settings. Returns `None` for platforms other than k3s and RKE2.
 pub fn server(files: &dyn NodeFiles, platform: Platform) -> Result<Option<Server>, PlatformError> {
     let Some(distribution) = distribution(platform) else {
         return Ok(None);
     };
     let Distribution { name, unit, .. } = distribution;
     let own = Unit::read(files, unit)?;
-    // What systemd, and not a shell, does with the command (`systemd.service(5)`).
+    // Strip the prefixes that only systemd understands (`systemd.service(5)`).
     let command = own.command.trim_start_matches(['-', '@', ':', '+', '!']);
-    // The installer's unit continues its last line.
+    // The installer's unit ends with a line continuation.
     let command = command.trim_end_matches(['\\', ' ', '\t']);
     let configured = configured(files, &distribution)?;
     let data_dir = configured.data_dir.unwrap_or_else(|| usual_data_dir(name));
@@ -192,15 +193,15 @@ pub fn server(files: &dyn NodeFiles, platform: Platform) -> Result<Option<Server
     }))
 }
 
-/// The host of the first URL, as another URL has it.
+/// Returns the host of the first URL, keeping the brackets of an IPv6 address.
 fn host(urls: &str) -> Option<&str> {
     let url = urls.split(',').next()?;
     let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
     Some(host).filter(|host| !host.is_empty())
 }
 
-/// The key of the data without which a server cannot start, and which only this token decrypts (k3s-io/k3s: `pkg/cluster/encrypt.go`,
-/// `pkg/clientaccess/token.go`).
+/// Returns the etcd key of the bootstrap data, which a server needs to start and which only `token`
+/// decrypts (k3s-io/k3s: `pkg/cluster/encrypt.go`, `pkg/clientaccess/token.go`).
 #[must_use]
 pub fn bootstrap_key(token: &str) -> String {
     let token = token.trim();
@@ -215,8 +216,9 @@ pub fn bootstrap_key(token: &str) -> String {
     format!("/bootstrap/{}", digits.get(..12).unwrap_or_default())
 }
 
-/// Whether a node is started with a profile, by its flags as the Node object has them: then etcd runs as a user of its own, which has its
-/// files (rancher/rke2: `pkg/executor/staticpod/staticpod.go`; k3s-io/k3s: `pkg/nodeconfig/nodeconfig.go`).
+/// Returns true if the arguments recorded on a Node object set `--profile`. With a profile, etcd
+/// runs as a dedicated user that owns its files (rancher/rke2:
+/// `pkg/executor/staticpod/staticpod.go`; k3s-io/k3s: `pkg/nodeconfig/nodeconfig.go`).
 #[must_use]
 pub fn has_profile(node_args: &str) -> bool {
     let words: Vec<String> = serde_json::from_str(node_args).unwrap_or_default();
@@ -257,7 +259,7 @@ fn find(
         (format!("{tls}/client.crt"), format!("{tls}/client.key"))
     });
     let own_dir = format!("/etc/rancher/{name}");
-    // RKE2 writes these flags into the manifest of the static pod, k3s runs the API server itself.
+    // RKE2 writes the API server's flags into a static pod manifest; k3s embeds the API server.
     let mut api_server = match distribution.platform {
         Platform::Rke2 => ApiServer::in_pod(
             files,
@@ -308,8 +310,9 @@ fn find(
     Ok(Some(found))
 }
 
-/// Says why a server has no etcd, or why it cannot be found: a server without one has certificates, and a proxy to the etcd of other nodes at
-/// etcd's usual address (k3s-io/k3s: `pkg/etcd/etcdproxy.go`).
+/// Fails if this is a server without a local etcd, or if its data directory is not visible. A
+/// server without etcd still has certificates, and proxies etcd's default address to other nodes
+/// (k3s-io/k3s: `pkg/etcd/etcdproxy.go`).
 pub(super) fn without_etcd(files: &dyn NodeFiles) -> Result<(), PlatformError> {
     for distribution in [RKE2, K3S] {
         let name = distribution.name;
@@ -333,7 +336,7 @@ pub(super) fn without_etcd(files: &dyn NodeFiles) -> Result<(), PlatformError> {
     Ok(())
 }
 
-/// The part of the distribution's configuration that is used. Its keys are the names of the flags.
+/// The relevant keys of `config.yaml`, which are named after the flags.
 #[derive(Deserialize)]
 struct Config {
     #[serde(rename = "data-dir")]
@@ -342,12 +345,13 @@ struct Config {
     server: Option<serde::de::IgnoredAny>,
     #[serde(default, rename = "kube-apiserver-arg")]
     api_server_flags: Option<Flags>,
-    /// With a plus, values are added to those of other files.
+    /// A `+` suffix appends to the values from other files.
     #[serde(default, rename = "kube-apiserver-arg+")]
     more_api_server_flags: Option<Flags>,
 }
 
-/// Flags of the API server. What is neither a flag nor a list of flags must not keep etcd from being found.
+/// The value of `kube-apiserver-arg`. Unexpected types are ignored so that detection still
+/// succeeds.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Flags {
@@ -357,7 +361,6 @@ enum Flags {
 }
 
 impl Flags {
-    /// As words of a command line.
     fn words(self) -> Vec<String> {
         match self {
             Flags::One(flag) => vec![format!("--{flag}")],
@@ -367,22 +370,21 @@ impl Flags {
     }
 }
 
-/// What the distribution's configuration says.
+/// The settings merged from flags, configuration files and the environment.
 #[derive(Default)]
 struct Configured {
     data_dir: Option<String>,
     /// The file that sets the data directory, if any.
     found_in: Vec<String>,
     api_server_flags: Vec<String>,
-    /// The files in `/etc` that say how it starts, if they exist.
+    /// The paths under `/etc` that may hold startup settings.
     files: Vec<String>,
-    /// The configuration files that let it join another server.
+    /// The configuration files that name a server to join.
     joins_by: Vec<String>,
-    /// Whether a variable does.
+    /// True if an environment variable names a server to join.
     has_join_variable: bool,
 }
 
-/// What the service is started with.
 struct Started {
     /// The unit, its drop-ins and its environment files.
     paths: Vec<String>,
@@ -401,7 +403,7 @@ impl Started {
         })
     }
 
-    /// The last value of a flag, by one of its names.
+    /// Returns the last value given for either name of a flag.
     fn flag(&self, names: [&str; 2]) -> Option<&str> {
         let mut flags = self.flags.iter().rev();
         let (_, value) = flags.find(|(flag, _)| names.contains(&flag.as_str()))?;
@@ -415,7 +417,8 @@ impl Started {
     }
 }
 
-/// Reads the distribution's configuration. A flag overrides the configuration file, and that overrides a variable.
+/// Reads the effective settings. Flags override the configuration file, which overrides the
+/// environment.
 fn configured(
     files: &dyn NodeFiles,
     distribution: &Distribution,
@@ -458,10 +461,10 @@ fn configured(
     Ok(found)
 }
 
-/// Reads a configuration file and the files in the directory beside it.
+/// Reads a configuration file and the drop-ins in its `.d` directory.
 fn config_files(files: &dyn NodeFiles, config_file: &str) -> Result<Configured, PlatformError> {
     let mut paths = vec![config_file.to_string()];
-    // They are read in the order of their names, and the last one wins.
+    // Drop-ins are read in name order, and the last one wins.
     let parts = format!("{config_file}.d");
     let is_yaml = |name: &&String| name.ends_with(".yaml") || name.ends_with(".yml");
     paths.extend(

@@ -1,11 +1,10 @@
-//! The manifest of a static pod: what it runs, with which environment, and where on the node its paths are.
+//! Parses a static pod manifest and maps container paths to host paths.
 
 use super::node_files::not_yaml;
 use crate::etcd_settings::Settings;
 use kubernetes_objects::or_default;
 use serde::Deserialize;
 
-/// The parts of a Pod that are used.
 #[derive(Deserialize)]
 struct Pod {
     spec: PodSpec,
@@ -44,13 +43,12 @@ struct Mount {
     name: String,
     #[serde(rename = "mountPath")]
     path: String,
-    /// The part of the volume that is mounted, if it is not all of it.
     #[serde(rename = "subPath")]
     part: Option<String>,
 }
 
 impl Mount {
-    /// The rest of a path below it.
+    /// Returns the remainder of `path` if it is at or below the mount point.
     fn rest<'p>(&self, path: &'p str) -> Option<&'p str> {
         let rest = path.strip_prefix(self.path.trim_end_matches('/'))?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
@@ -69,14 +67,14 @@ struct HostPath {
     path: String,
 }
 
-/// A container of a static pod.
+/// One container of a static pod, with the pod's volumes.
 pub(super) struct StaticPod {
     container: Container,
     volumes: Vec<Volume>,
 }
 
 impl StaticPod {
-    /// Reads a manifest, and takes the container with this name.
+    /// Parses a manifest and selects the container called `name`.
     pub(super) fn read(manifest: &str, name: &str) -> Result<Self, String> {
         let pod: Pod = serde_saphyr::from_str(manifest).map_err(|error| not_yaml(&error))?;
         let container = pod
@@ -91,7 +89,7 @@ impl StaticPod {
         })
     }
 
-    /// The container's command and arguments.
+    /// Returns the container's command followed by its arguments.
     pub(super) fn words(&self) -> Vec<String> {
         let words = self.container.command.iter().chain(&self.container.args);
         words.cloned().collect()
@@ -101,21 +99,20 @@ impl StaticPod {
         self.container.image.as_deref()
     }
 
-    /// The tag of its image, such as `v1.37.2`. `None` if the image has only a digest.
+    /// Returns the image tag, such as `v1.37.2`, or `None` if the image has only a digest.
     pub(super) fn image_tag(&self) -> Option<&str> {
         let image = self.image()?;
         let name = image.split_once('@').map_or(image, |(name, _)| name);
         let (_, tag) = name.rsplit_once(':')?;
-        // Behind a registry's port comes a path.
+        // A colon followed by a path marks a registry port, not a tag.
         (!tag.contains('/')).then_some(tag)
     }
 
-    /// The flags that it is started with.
     pub(super) fn settings(&self) -> Settings {
         Settings::from_words(&self.words())
     }
 
-    /// A variable of the container's environment. `None` if it is missing or empty.
+    /// Returns an environment variable of the container, unless it is unset or empty.
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
         let variable = self
             .container
@@ -125,7 +122,7 @@ impl StaticPod {
         variable.value.as_deref().filter(|value| !value.is_empty())
     }
 
-    /// Where a path of the container is on the node.
+    /// Maps a container path to the host path behind it.
     pub(super) fn on_node(&self, path: &str) -> String {
         let mounts = self.container.mounts.iter();
         let mount = mounts

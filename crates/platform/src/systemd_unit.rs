@@ -1,11 +1,12 @@
-//! The unit of a service of systemd, with its drop-ins and its environment files (`systemd.unit(5)`, `systemd.exec(5)`).
+//! Parses a systemd service unit with its drop-ins and environment files (`systemd.unit(5)`,
+//! `systemd.exec(5)`).
 
 use super::environment_file;
 use super::node_files::NodeFiles;
 use crate::located_etcd::{PlatformError, read};
 use std::collections::BTreeMap;
 
-/// Where units are. The first one wins.
+/// The unit search path, highest priority first.
 const UNIT_DIRS: [&str; 5] = [
     "/etc/systemd/system",
     "/run/systemd/system",
@@ -14,10 +15,9 @@ const UNIT_DIRS: [&str; 5] = [
     "/lib/systemd/system",
 ];
 
-/// What a unit says about its service.
 #[derive(Default)]
 pub(super) struct Unit {
-    /// The files it was read from. Empty if there is no unit.
+    /// The files that the unit was read from. Empty if there is no unit.
     pub(super) paths: Vec<String>,
     /// The name without `.service`.
     name: String,
@@ -27,7 +27,7 @@ pub(super) struct Unit {
 }
 
 impl Unit {
-    /// Reads the unit `NAME.service` with its drop-ins. Without a unit, all is empty.
+    /// Reads `NAME.service` and its drop-ins. Returns an empty unit if there is none.
     pub(super) fn read(files: &dyn NodeFiles, name: &str) -> Result<Unit, PlatformError> {
         let mut unit = Unit {
             name: name.into(),
@@ -35,7 +35,7 @@ impl Unit {
         };
         for dir in UNIT_DIRS {
             let path = format!("{dir}/{name}.service");
-            // A masked one is a link to a device: it is as if there were none.
+            // A masked unit is a symlink to `/dev/null`. Treat it as absent.
             if files.exists(&path) && files.real_file(&path).is_none() {
                 return Ok(unit);
             }
@@ -48,7 +48,8 @@ impl Unit {
         if unit.paths.is_empty() {
             return Ok(unit);
         }
-        // systemd uses the first of several drop-ins with the same name. In reverse order this is the last one.
+        // Among drop-ins with the same name, systemd uses the first. Iterate in reverse so that it
+        // overwrites the others.
         let mut drop_ins = BTreeMap::new();
         for dir in UNIT_DIRS.iter().rev() {
             let dir = format!("{dir}/{name}.service.d");
@@ -69,7 +70,7 @@ impl Unit {
         Ok(unit)
     }
 
-    /// Debian's unit names the member after its host (`%H`).
+    /// Expands `%H`, which Debian's unit uses for the member name.
     fn expand_host_name(&mut self, files: &dyn NodeFiles) -> Result<(), PlatformError> {
         const HOST_NAME: &str = "/proc/sys/kernel/hostname";
         let values = self.environment.iter_mut().map(|(_, value)| value);
@@ -85,14 +86,14 @@ impl Unit {
         Ok(())
     }
 
-    /// Whether the unit sets variables itself, and not only in files.
+    /// Returns true if the unit sets variables with `Environment=`.
     pub(super) fn has_variables(&self) -> bool {
         !self.environment.is_empty()
     }
 
-    /// The variables of the service, those of its environment files last. They win.
+    /// Returns the service's variables. Those from environment files come last and take precedence.
     ///
-    /// The files that exist are added to the paths.
+    /// Appends the environment files that exist to `paths`.
     pub(super) fn variables(
         &mut self,
         files: &dyn NodeFiles,
@@ -107,10 +108,11 @@ impl Unit {
         Ok(variables)
     }
 
-    /// Adds the settings of a file. They override earlier settings.
+    /// Applies a unit file or drop-in on top of the earlier settings.
     fn add(&mut self, text: &str) {
-        // Comments are left out first, also between lines that are continued.
-        // systemd also takes a carriage return alone for the end of a line (systemd/systemd: `read_line_full` in `src/basic/fileio.c`).
+        // Comments are removed first, even between continued lines. systemd also accepts a lone
+        // carriage return as a line ending (systemd/systemd: `read_line_full` in
+        // `src/basic/fileio.c`).
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
         let lines = text.split(['\n', '\r']);
         let lines: Vec<_> = lines
@@ -137,12 +139,13 @@ impl Unit {
                 }
                 "EnvironmentFile" if value.is_empty() => self.environment_files.clear(),
                 "EnvironmentFile" => {
-                    // The name of the unit, and its instance, which it does not have.
+                    // `%p` and `%N` are the unit name. `%i` is empty because the unit is not a
+                    // template instance.
                     let path = value.trim_start_matches('-');
                     let path = path.replace("%p", &self.name).replace("%N", &self.name);
                     self.environment_files.push(path.replace("%i", ""));
                 }
-                // The last of several commands is used: a service that keeps running has only one.
+                // The last command wins, because a long-running service has only one.
                 "ExecStart" => self.command = value.into(),
                 _ => {}
             }
@@ -150,7 +153,7 @@ impl Unit {
     }
 }
 
-/// Splits at white space outside of quotes, as systemd splits the assignments of `Environment=`.
+/// Splits at unquoted whitespace, as systemd does for `Environment=`.
 fn quoted_words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -176,10 +179,10 @@ fn unquoted(word: &str) -> String {
     word.replace(['"', '\'', '\\'], "")
 }
 
-/// Splits a command line into words and replaces the variables of its environment, also if a shell starts etcd.
-/// Variables in the values of variables are not replaced.
+/// Splits a command line into words and expands variables, even inside a shell wrapper. Expansion
+/// is not recursive.
 pub(super) fn words(command: &str, variables: &[(String, String)]) -> Vec<String> {
-    /// A command line is not longer. If the environment makes it longer, it is ignored.
+    /// A command line that expands beyond this size cannot be real and is ignored.
     const MAX_BYTES: usize = 1 << 17;
     let value_of = |name: &str| {
         let set = variables.iter().rev().find(|(key, _)| key == name);

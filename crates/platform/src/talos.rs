@@ -1,6 +1,8 @@
-//! Talos, whose paths are fixed (siderolabs/talos: `pkg/machinery/constants/constants.go`, `controllers/etcd/pki.go`).
+//! Detects the etcd of Talos, whose paths are fixed (siderolabs/talos:
+//! `pkg/machinery/constants/constants.go`, `controllers/etcd/pki.go`).
 //!
-//! Everything else of the control plane follows from the configuration of the machine, which `talosctl` has. So there is nothing to archive.
+//! Nothing is archived, because the rest of the control plane derives from the machine
+//! configuration, which `talosctl` manages.
 
 use super::api_server::ApiServer;
 use super::node_files::NodeFiles;

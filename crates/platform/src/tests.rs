@@ -1,4 +1,4 @@
-//! What the trees of `test-support` do not contain: wrong files, and incomplete nodes.
+//! Tests cases that the `test-support` fixtures lack, such as invalid files and incomplete nodes.
 
 use super::*;
 use std::collections::BTreeMap;
@@ -83,7 +83,7 @@ fn a_configuration_file_stands_alone_as_in_etcd_itself() {
         error_of(&[(unit_path, unit)])
             .starts_with(&format!("{config_path}: the file does not exist"))
     );
-    // Also if there is no unit.
+    // The configuration file is also found without a unit.
     let found = find(&Tree::of(&[(config_path, config)])).unwrap();
     assert_eq!(found.endpoint, "http://127.0.0.1:9");
 }
@@ -119,7 +119,7 @@ fn a_quoted_variable_of_a_unit_can_have_spaces() {
 
 #[test]
 fn the_data_directory_of_k3s_and_rke2_is_found_as_they_find_it_themselves() {
-    // The distribution, its unit, its environment file, its configuration file, and where its data is then.
+    // Distribution, unit, environment file, configuration file, expected data directory.
     let cases = [
         (
             "k3s",
@@ -233,7 +233,6 @@ fn kubesprays_second_etcd_is_found_by_its_own_service() {
         ("/etc/ssl/etcd/admin.pem", ""),
         ("/etc/ssl/etcd/admin-key.pem", ""),
     ];
-    // Also where no API server runs.
     for with_api_server in [false, true] {
         if with_api_server {
             files.push(("/etc/kubernetes/manifests/kube-apiserver.yaml", api_server));

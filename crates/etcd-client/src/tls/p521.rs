@@ -1,4 +1,4 @@
-//! Signatures with the curve P-521, which the library for all other signatures does not know.
+//! Verifies ECDSA signatures on the P-521 curve, which ring does not support.
 
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
 use p521::ecdsa::{DerSignature, Signature, VerifyingKey};
@@ -7,17 +7,15 @@ use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id,
 };
 
-/// With SHA-256.
 pub(crate) const P521_SHA256: &dyn SignatureVerificationAlgorithm = &P521 {
     hash: &digest::SHA256,
     signature: alg_id::ECDSA_SHA256,
 };
-/// With SHA-384.
 pub(crate) const P521_SHA384: &dyn SignatureVerificationAlgorithm = &P521 {
     hash: &digest::SHA384,
     signature: alg_id::ECDSA_SHA384,
 };
-/// With SHA-512, as in TLS.
+/// The combination that TLS handshakes use.
 pub(crate) const P521_SHA512: &dyn SignatureVerificationAlgorithm = &P521 {
     hash: &digest::SHA512,
     signature: alg_id::ECDSA_SHA512,

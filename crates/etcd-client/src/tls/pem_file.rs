@@ -1,4 +1,4 @@
-//! Certificates and keys as people have them in files.
+//! Reads certificates and keys from PEM files, and diagnoses common mistakes.
 
 use disk::regular_file::{read_small, text_of};
 use rustls::crypto::ring;
@@ -10,18 +10,18 @@ use std::path::Path;
 
 const MAX_BYTES: u64 = 1 << 20;
 
-/// The certificates of a PEM file, at least one.
+/// Reads all certificates in a PEM file. Fails if there are none.
 pub fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     certificates(&read_pem(path)?)
 }
 
-/// The text of the file with a client's certificate.
+/// Validates a client certificate file and returns its PEM text.
 pub(crate) fn read_client_certificate(path: &Path) -> io::Result<String> {
     let text = read_pem(path)?;
     certificates(&text).map(|_| text)
 }
 
-/// The text of the file with the private key of a client's certificate.
+/// Checks that a private key matches `certificate` and returns the key's PEM text.
 pub(crate) fn read_client_key(path: &Path, certificate: &str) -> io::Result<String> {
     let text = read_pem(path)?;
     let key = PrivateKeyDer::from_pem_slice(text.as_bytes())
@@ -45,7 +45,8 @@ fn certificates(text: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     }
 }
 
-/// Reads the text without a byte order mark: editors on Windows write one, and PEM readers then do not find the first line.
+/// Reads a file and strips the byte order mark that Windows editors add, which hides the first line
+/// from PEM parsers.
 fn read_pem(path: &Path) -> io::Result<String> {
     let text = text_of(read_small(path, MAX_BYTES)?);
     Ok(text.trim_start_matches('\u{feff}').into())
@@ -71,7 +72,7 @@ fn instead(text: &str, expected: &str) -> String {
     } else if has("CERTIFICATE") {
         "the file contains a certificate"
     } else if text.starts_with('0') {
-        // The first byte of DER is that of the digit.
+        // DER starts with 0x30, which is ASCII '0'.
         "the file appears to be in binary DER format; convert it with `openssl`"
     } else {
         "the file has no -----BEGIN line"

@@ -1,8 +1,9 @@
-//! Whether the certificate of a server is accepted: as `etcdctl` does it, which is as Go does it (golang/go: `Certificate.Verify` in
-//! `src/crypto/x509/verify.go`).
+//! Verifies server certificates by the rules of `etcdctl` and Go (golang/go: `Certificate.Verify`
+//! in `src/crypto/x509/verify.go`).
 //!
-//! The TLS library alone is stricter in two cases. It refuses a certificate that is itself among the given authorities and may sign others, as
-//! `openssl req -x509` and `etcd --auto-tls` make them. And it does not know the curve P-521, which the latter has (etcd-io/etcd: `SelfCert` in
+//! rustls alone is stricter in two ways. It rejects a trusted CA certificate that is used as the
+//! server certificate, as `openssl req -x509` and `etcd --auto-tls` produce. It also lacks the
+//! P-521 curve, which `--auto-tls` uses (etcd-io/etcd: `SelfCert` in
 //! `client/pkg/transport/listener.go`).
 
 use crate::tls::p521::{P521_SHA256, P521_SHA384, P521_SHA512};
@@ -31,7 +32,7 @@ static SCHEMES: LazyLock<Vec<(SignatureScheme, &'static [Algorithm])>> = LazyLoc
     [known, &[p521]].concat()
 });
 
-/// Accepts certificates that a given authority signed, and those that are given themselves.
+/// Accepts a server certificate that is signed by a trusted CA or is itself trusted.
 #[derive(Debug)]
 pub struct Trust {
     given: Vec<CertificateDer<'static>>,
@@ -39,18 +40,12 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// Trusts these certificates.
-    ///
-    /// # Errors
-    /// None of them can be used.
+    /// Trusts only `given`. Fails if none of the certificates is usable.
     pub fn new(given: Vec<CertificateDer<'static>>) -> Result<Self, String> {
         Self::beside(RootCertStore::empty(), given)
     }
 
-    /// Trusts these certificates, and some authorities.
-    ///
-    /// # Errors
-    /// None of them can be used.
+    /// Trusts `given` in addition to `roots`. Fails if there is no usable certificate.
     pub fn beside(
         mut roots: RootCertStore,
         given: Vec<CertificateDer<'static>>,
@@ -121,7 +116,8 @@ impl ServerCertVerifier for Trust {
     }
 }
 
-/// Whether a certificate was refused only because of who signed it. By then the library has checked its period, but not always its purpose.
+/// Returns true if a certificate was rejected only because of its issuer. By then webpki has
+/// checked the validity period, but not always the extended key usage.
 fn is_about_the_signer(error: &Error) -> bool {
     match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
@@ -133,8 +129,9 @@ fn is_about_the_signer(error: &Error) -> bool {
     }
 }
 
-/// Whether a certificate may be that of a server: it has no list of purposes, or one with servers or with every purpose. The bytes cannot be those of an
-/// attacker, because the certificate is one that was given.
+/// Returns true if the extended key usage is absent or includes `serverAuth` or
+/// `anyExtendedKeyUsage`. A byte search is safe, because the certificate is explicitly trusted and
+/// not attacker-controlled.
 fn is_for_servers(certificate: &CertificateDer<'_>) -> bool {
     const PURPOSES: &[u8] = &[6, 3, 0x55, 0x1d, 0x25];
     const SERVERS: &[u8] = &[6, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
@@ -177,7 +174,7 @@ mod tests {
                 Err(Error::InvalidCertificate(_))
             ));
         };
-        // With the same name and another key.
+        // Same subject, different key.
         refused(&good, &certificate(2100, servers()), "127.0.0.1");
         refused(&good, &good, "10.0.0.1");
         let expired = certificate(2001, servers());
