@@ -33,6 +33,7 @@ mod side_queries;
 mod snapshot_writer;
 mod source;
 mod space_guard;
+pub mod stop;
 mod timings;
 mod v2_data;
 mod verify;

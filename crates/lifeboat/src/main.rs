@@ -9,12 +9,8 @@ mod commands;
 mod document;
 mod http;
 mod memory;
-#[cfg(feature = "kubernetes")]
-mod remote_process;
 mod sandbox;
 mod server;
-#[cfg(feature = "kubernetes")]
-mod server_pod;
 #[cfg(feature = "kubernetes")]
 mod volume_pod;
 

@@ -1,9 +1,9 @@
 //! Chooses a copy off the node, and brings it back.
 
 use crate::cli::progress_bar::Bar;
-use crate::cli::stop::UntilStopped;
 use crate::cli::work::Work;
 use crate::cli::{ask, newer_copies, output};
+use backup::stop::UntilStopped;
 use jiff::{SignedDuration, Timestamp};
 use offsite::catalog::cluster_backups::{TOGETHER, is_other_cluster, of_clusters};
 use offsite::catalog::filter::Whose;

@@ -18,7 +18,6 @@ pub(crate) mod progress_bar;
 pub(crate) mod report;
 pub(crate) mod runtime;
 pub(crate) mod source;
-pub(crate) mod stop;
 pub(crate) mod version;
 #[cfg(feature = "offsite")]
 pub(crate) mod work;

@@ -49,14 +49,7 @@ pub(crate) fn note(text: &str) {
 
 /// An error with its causes. A cause that is already part of the message is not repeated.
 pub(crate) fn with_causes(error: &anyhow::Error) -> String {
-    let mut text = error.to_string();
-    for cause in error.chain().skip(1) {
-        let cause = cause.to_string();
-        if !text.ends_with(&cause) {
-            text += &format!(": {cause}");
-        }
-    }
-    text
+    text::causes::with_causes(error.as_ref())
 }
 
 /// A table without borders, as kubectl prints it.

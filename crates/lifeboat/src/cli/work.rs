@@ -1,7 +1,7 @@
 //! Lets a command remove what it has begun after a signal.
 
 use super::runtime::runtime;
-use super::stop::{STOP_WITHIN, Stop};
+use backup::stop::{STOP_WITHIN, Stop};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 

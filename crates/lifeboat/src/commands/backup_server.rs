@@ -10,7 +10,6 @@ use crate::cli::flags::secure_metrics::SecureMetricsArgs;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use crate::cli::stop::Stop;
 use crate::http::listener;
 #[cfg(feature = "kubernetes")]
 use crate::http::secure;
@@ -29,6 +28,7 @@ use crate::server::serve::Server;
 #[cfg(feature = "kubernetes")]
 use crate::server::{follow, node_backup};
 use anyhow::Context;
+use backup::stop::Stop;
 use disk::Disk;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

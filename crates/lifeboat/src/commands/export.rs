@@ -11,11 +11,12 @@ use crate::cli::output;
 use crate::cli::progress_bar::Bar;
 use crate::cli::report::for_people;
 use crate::cli::runtime::runtime;
-use crate::cli::stop::{Stop, UntilStopped};
-use crate::server_pod::{self, ANSWER_WITHIN, BackupOnNode, CHUNK_BYTES, Ending};
 use crate::volume_pod::VolumePod;
 use anyhow::{Context, anyhow, bail, ensure};
+use backup::stop::{Stop, UntilStopped};
 use cluster_client::names::{REPOSITORY, VOLUME_MOUNT};
+use cluster_client::pods::exec;
+use cluster_client::pods::exec::{ANSWER_WITHIN, BackupOnNode, CHUNK_BYTES, Ending};
 use cluster_client::pods::servers;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::Client;
@@ -273,7 +274,7 @@ async fn prepare(
     let client = args.cluster.client().await?;
     if !args.from_volume {
         // If no backup server runs, report that first.
-        server_pod::find(&client, &backup.node).await?;
+        exec::find(&client, &backup.node).await?;
     }
     // First, because for a node without a volume this is the clearer message.
     let volume = if args.from_volume {
@@ -343,13 +344,13 @@ async fn fetch_once(
     command.extend(name);
     let (pod, directory) = match volume {
         Some(volume) => (volume.pod().clone(), VOLUME_MOUNT.to_string()),
-        None => (server_pod::find(client, node).await?, backup.directory()),
+        None => (exec::find(client, node).await?, backup.directory()),
     };
-    let mut sender = server_pod::start(client, &pod, &directory, &command).await?;
+    let mut sender = exec::start(client, &pod, &directory, &command).await?;
     let stream = sender
         .stdout()
         .context("the API server did not open an output stream for the command")?;
-    let ending = server_pod::ending(&mut sender);
+    let ending = exec::ending(&mut sender);
     let (arrived, mut status) = receive(stream, &ending, args.to.clone(), bar.clone()).await;
     if status.is_none() {
         // The sender's error message is better than the message that the stream ended too soon.
@@ -360,7 +361,7 @@ async fn fetch_once(
         };
         status = tokio::time::timeout(within, ending).await.ok().flatten();
     }
-    let complaint = server_pod::complaint(&mut sender, status, COMPLAINT_WITHIN).await;
+    let complaint = exec::complaint(&mut sender, status, COMPLAINT_WITHIN).await;
     match complaint {
         Some(complaint) => bail!("{node}: {complaint}"),
         None => arrived,

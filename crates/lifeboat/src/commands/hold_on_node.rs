@@ -4,8 +4,9 @@ use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use crate::server_pod::{self, ANSWER_WITHIN, BackupOnNode};
 use anyhow::{Context, bail, ensure};
+use cluster_client::pods::exec;
+use cluster_client::pods::exec::{ANSWER_WITHIN, BackupOnNode};
 use tokio::io::AsyncReadExt;
 
 const MAX_ANSWER_BYTES: u64 = 4096;
@@ -52,9 +53,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let node = &backup.node;
     runtime.block_on(async {
         let client = args.cluster.client().await?;
-        let pod = server_pod::find(&client, node).await?;
-        let mut process = server_pod::start(&client, &pod, &backup.directory(), &command).await?;
-        let ending = server_pod::ending(&mut process);
+        let pod = exec::find(&client, node).await?;
+        let mut process = exec::start(&client, &pod, &backup.directory(), &command).await?;
+        let ending = exec::ending(&mut process);
         let status = tokio::time::timeout(ANSWER_WITHIN, ending)
             .await
             .context("the node is not responding")?;
@@ -62,7 +63,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             status.is_some(),
             "lost the connection to the API server: run `list` to check whether the backup is held"
         );
-        if let Some(complaint) = server_pod::complaint(&mut process, status, ANSWER_WITHIN).await {
+        if let Some(complaint) = exec::complaint(&mut process, status, ANSWER_WITHIN).await {
             bail!("{node}: {complaint}");
         }
         let mut answer = String::new();

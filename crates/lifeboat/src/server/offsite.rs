@@ -6,7 +6,7 @@ use super::offsite_plan::{CopyPlan, Wanted};
 use super::offsite_state::{CheckedCopies, CopiedBackup, OffsiteState};
 use super::upload_pause::UploadPause;
 use crate::cli::logged_copy::log_copy;
-use crate::cli::stop::Stop;
+use backup::stop::Stop;
 use disk::progress::Monitor;
 use jiff::{SignedDuration, Timestamp};
 use offsite::LastCopy;

@@ -1,6 +1,6 @@
 //! Reads kept backups again, one a day, beside the runs.
 
-use crate::cli::stop::{Stop, UntilStopped};
+use backup::stop::{Stop, UntilStopped};
 use disk::Disk;
 use disk::progress::Silent;
 use jiff::Timestamp;

@@ -10,7 +10,7 @@ use super::origin::ORIGIN;
 use super::plan::{Plan, Settings};
 use super::scrub::Scrub;
 use crate::cli::flags::node::{NodeArgs, NodeRuns};
-use crate::cli::stop::{Stop, UntilStopped};
+use backup::stop::{Stop, UntilStopped};
 use backup::{RunError, RunEvent, RunSettings, Runner};
 use disk::Disk;
 use disk::progress::Silent;

@@ -5,9 +5,10 @@ use super::line::{DID_NOT_EXIST, Line};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::memory::PROGRESS_PREFIX;
-use crate::server_pod::{self, ANSWER_WITHIN, CHUNK_BYTES};
 use anyhow::{Context, bail, ensure};
 use cluster_client::names::REPOSITORY;
+use cluster_client::pods::exec;
+use cluster_client::pods::exec::{ANSWER_WITHIN, CHUNK_BYTES};
 use cluster_client::pods::servers;
 use futures::future::join_all;
 use kube::Client;
@@ -114,16 +115,16 @@ async fn ask_one(client: &Client, node: &str, command: &[String]) -> Result<Vec<
 }
 
 async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::Result<Vec<Line>> {
-    let pod = server_pod::find(client, node).await?;
+    let pod = exec::find(client, node).await?;
     let command: Vec<_> = command.iter().map(String::as_str).collect();
-    let mut process = server_pod::start(client, &pod, REPOSITORY, &command).await?;
+    let mut process = exec::start(client, &pod, REPOSITORY, &command).await?;
     let mut stdout = process
         .stdout()
         .context("the API server did not open a stdout stream")?;
     let mut stderr = process
         .stderr()
         .context("the API server did not open a stderr stream")?;
-    let ending = server_pod::ending(&mut process);
+    let ending = exec::ending(&mut process);
     let mut status = None;
     let (mut lines, mut rest) = (Vec::new(), Vec::new());
     let (mut chunk, mut words) = (vec![0; CHUNK_BYTES], vec![0; MAX_COMPLAINT_BYTES]);

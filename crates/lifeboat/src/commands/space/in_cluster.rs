@@ -8,9 +8,10 @@ use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use crate::commands::objects::from_nodes::NodesArgs;
-use crate::server_pod::{self, Said};
 use anyhow::{Context, anyhow, bail, ensure};
 use cluster_client::names::REPOSITORY;
+use cluster_client::pods::exec;
+use cluster_client::pods::exec::Said;
 use kube::Client;
 use std::time::Duration;
 use text::shell::ShellCommand;
@@ -58,10 +59,10 @@ struct Asked<'c> {
 
 impl Asked<'_> {
     async fn said(&self, command: &[String], silent_at_most: Duration) -> anyhow::Result<Said> {
-        let pod = server_pod::find(self.client, &self.node).await?;
+        let pod = exec::find(self.client, &self.node).await?;
         let command: Vec<_> = command.iter().map(String::as_str).collect();
-        let mut process = server_pod::start(self.client, &pod, REPOSITORY, &command).await?;
-        server_pod::watch(&mut process, silent_at_most, &output::note).await
+        let mut process = exec::start(self.client, &pod, REPOSITORY, &command).await?;
+        Ok(exec::watch(&mut process, silent_at_most, &output::note).await?)
     }
 
     /// Makes the proven backup from before objects are deleted.

@@ -1,12 +1,11 @@
 //! Runs a command in the pod of a node's backup server, as `kubectl exec` does. So nothing on the node listens on the network, and
 //! the cluster's RBAC decides who can run it.
 
-use crate::remote_process::RemoteProcess;
-use anyhow::{Context, anyhow, bail, ensure};
-use cluster_client::api_error_message;
-use cluster_client::names::REPOSITORY;
-use cluster_client::pods::servers;
-use cluster_client::pods::servers::ServerPod;
+use crate::api_error_message;
+use crate::names::REPOSITORY;
+use crate::pods::remote_process::RemoteProcess;
+use crate::pods::servers;
+use crate::pods::servers::ServerPod;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
@@ -18,17 +17,17 @@ use tokio::io::AsyncReadExt;
 
 /// A backup on a node, as people write it: `NODE/NAME`, or `NODE/etcd-events/NAME` for another etcd of the node.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct BackupOnNode {
-    pub(crate) node: String,
+pub struct BackupOnNode {
+    pub node: String,
     /// The directory of another etcd, such as `etcd-events`.
-    pub(crate) etcd: Option<String>,
+    pub etcd: Option<String>,
     /// `None` for the newest.
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
 }
 
 impl BackupOnNode {
     /// Returns `None` if this cannot be a backup on a node.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let is_name = |name: &&str| !name.is_empty() && !name.starts_with('.');
         let parts: Vec<_> = text.split('/').collect();
         if !parts.iter().all(is_name) {
@@ -50,7 +49,7 @@ impl BackupOnNode {
     }
 
     /// The directory in the pod of the node's backup server.
-    pub(crate) fn directory(&self) -> String {
+    pub fn directory(&self) -> String {
         match &self.etcd {
             Some(etcd) => format!("{REPOSITORY}/{etcd}"),
             None => REPOSITORY.into(),
@@ -58,35 +57,55 @@ impl BackupOnNode {
     }
 }
 
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-pub(crate) const CHUNK_BYTES: usize = 1 << 18;
+pub const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+pub const CHUNK_BYTES: usize = 1 << 18;
 const MAX_COMPLAINT_BYTES: u64 = 4096;
 const MAX_WORD_BYTES: usize = 4096;
 const MAX_RESULT_BYTES: usize = 16 << 20;
-const LOST: &str = "lost the connection to the API server";
+
+/// The reason why a command could not be run in a pod, or its result not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ExecError {
+    #[error("the API server is not responding")]
+    ApiServerTimeout,
+    #[error("{0}")]
+    PodLookup(String),
+    #[error(
+        "no backup server is running on node {0}; to access its backups, log in to the node and \
+         look in {REPOSITORY}"
+    )]
+    NoServer(String),
+    #[error(transparent)]
+    InvalidRequest(#[from] kube::core::request::Error),
+    #[error("cannot run a command in the backup server pod: {}", api_error_message(.0))]
+    Refused(Box<kube::Error>),
+    #[error("the API server did not open an output stream")]
+    NoStream,
+    #[error("lost the connection to the API server")]
+    ConnectionLost,
+    #[error("the response from the node is too large")]
+    ResponseTooLarge,
+    #[error("the node stopped responding")]
+    NodeTimeout,
+}
 
 /// Finds the pod of the node's backup server.
-pub(crate) async fn find(client: &Client, node: &str) -> anyhow::Result<ServerPod> {
+pub async fn find(client: &Client, node: &str) -> Result<ServerPod, ExecError> {
     let looking = servers::on_node(client, node);
     let found = tokio::time::timeout(ANSWER_WITHIN, looking)
         .await
-        .context("the API server is not responding")?
-        .map_err(anyhow::Error::msg)?;
-    found.ok_or_else(|| {
-        anyhow!(
-            "no backup server is running on node {node}; to access its backups, log in to \
-             the node and look in {REPOSITORY}"
-        )
-    })
+        .map_err(|_| ExecError::ApiServerTimeout)?
+        .map_err(ExecError::PodLookup)?;
+    found.ok_or_else(|| ExecError::NoServer(node.into()))
 }
 
 /// Starts a subcommand of `etcd-lifeboat` in the pod.
-pub(crate) async fn start(
+pub async fn start(
     client: &Client,
     pod: &ServerPod,
     directory: &str,
     command: &[&str],
-) -> anyhow::Result<RemoteProcess> {
+) -> Result<RemoteProcess, ExecError> {
     let path = format!("--backup-path={directory}");
     let mut whole = vec!["/etcd-lifeboat"];
     whole.extend(command);
@@ -96,38 +115,35 @@ pub(crate) async fn start(
     let request = pods.exec(&pod.name, whole, &params)?;
     tokio::time::timeout(ANSWER_WITHIN, client.connect(request))
         .await
-        .context("the API server is not responding")?
+        .map_err(|_| ExecError::ApiServerTimeout)?
         .map(RemoteProcess::new)
-        .map_err(|error| {
-            let what = "cannot run a command in the backup server pod";
-            anyhow!("{what}: {}", api_error_message(&error))
-        })
+        .map_err(|error| ExecError::Refused(Box::new(error)))
 }
 
 /// The status of the command, or `None` if the connection was lost.
-pub(crate) type Ending = Shared<BoxFuture<'static, Option<Status>>>;
+pub type Ending = Shared<BoxFuture<'static, Option<Status>>>;
 
 /// Waits for the end of the command. If the connection is lost, its streams do not end; only this future does.
-pub(crate) fn ending(process: &mut RemoteProcess) -> Ending {
+pub fn ending(process: &mut RemoteProcess) -> Ending {
     process.take_status().boxed().shared()
 }
 
 /// What a command has printed in the end.
-pub(crate) struct Said {
-    pub(crate) stdout: Vec<u8>,
+pub struct Said {
+    pub stdout: Vec<u8>,
     /// Whether its exit code is 0.
-    pub(crate) has_succeeded: bool,
+    pub has_succeeded: bool,
     /// Its error message, if it has one.
-    pub(crate) complaint: Option<String>,
+    pub complaint: Option<String>,
 }
 
 /// Waits for the end of a command that a person watches: `hear` gets each line of its standard error at once.
-pub(crate) async fn watch(
+pub async fn watch(
     process: &mut RemoteProcess,
     silent_at_most: Duration,
     hear: &dyn Fn(&str),
-) -> anyhow::Result<Said> {
-    let no_stream = || anyhow!("the API server did not open an output stream");
+) -> Result<Said, ExecError> {
+    let no_stream = || ExecError::NoStream;
     let mut stdout = process.stdout().ok_or_else(no_stream)?;
     let mut stderr = process.stderr().ok_or_else(no_stream)?;
     let ending = ending(process);
@@ -137,13 +153,15 @@ pub(crate) async fn watch(
     while has_results || has_words {
         tokio::select! {
             count = stdout.read(&mut results), if has_results => {
-                let count = count.context(LOST)?;
+                let count = count.map_err(|_| ExecError::ConnectionLost)?;
                 has_results = count > 0;
                 said.extend_from_slice(results.get(..count).unwrap_or_default());
-                ensure!(said.len() <= MAX_RESULT_BYTES, "the response from the node is too large");
+                if said.len() > MAX_RESULT_BYTES {
+                    return Err(ExecError::ResponseTooLarge);
+                }
             }
             count = stderr.read(&mut words), if has_words => {
-                let count = count.context(LOST)?;
+                let count = count.map_err(|_| ExecError::ConnectionLost)?;
                 has_words = count > 0;
                 rest.extend_from_slice(words.get(..count).unwrap_or_default());
                 // One without an end is taken as it is.
@@ -156,17 +174,16 @@ pub(crate) async fn watch(
                 }
             }
             ended = ending.clone(), if status.is_none() => {
-                ensure!(ended.is_some(), LOST);
-                status = ended;
+                status = Some(ended.ok_or(ExecError::ConnectionLost)?);
             }
-            () = tokio::time::sleep(silent_at_most) => bail!("the node stopped responding"),
+            () = tokio::time::sleep(silent_at_most) => return Err(ExecError::NodeTimeout),
         }
     }
     if status.is_none() {
         let ended = tokio::time::timeout(ANSWER_WITHIN, ending).await;
         status = ended.ok().flatten();
     }
-    let status = status.context(LOST)?;
+    let status = status.ok_or(ExecError::ConnectionLost)?;
     Ok(Said {
         stdout: said,
         has_succeeded: status.status.as_deref() == Some("Success"),
@@ -188,7 +205,7 @@ fn take_line(line: &str, complaint: &mut Option<String>, hear: &dyn Fn(&str)) {
 }
 
 /// The error message of the command, if it failed.
-pub(crate) async fn complaint(
+pub async fn complaint(
     process: &mut RemoteProcess,
     status: Option<Status>,
     within: Duration,

@@ -27,7 +27,7 @@ const STATUS_CHANNEL: u8 = 3;
 ///
 /// Its streams end only after its status has arrived, so that a lost connection cannot be mistaken
 /// for the end of the output.
-pub(crate) struct RemoteProcess {
+pub struct RemoteProcess {
     stdout: Option<ReadHalf<SimplexStream>>,
     stderr: Option<ReadHalf<SimplexStream>>,
     status: Option<oneshot::Receiver<Status>>,
@@ -35,7 +35,7 @@ pub(crate) struct RemoteProcess {
 }
 
 impl RemoteProcess {
-    pub(crate) fn new(connection: Connection) -> Self {
+    pub fn new(connection: Connection) -> Self {
         let (stdout, mut to_stdout) = simplex(STDOUT_BYTES);
         let (stderr, mut to_stderr) = simplex(STDERR_BYTES);
         let (to_status, status) = oneshot::channel();
@@ -54,16 +54,16 @@ impl RemoteProcess {
         }
     }
 
-    pub(crate) fn stdout(&mut self) -> Option<ReadHalf<SimplexStream>> {
+    pub fn stdout(&mut self) -> Option<ReadHalf<SimplexStream>> {
         self.stdout.take()
     }
 
-    pub(crate) fn stderr(&mut self) -> Option<ReadHalf<SimplexStream>> {
+    pub fn stderr(&mut self) -> Option<ReadHalf<SimplexStream>> {
         self.stderr.take()
     }
 
     /// Resolves to the command's status, or to `None` if the connection was lost.
-    pub(crate) fn take_status(&mut self) -> impl Future<Output = Option<Status>> + use<> {
+    pub fn take_status(&mut self) -> impl Future<Output = Option<Status>> + use<> {
         let status = self.status.take();
         async { status?.await.ok() }
     }

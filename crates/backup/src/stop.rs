@@ -1,6 +1,6 @@
 //! Stops work after a signal.
 
-use backup::RunError;
+use crate::RunError;
 use disk::progress::Monitor;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -10,20 +10,20 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
 /// How long a run has to end by itself after a signal. The next run removes what is left.
-pub(super) const STOP_WITHIN: Duration = Duration::from_secs(4);
+pub const STOP_WITHIN: Duration = Duration::from_secs(4);
 
 /// Whether a signal to stop was received.
 ///
 /// Each command that can be the first process of a container needs one: the kernel keeps signals from such a process unless it asks for
 /// them, so without it the kubelet would wait for its whole grace period.
 #[derive(Clone)]
-pub(crate) struct Stop {
+pub struct Stop {
     flag: Arc<AtomicBool>,
     notify: Arc<Notify>,
 }
 
 impl Stop {
-    pub(crate) fn on_signals() -> std::io::Result<Self> {
+    pub fn on_signals() -> std::io::Result<Self> {
         let stop = Stop {
             flag: Arc::default(),
             notify: Arc::default(),
@@ -41,11 +41,11 @@ impl Stop {
         Ok(stop)
     }
 
-    pub(crate) fn wanted(&self) -> bool {
+    pub fn wanted(&self) -> bool {
         self.flag.load(Ordering::Relaxed)
     }
 
-    pub(crate) async fn wait(&self) {
+    pub async fn wait(&self) {
         let notify = self.notify.notified();
         if !self.wanted() {
             notify.await;
@@ -53,7 +53,7 @@ impl Stop {
     }
 
     /// Runs until the end, or until a signal to stop and a moment in which the run can end by itself.
-    pub(crate) async fn or_end<T>(
+    pub async fn or_end<T>(
         &self,
         run: impl Future<Output = Result<T, RunError>>,
     ) -> Result<T, RunError> {
@@ -68,7 +68,7 @@ impl Stop {
     }
 
     /// Sleeps, but returns early when a signal to stop is received.
-    pub(crate) async fn sleep(&self, duration: Duration) {
+    pub async fn sleep(&self, duration: Duration) {
         tokio::select! {
             () = tokio::time::sleep(duration) => {}
             () = self.wait() => {}
@@ -77,7 +77,7 @@ impl Stop {
 }
 
 /// Ends work after a signal to stop. Progress goes to the inner monitor.
-pub(crate) struct UntilStopped<M>(pub(crate) Stop, pub(crate) M);
+pub struct UntilStopped<M>(pub Stop, pub M);
 
 impl<M: Monitor> Monitor for UntilStopped<M> {
     fn step(&self, name: &'static str, total_bytes: u64) {
