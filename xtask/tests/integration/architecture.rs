@@ -295,89 +295,60 @@ fn no_file_of_a_crate_uses_a_file_that_uses_it() {
     );
 }
 
-/// What each crate of the product uses, as the map in ARCHITECTURE.md shows it. An arrow that follows from others is not drawn there.
-const ARROWS: [(&str, &[&str]); 13] = [
-    ("shell-command", &[]),
-    ("etcd-file", &[]),
-    ("change-log", &["etcd-file"]),
-    ("kubernetes-objects", &["etcd-file", "shell-command"]),
-    ("backup-plan", &["kubernetes-objects", "shell-command"]),
-    ("cluster-api", &["backup-plan", "kubernetes-objects"]),
-    (
-        "backup-store",
-        &[
-            "backup-plan",
-            "change-log",
-            "etcd-file",
-            "kubernetes-objects",
-            "shell-command",
-        ],
-    ),
-    (
-        "recovery",
-        &[
-            "backup-plan",
-            "backup-store",
-            "kubernetes-objects",
-            "shell-command",
-        ],
-    ),
-    (
-        "offsite",
-        &["backup-plan", "backup-store", "etcd-file", "shell-command"],
-    ),
-    ("kubeconfig", &[]),
-    ("operator", &["backup-plan", "cluster-api", "shell-command"]),
-    ("upgrade-check", &["kubernetes-objects", "shell-command"]),
-    (
-        "lifeboat",
-        &[
-            "backup-plan",
-            "backup-store",
-            "cluster-api",
-            "kubeconfig",
-            "kubernetes-objects",
-            "offsite",
-            "operator",
-            "recovery",
-            "shell-command",
-            "upgrade-check",
-        ],
-    ),
-];
+/// The crates in the order of the table in ARCHITECTURE.md.
+fn documented_crates() -> Vec<String> {
+    let page = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let (_, table) = page.split_once("| Crate |").unwrap();
+    let rows = table.lines().take_while(|line| !line.is_empty());
+    rows.filter_map(|row| Some(row.strip_prefix("| `")?.split_once('`')?.0.to_owned()))
+        .collect()
+}
 
 #[test]
-fn crates_use_only_those_below_them() {
-    let read = |path: PathBuf| std::fs::read_to_string(path).unwrap();
-    for (name, arrows) in ARROWS {
-        let manifest = read(root().join("crates").join(name).join("Cargo.toml"));
+fn each_crate_is_documented_and_depends_only_on_earlier_ones() {
+    let documented = documented_crates();
+    for entry in std::fs::read_dir(root().join("crates")).unwrap() {
+        let dir = entry.unwrap().path();
+        let name = dir.file_name().unwrap().to_str().unwrap();
+        let position = documented.iter().position(|known| known == name);
+        let position = position.unwrap_or_else(|| panic!("{name} is not in ARCHITECTURE.md"));
+        let manifest = std::fs::read_to_string(dir.join("Cargo.toml")).unwrap();
         let (_, dependencies) = manifest.split_once("\n[dependencies]\n").unwrap();
-        let dependencies = dependencies.split("\n[").next().unwrap();
-        let names = dependencies
-            .lines()
-            .filter_map(|line| line.split(['.', ' ']).next());
-        let mut used: Vec<_> = names
-            .filter(|name| root().join("crates").join(name).join("src").exists())
-            .filter(|name| !name.is_empty())
-            .collect();
-        used.sort_unstable();
-        assert_eq!(
-            used, arrows,
-            "{name} uses other crates than ARROWS says: is the arrow right, and on the map?"
-        );
+        for line in dependencies.split("\n[").next().unwrap().lines() {
+            let used = line.split(['.', ' ']).next().unwrap();
+            assert!(
+                !documented[position..].iter().any(|later| later == used),
+                "{name} depends on {used}, which ARCHITECTURE.md lists after it"
+            );
+        }
     }
 }
 
 #[test]
 fn decisions_open_no_file_use_no_network_and_read_no_clock() {
-    const PURE: [&str; 7] = [
-        "shell-command",
-        "etcd-file",
-        "change-log",
-        "kubernetes-objects",
-        "backup-plan",
-        "cluster-api",
-        "upgrade-check",
+    const PURE: [&str; 22] = [
+        "backup/src/quota/forecast.rs",
+        "change-log/src",
+        "cluster-api/src",
+        "etcd-file/src",
+        "kubernetes-objects/src",
+        "object-restore/src/plan",
+        "platform/src",
+        "policy/src",
+        "recovery/src/compatibility.rs",
+        "recovery/src/diagnosis",
+        "recovery/src/instructions",
+        "recovery/src/journal",
+        "recovery/src/space/plan",
+        "repository/src/logbook/daily_summary.rs",
+        "repository/src/logbook/event.rs",
+        "repository/src/logbook/format.rs",
+        "repository/src/logbook/resource_sizes.rs",
+        "restore/src/etcd_log.rs",
+        "restore/src/new_cluster",
+        "restore/src/options/ranking.rs",
+        "text/src",
+        "upgrade-check/src",
     ];
     let is_forbidden = |path: &Module| {
         let path: Vec<_> = path.iter().map(String::as_str).collect();
@@ -397,7 +368,12 @@ fn decisions_open_no_file_use_no_network_and_read_no_clock() {
     let mut found = Vec::new();
     for name in PURE {
         let mut paths = Vec::new();
-        files_below(&root().join("crates").join(name).join("src"), &mut paths);
+        let path = root().join("crates").join(name);
+        if path.is_dir() {
+            files_below(&path, &mut paths);
+        } else {
+            paths.push(path);
+        }
         for path in paths {
             let mut file = SourceFile::default();
             read(
