@@ -6,6 +6,7 @@
 
 use crate::progress::{Monitor, SharedMonitor};
 use std::ops::ControlFlow;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -197,18 +198,19 @@ pub fn run_without_runtime<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, DiskHangs> {
     let (done, ended) = std::sync::mpsc::channel();
-    std::thread::spawn(move || done.send(work()));
-    ended.recv_timeout(HANGS_AFTER).map_err(|_| DiskHangs {
+    std::thread::spawn(move || done.send(catch_unwind(AssertUnwindSafe(work))));
+    let result = ended.recv_timeout(HANGS_AFTER).map_err(|_| DiskHangs {
         what,
         for_at_least: HANGS_AFTER,
-    })
+    })?;
+    Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
 }
 
 fn finished<T>(ended: Result<T, tokio::task::JoinError>) -> T {
     match ended {
         Ok(value) => value,
         // The task is never canceled, so this is a panic. Propagate it to the caller.
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
+        Err(error) => resume_unwind(error.into_panic()),
     }
 }
 
@@ -216,6 +218,12 @@ fn finished<T>(ended: Result<T, tokio::task::JoinError>) -> T {
 mod tests {
     use super::*;
     use std::sync::mpsc::channel;
+
+    #[test]
+    #[should_panic(expected = "a bug")]
+    fn a_panic_is_not_reported_as_a_hung_disk() {
+        let _: Result<(), _> = run_without_runtime("reading", || panic!("a bug"));
+    }
 
     #[tokio::test]
     async fn work_that_hangs_is_given_up_and_nothing_more_is_begun_until_it_is_over() {
