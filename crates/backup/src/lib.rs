@@ -1,18 +1,21 @@
-//! One run: from a member to a published backup, or to the reason why there is none.
+//! Takes a backup of one etcd member, verifies it and publishes it in the backup directory.
 //!
-//! A backup is published only after it was proven: the complete snapshot, the bytes on the disk, every page,
-//! every record, and all changes that the cluster had agreed on before the run began.
+//! A backup is published only after verification has confirmed the complete snapshot, the bytes on
+//! disk, every page, every record, and all changes that the cluster had committed before the run
+//! began. Without quorum the run continues and the metadata says so, because after a disaster the
+//! member's own data is needed most.
 //!
-//! - `runner`: the run, stage after stage.
-//! - `room`: space for it, and `space_guard`: whether it is still there. `source`: where the snapshot comes from. `base`: the backup with
-//!   which it shares pages, and `snapshot_writer`: how. `proof`: what is checked. `asked`: what the members say meanwhile,
-//!   in `fullness` how full etcd is and when it will be full, and in `v2_data` what no snapshot contains. `seal`: what is written beside it. `prune`: retention
-//!   after it. `logged`: what the logbook has of it.
+//! A run owns only its arguments, so the backup server, the `backup` command and a Job all take
+//! backups in the same way. Long operations ask their monitor whether to continue, which is how
+//! SIGTERM ends them.
 //!
-//! A run owns only its arguments, so a backup server, `cluster-backup` and a Job make backups in the same way. Long work asks its monitor
-//! whether to go on: this is how SIGTERM ends it.
-//!
-//! Without a quorum the run goes on, and the record says so: after a disaster, the member's own data is needed most.
+//! - `runner`: runs the stages in order.
+//! - `reclaim`, `space_guard`: free disk space beforehand, and protect the reserve while writing.
+//! - `source`, `snapshot_writer`, `base_snapshot`: write the snapshot, sharing unchanged pages with
+//!   an earlier one.
+//! - `side_queries`, [`quota`], `v2_data`: query the member while the snapshot is taken.
+//! - `verify`, `commit`, `logbook`: verify the snapshot, write its metadata and record the result.
+//! - [`change_feed`]: feeds the change log between backups.
 
 mod archive;
 mod base_snapshot;

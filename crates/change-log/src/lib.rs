@@ -4,12 +4,12 @@
 //! often enough has the whole history. This crate has the format, and reads and writes it; others open the files. `docs/reference/backup-format.md` describes the format
 //! byte by byte.
 //!
-//! - [`Database`], [`Start`]: the newest changes of a database. [`places`]: where the record from before a change is.
+//! - [`Database`], [`Start`]: the newest changes of a database. [`key_index`]: where the record from before a change is.
 //! - [`WatchBatch`], [`Continuity`]: the same changes from the events of a watch.
 //! - [`Segment`], [`merge`]: a part of the log, and several as one.
 //! - [`History`]: what the log knows about a key.
 //! - [`Changes`]: what leads from a database to a later revision. [`known_to`]: up to which one.
-//! - [`plan`]: which segments are merged, thinned and removed. [`Limits`]: how much of the disk all of them can have.
+//! - [`compaction`]: which segments are merged, thinned and removed. [`Limits`]: how much of the disk all of them can have.
 
 mod batch;
 mod bounded_reader;

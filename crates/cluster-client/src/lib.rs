@@ -1,4 +1,11 @@
-//! Reading and watching an installation through the Kubernetes API server.
+//! Reads and watches an installation through the Kubernetes API server. The operator, the backup
+//! server and the plugin all use it.
+//!
+//! - [`mod@connect`]: an API client in which every request has a timeout.
+//! - [`cluster_info`], [`api_group`], [`crd_schema`]: detect the platform and the installed CRDs.
+//! - [`pods`]: finds backup server pods and runs commands in them.
+//! - [`status`]: conditions, events and the overview that `status` prints.
+//! - [`watch`], [`lease`]: watches and leader election.
 
 pub mod api_group;
 pub mod cluster_info;

@@ -1,3 +1,3 @@
-//! Queries for the past state of keys and Kubernetes objects.
+//! Reconstructs the past state of keys from a node's backups and its change log.
 
 pub mod state_view;

@@ -1,10 +1,10 @@
-//! The node around an etcd member.
+//! Reads the node on which an etcd member runs.
 //!
-//! - [`host_root`]: its files, whose root directory can be mounted elsewhere.
-//! - [`own_address`]: which addresses are its own.
-//! - [`certificates`]: whether clients accept its certificates.
-//! - [`api_server`]: whether its API server serves.
-//! - [`static_resources`]: the archive of its control-plane files.
+//! - [`host_root`]: the node's files, whose root directory can be mounted elsewhere.
+//! - [`addresses`]: which addresses belong to the node.
+//! - [`certificates`]: whether clients will accept its certificates.
+//! - [`api_server_health`]: whether its API server is serving.
+//! - [`control_plane_archive`]: the archive of its control-plane files.
 
 pub mod addresses;
 pub mod api_server_health;

@@ -1,4 +1,11 @@
-//! What the API server stores in etcd: keys and values in, objects out. Opens no file and asks nobody.
+//! Decodes the keys and values that the API server stores in etcd. Performs no I/O.
+//!
+//! - `key`, `kind`, `values`: map etcd keys and values to Kubernetes objects.
+//! - [`stored`]: decodes values as `kubectl get -o json` shows them.
+//! - [`selection`], `resource`, `selector`: resolve resource names and selectors.
+//! - [`field_diff`]: compares two states of an object.
+//! - [`encryption`], `decryption`: the API server's encryption at rest.
+//! - `restore_review`, `attachments`: objects and volume attachments to review after a restore.
 
 mod attachments;
 mod decryption;

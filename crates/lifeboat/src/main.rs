@@ -2,6 +2,12 @@
 //!
 //! This file parses the command line and dispatches to the modules in `commands`. A renamed command
 //! keeps its released name as a hidden alias.
+//!
+//! - `cli`: shared flags, grouped help, output, color and prompts.
+//! - `server`, `http`: the backup server's main loop, metrics, `NodeBackup` and HTTP listener.
+//! - `memory`: keeps commands in the backup server's container within its memory limit.
+//! - `sandbox`: system call and file access restrictions.
+//! - `document`: the printable runbook, in Markdown and HTML.
 
 mod cli;
 mod commands;

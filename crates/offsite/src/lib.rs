@@ -1,7 +1,14 @@
-//! Copies of backups outside of the node: in an object store, or in a directory.
+//! Stores backups off-site, in an object store or a directory.
 //!
-//! Only pages that changed are sent. Each object is encrypted, written once, and says in its name until when it is needed: so nodes need no
-//! right to delete or to change anything, and no index has to be kept.
+//! Only changed pages are uploaded. Each object is encrypted and written once, and its name says
+//! how long it is needed. Nodes therefore need no permission to delete or modify anything, and
+//! there is no index to maintain.
+//!
+//! - [`mod@format`]: object names, manifests and retention (`docs/reference/offsite-format.md`).
+//! - [`store`], [`encryption`], [`signing`]: storage backends, encryption and signatures.
+//! - [`upload`], [`download`], [`prune`]: transfer and remove backups.
+//! - [`catalog`], [`select`]: list backups, and resolve `latest` across cluster histories.
+//! - [`bucket`], [`lifecycle`]: test a bucket, and generate its protection and lifecycle rules.
 
 pub mod bucket;
 pub mod catalog;

@@ -1,14 +1,14 @@
-//! The operator: creates the objects that make backups in a cluster, and reports the state of the backups.
+//! Creates the objects that take backups in a cluster, and reports the state of those backups.
 //!
-//! A controller is a pipeline: read → decide → build (pure) → apply → report. All writes use server-side apply, and only the
-//! replica that holds the lease writes.
+//! Each controller reads, decides, builds the desired objects, applies them and reports. All writes
+//! use server-side apply, and only the replica that holds the Lease writes.
 //!
-//! - [`run`]: waits for the cluster and the lease, then runs the controllers.
-//! - `controllers`: one file for each controller. [`options`] has their names.
-//! - [`cluster`]: what the operator reads of the cluster: the cache of its objects, its properties, the Lease, the pods.
-//! - `objects`: builds the objects that make backups: DaemonSet, CronJob, Job.
-//! - [`install`]: what is installed: CRDs, admission policies, manifests.
-//! - [`status`]: what the operator reports: conditions, events, the state for the metrics, the overview for `status`.
+//! - [`run`]: waits for the cluster and the Lease, then runs the controllers.
+//! - `cache`: watches the cluster's objects.
+//! - `controllers`: the controllers and their pure planning functions.
+//! - `objects`: builds DaemonSets, CronJobs, Jobs and StatefulSets.
+//! - [`install`]: manifests, CRDs, admission policies and alerts.
+//! - [`requests`]: on-demand backups.
 
 mod cache;
 mod context;

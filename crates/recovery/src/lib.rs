@@ -1,6 +1,13 @@
-//! The restore of a node's control plane, step by step: looks at the node, checks, stops, moves, starts, and undoes. And [`space`], for an etcd that is full.
+//! Restores a node's control plane step by step, and frees [`space`] in an etcd that has reached
+//! its quota.
 //!
-//! It talks to nobody itself: a [`Console`] shows what happens, and asks.
+//! The crate prints nothing. A [`Console`] shows progress and asks for confirmation.
+//!
+//! - `inspect`, [`diagnosis`]: examine the node, its peers and its backups, and propose a command.
+//! - `preflight`, [`compatibility`]: check a restore before it changes anything.
+//! - `operations`, [`journal`]: start, resume and roll back journaled operations.
+//! - `control_plane`: stops and starts components, and moves manifests and member directories.
+//! - [`instructions`]: the recovery steps that are shown to the user.
 
 pub mod compatibility;
 mod console;

@@ -1,4 +1,12 @@
-//! The backup directory, with its backups, change log and logbook.
+//! Manages a node's backup directory.
+//!
+//! - [`directory`]: its layout, its lock, shared blocks, and which backups were taken locally.
+//! - [`verify`]: verifies plain and compressed snapshots, and scrubs and repairs retained backups.
+//! - [`prune`]: applies retention.
+//! - [`change_log`], [`logbook`]: the change log and the logbook on disk.
+//! - [`timeline`]: assigns backups and segments to cluster histories, and resolves times to
+//!   revisions.
+//! - [`transfer`]: sends a backup to another machine or a volume.
 
 pub mod change_log;
 pub mod directory;

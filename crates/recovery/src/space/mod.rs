@@ -1,6 +1,6 @@
 //! Lets a full etcd take writes again: looks at the cluster, backs it up, compacts, defragments member after member, and clears the alarm.
 //!
-//! `backup_plan::space` decides. Nothing of a run is stored: each step begins with a look at the cluster, so the same command goes on after a crash.
+//! `plan` decides. Nothing of a run is stored: each step begins with a look at the cluster, so the same command goes on after a crash.
 //!
 //! - `place`: the member on this node, the way to the others, and the backups. `look`: the facts. `backup`: the backup, and what is live in it.
 //! - `free`: step after step, with a person. `own`: only the member of this node, when it is its turn. `work`: what both do to a member.

@@ -1,4 +1,4 @@
-//! The logbook of a repository on the disk: lines are appended, and the lines of finished days become one line each. `backup_plan::logbook` has
+//! The logbook of a repository on the disk: lines are appended, and the lines of finished days become one line each. `format` has
 //! the format.
 //!
 //! Nothing waits for the logbook, and nothing fails because of it: who writes gets at most one warning.

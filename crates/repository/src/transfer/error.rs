@@ -19,36 +19,26 @@ pub enum TransferError {
         there: String,
     },
     #[error("no verified backup in {root}")]
-    NoneProven {
-        root: PathBuf,
-    },
+    NoneProven { root: PathBuf },
     #[error(
         "{root} contains no verified backup taken by this node, only imported backups: \
          {imported}. Take a backup first. If you moved the backup directory, also move its \
          .repository.json file, which identifies this node's own backups"
     )]
-    OnlyImported {
-        root: PathBuf,
-        imported: String,
-    },
+    OnlyImported { root: PathBuf, imported: String },
     #[error(transparent)]
     Repository(#[from] RepositoryError),
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error("cannot send backup {name}: {source}")]
-    Send {
-        name: String,
-        source: io::Error,
-    },
+    Send { name: String, source: io::Error },
     #[error("the received backup is invalid: {0}")]
     Broken(String),
     /// The received data ended too early: the connection broke, or the sender stopped.
     #[error("the received backup is incomplete: {0}")]
     Cut(String),
     #[error("{place} already exists; remove it or choose another directory with --to")]
-    There {
-        place: PathBuf,
-    },
+    There { place: PathBuf },
     #[error(
         "not enough space in {place}: {} free, but {file} needs {}; choose another \
          directory with --to", mib(*.free_bytes), mib(*.size_bytes)

@@ -47,7 +47,9 @@ pub enum ScrubResult {
         from: Vec<String>,
     },
     /// The backup could not be repaired and is marked as corrupt.
-    Damaged { problem: String },
+    Damaged {
+        problem: String,
+    },
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -5,7 +5,7 @@
 //! only as `&'static str`, and quotes every other value for a POSIX shell.
 //!
 //! ```
-//! use shell_command::ShellCommand;
+//! use text::shell::ShellCommand;
 //!
 //! let delete = |name| ShellCommand::new("kubectl delete pvc").arg(name).option("-n", "shop");
 //! assert_eq!(delete("data").to_string(), "kubectl delete pvc data -n shop");

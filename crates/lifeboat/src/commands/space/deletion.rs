@@ -1,4 +1,4 @@
-//! Deletes what fills etcd through the API server, with the rights of the person. `backup_plan::space` decides which ones.
+//! Deletes what fills etcd through the API server, with the rights of the person. `recovery::space::plan` decides which ones.
 //!
 //! Each object goes by its uid, so one that was made again stays. What fails does not hold up the others, and the same command goes on later.
 
