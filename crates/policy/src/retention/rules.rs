@@ -1,7 +1,7 @@
 //! Which backups are kept: the newest ones of each origin, and the last one of each of the last lives of the cluster.
 //!
 //! After a cluster was lost, its newest backup may be all that is left of it, whatever runs in its place. So it stays when newer ones take the places
-//! of all others. [`crate::lives`] says which life a backup is of.
+//! of all others. [`crate::incarnation`] says which life a backup is of.
 
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -78,7 +78,7 @@ pub struct Candidate {
     pub keys: u64,
     /// The raft index of the last entry in it, if it is known.
     pub consistent_index: Option<u64>,
-    /// The life of the cluster that it is of, as [`crate::lives::set_lives`] counts them: 0 is the running one. `None` if it is unknown.
+    /// The life of the cluster that it is of, as [`crate::incarnation::set_lives`] counts them: 0 is the running one. `None` if it is unknown.
     pub life: Option<usize>,
     /// Whether its content was proven.
     pub verified: bool,
@@ -103,7 +103,7 @@ impl Candidate {
 }
 
 /// The newest proven backup with data of the running life, and of the lives before it. Where a life has no proven one, its newest damaged one: most of it can
-/// usually be restored. These and those of an unknown life take no place of others. Held ones stay anyway. [`crate::lives`] limits how many lives there are.
+/// usually be restored. These and those of an unknown life take no place of others. Held ones stay anyway. [`crate::incarnation`] limits how many lives there are.
 pub(crate) fn last_of_lives(candidates: &[Candidate]) -> Vec<&Candidate> {
     let counts = |one: &&Candidate| !one.held && !one.is_empty();
     let mut last: BTreeMap<usize, &Candidate> = BTreeMap::new();

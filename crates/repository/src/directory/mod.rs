@@ -5,7 +5,7 @@
 //!
 //! Reading, and holding a backup, need no lock. All other changes need the lock of the repository: [`Locked`].
 //!
-//! [`blocks`] has a hash for each block of a snapshot, and [`disk_use`] says what backups take that share their space.
+//! [`block_hashes`] has a hash for each block of a snapshot, and [`disk_use`] says what backups take that share their space.
 //!
 //! Lists and retention trust the record, and check only whether the files exist and have their length. To read all backups each time would
 //! disturb etcd.

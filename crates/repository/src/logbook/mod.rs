@@ -3,9 +3,9 @@
 //! A line is written when something happens. Of each finished day one line stays, so the size has a limit whatever happens how often.
 //!
 //! - [`event`]: what a line can say.
-//! - [`sizes`]: how much of etcd each resource has.
-//! - [`day`]: all lines of a day as one.
-//! - [`text`]: the file, as lines and as days.
+//! - [`resource_sizes`]: how much of etcd each resource has.
+//! - [`daily_summary`]: all lines of a day as one.
+//! - [`mod@format`]: the file, as lines and as days.
 
 pub mod event;
 

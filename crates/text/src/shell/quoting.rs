@@ -5,7 +5,7 @@ use std::fmt::Display;
 /// Quotes a value as one shell word, and leaves ordinary names, paths and URLs as they are.
 ///
 /// Use it for an untrusted name in the text around a command, so that the name cannot pose as
-/// advice. Build the command itself with [`ShellCommand`](crate::ShellCommand).
+/// advice. Build the command itself with [`ShellCommand`](super::ShellCommand).
 #[must_use]
 pub fn quote(value: impl Display) -> String {
     // No argument can contain NUL. A shell would drop it, and so name a different object.
