@@ -37,7 +37,7 @@ impl Consent {
         let mut line = String::new();
         std::io::stdin()
             .read_line(&mut line)
-            .context("cannot read the response")?;
+            .context("cannot read from standard input")?;
         if line.trim() != word {
             bail!("aborted: input did not match {word}; no changes were made");
         }
@@ -74,7 +74,7 @@ pub(crate) fn choose<'o>(question: &str, options: &[(&'o str, String)]) -> anyho
             .context("cannot display the prompt")?;
         let mut line = String::new();
         let bytes = std::io::stdin().read_line(&mut line);
-        if bytes.context("cannot read the response")? == 0 {
+        if bytes.context("cannot read from standard input")? == 0 {
             bail!("aborted: nothing was selected; no changes were made");
         }
         let number = line.trim().parse::<usize>().ok();

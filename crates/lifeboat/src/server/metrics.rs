@@ -297,8 +297,8 @@ impl View {
         )?;
         out.gauge(
             "cluster_changed",
-            "Whether etcd was reset or restored within the last week and earlier backups \
-             still exist",
+            "Whether etcd was reset or restored in the last 7 days (1 only while backups from \
+             before the reset or restore still exist)",
             flag(self.kept.cluster_changed(Timestamp::now()).is_some()),
         )?;
         out.gauge(

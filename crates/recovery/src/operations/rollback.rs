@@ -69,8 +69,8 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
     let old = old.display();
     match journal.operation {
         Operation::StandDown if !dirs.has_old() => problem!(
-            "cannot roll back: this node has no previous etcd data; no changes were \
-             made.\n{}Either restore a backup, or run the following to rejoin the cluster:\n  \
+            "cannot roll back: this node has no previous etcd data, so etcd would start with an \
+             empty database; no changes were made.\n{}Either restore a backup, or run the following to rejoin the cluster:\n  \
              etcd-lifeboat cluster-restore --join",
             finish_first(journal)
         ),

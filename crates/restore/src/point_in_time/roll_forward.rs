@@ -126,8 +126,8 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     };
     if earlier_revisions(source)?.contains(&point.revision) {
         return Ok(vec![format!(
-            "only keys are rolled back to the recovery point. Leases and etcd users and roles \
-             are restored as they are in the snapshot. Keys whose lease is not in the snapshot \
+            "only keys are rolled back to the recovery point. Leases, users and roles are \
+             restored unchanged from the snapshot. Keys whose lease is not in the snapshot \
              will expire {ENDED_LEASE_TTL_S}s after the restore"
         )]);
     }

@@ -76,7 +76,7 @@ impl<'s, 'f> Applier<'s, 'f> {
         }
         if self.alarms_differ && request.depends_on_user() {
             return Err(Halt::Stop(
-                "cannot determine the request's outcome, because etcd versions handle \
+                "cannot determine the outcome of a write, because etcd versions handle \
                  multiple active alarms differently"
                     .into(),
             ));
@@ -173,7 +173,7 @@ impl<'s, 'f> Applier<'s, 'f> {
             }
             if transaction.has_put() {
                 return Err(Halt::Stop(
-                    "cannot determine the request's outcome, because etcd versions handle \
+                    "cannot determine the outcome of a write, because etcd versions handle \
                      nested transactions differently during a NOSPACE alarm"
                         .into(),
                 ));

@@ -42,8 +42,8 @@ fn summary(answer: &Answer) -> String {
     let blocking = answer.blocking();
     let others = match answer.findings.len() - blocking {
         0 => String::new(),
-        1 => " 1 other finding needs review.".into(),
-        others => format!(" {others} other findings need review."),
+        1 => " 1 non-blocking finding needs review.".into(),
+        others => format!(" {others} non-blocking findings need review."),
     };
     match blocking {
         0 if !answer.is_known => format!(

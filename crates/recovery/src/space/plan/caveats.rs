@@ -6,9 +6,9 @@ use platform::Platform;
 
 /// RKE2 probes `/health?serializable=true` without `exclude=NOSPACE` (rancher/rke2:
 /// `pkg/podtemplate/spec.go`). The probes run every 10 s, so these settings allow an hour.
-pub(super) const RKE2_PROBES: &str = "RKE2 restarts etcd repeatedly while the NOSPACE alarm is \
-     active, because the health probes fail. If this happens, relax the probes on one server at \
-     a time. Add `control-plane-probe-configuration: [etcd-liveness-failure-threshold=360, \
+pub(super) const RKE2_PROBES: &str = "While the NOSPACE alarm is active, etcd's health probes \
+     fail and RKE2 may restart it repeatedly. If this happens, relax the probes on one server at \
+     a time: add `control-plane-probe-configuration: [etcd-liveness-failure-threshold=360, \
      etcd-startup-failure-threshold=360]` to /etc/rancher/rke2/config.yaml, then restart \
      rke2-server";
 
