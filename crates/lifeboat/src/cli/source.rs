@@ -1,33 +1,25 @@
 //! The backup or snapshot that a person names, for all commands that read one: also a copy off the node, as `s3://BUCKET/PREFIX`.
 
 use super::ask;
-use offsite::download::foreign_snapshots;
 use restore::{Chosen, FoundPoint, LATEST, QUESTION, Wanted, choose, find_point};
 use std::ffi::OsStr;
 use std::path::Path;
 
 #[cfg(feature = "offsite")]
-use super::copies::{Bringing, WantedCopy};
-#[cfg(feature = "offsite")]
-use super::progress_bar::Bar;
-#[cfg(feature = "offsite")]
-use disk::durable_file;
-#[cfg(feature = "offsite")]
-use disk::hidden_dir::HiddenDir;
-#[cfg(feature = "offsite")]
-use offsite::download::error::FetchError;
-#[cfg(feature = "offsite")]
-use offsite::encryption::Identities;
-#[cfg(feature = "offsite")]
-use offsite::format::{Holder, LineageId};
-#[cfg(feature = "offsite")]
-use offsite::store::{StoreSettings, StoreUrl};
-#[cfg(feature = "offsite")]
-use repository::directory::time_of_name;
-#[cfg(feature = "offsite")]
-use repository::transfer::TransferError;
-#[cfg(feature = "offsite")]
-use std::path::PathBuf;
+use {
+    super::copies::{Bringing, WantedCopy},
+    super::progress_bar::Bar,
+    disk::durable_file,
+    disk::hidden_dir::HiddenDir,
+    offsite::download::error::FetchError,
+    offsite::download::foreign_snapshots,
+    offsite::encryption::Identities,
+    offsite::format::{Holder, LineageId},
+    offsite::store::{StoreSettings, StoreUrl},
+    repository::directory::time_of_name,
+    repository::transfer::TransferError,
+    std::path::PathBuf,
+};
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Off-site backups")]

@@ -10,12 +10,12 @@ pub enum SpaceError {
     #[error("{}", lines(.0))]
     Refused(Vec<Refusal>),
     #[error(transparent)]
-    Failed(RecoveryError),
+    Failed(Box<RecoveryError>),
 }
 
 impl<E: Into<RecoveryError>> From<E> for SpaceError {
     fn from(error: E) -> Self {
-        SpaceError::Failed(error.into())
+        SpaceError::Failed(Box::new(error.into()))
     }
 }
 

@@ -39,7 +39,8 @@ pub async fn look(place: &Place) -> Result<Facts> {
 
 /// Recognizes a local member that is down because the platform restarts it.
 fn explain_restart(place: &Place, error: SpaceError) -> SpaceError {
-    if let SpaceError::Failed(RecoveryError::Member(down)) = &error
+    if let SpaceError::Failed(failure) = &error
+        && let RecoveryError::Member(down) = &**failure
         && down.is_refused_connection()
     {
         let member = place.run.connection.endpoint.clone();

@@ -47,10 +47,11 @@ pub(super) async fn look_when_ready(
             Err(_) => Vec::new(),
         };
         let awaited = match &looked {
-            Err(SpaceError::Failed(failure @ RecoveryError::Member(error)))
-                if has_answered || error.is_silence() || is_cut_by_restart(place, failure) =>
+            Err(SpaceError::Failed(failure))
+                if matches!(&**failure, RecoveryError::Member(error)
+                    if has_answered || error.is_silence() || is_cut_by_restart(place, failure)) =>
             {
-                Some(error.to_string())
+                Some(failure.to_string())
             }
             _ if refusals.iter().all(Refusal::can_pass) => refusals.first().map(Refusal::to_string),
             _ => None,

@@ -121,6 +121,10 @@ impl<'h> Hashes<'h> {
         self.hashes.len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.hashes.is_empty()
+    }
+
     /// The size of the snapshot, in bytes.
     #[must_use]
     pub fn total_bytes(&self) -> u64 {
