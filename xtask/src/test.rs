@@ -12,7 +12,7 @@ use xtask::command::{cargo, root, run as run_command, target_dir};
 use xtask::etcd;
 
 /// The modules of integration tests that need at most one etcd member, for a few seconds.
-const QUICK: [&str; 8] = [
+const QUICK: [&str; 9] = [
     "backup::on_demand::",
     "cli::help::",
     "cli::spellings::",
@@ -21,6 +21,7 @@ const QUICK: [&str; 8] = [
     "server::scheduled_backups::",
     "verify::etcd_versions::",
     "architecture::",
+    "printed_commands::",
 ];
 
 #[derive(clap::Args)]
