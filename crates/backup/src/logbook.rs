@@ -8,7 +8,7 @@ use policy::failure_reason::Reason;
 use policy::metadata::Record;
 use policy::retention::tiers::Keep;
 use repository::logbook::Event;
-use repository::logbook::event::{Backup, Because, Failure, Life, short};
+use repository::logbook::event::{Backup, Because, Failure, NewIncarnation, short};
 use repository::logbook::file::Logbook;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -84,7 +84,7 @@ fn is_failure(error: &RunError) -> bool {
 }
 
 fn life(because: Because, backup: &Backup) -> Event {
-    Event::Life(Life {
+    Event::Life(NewIncarnation {
         because,
         revision: backup.revision,
         cluster_id: backup.cluster_id.clone(),

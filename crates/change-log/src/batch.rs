@@ -6,7 +6,7 @@ use crate::database::{Database, EdgeError, append_stored};
 use crate::key_index::{NewestRecord, Places};
 use crate::record::{Kind, Record};
 use crate::segment_header::{Head, LastRecord, Mark, Progress, VERSION};
-use crate::segment_name::Life;
+use crate::segment_name::IncarnationId;
 use crate::writer::SegmentWriter;
 use etcd_file::Failure;
 use etcd_file::bolt::Value;
@@ -39,7 +39,7 @@ pub struct Writing<'w> {
 
 /// The parts of a segment's head that the changes themselves do not determine.
 pub(crate) struct Origin {
-    pub(crate) life: Life,
+    pub(crate) life: IncarnationId,
     pub(crate) marks: Vec<Mark>,
     pub(crate) progress: Progress,
 }

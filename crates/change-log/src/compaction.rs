@@ -114,14 +114,14 @@ pub fn expired(stored: &[Stored], max_bytes: u64, max_age: SignedDuration) -> us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Life, Position};
+    use crate::{IncarnationId, Position};
     use jiff::Timestamp;
 
     const MIB: u64 = 1 << 20;
 
     /// Segments of five minutes, which follow one another. Each has 1 MiB.
     fn segments(minutes: std::ops::Range<i64>) -> Vec<Stored> {
-        let life = Life {
+        let life = IncarnationId {
             number: 1,
             cluster_id: 7,
         };

@@ -20,13 +20,13 @@ pub fn known_to(names: &[SegmentName], revision: i64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Life;
+    use crate::IncarnationId;
     use jiff::Timestamp;
 
     #[test]
     fn a_gap_ends_what_is_known_and_a_transaction_counts_when_it_is_complete() {
         let name = |after: &str, to: &str| SegmentName {
-            life: Life {
+            life: IncarnationId {
                 number: 1,
                 cluster_id: 7,
             },

@@ -4,7 +4,7 @@ use crate::Position;
 use crate::database::{Database, EdgeError};
 use crate::key_index::PlacesError;
 use crate::key_index::table::{ENTRY_BYTES, Entry, Header, hash};
-use crate::segment_name::Life;
+use crate::segment_name::IncarnationId;
 use etcd_file::{Progress, Scratch, ScratchSource};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -20,7 +20,7 @@ const CHUNK: usize = 400;
 /// The database cannot be read, or the table cannot be written.
 pub fn build_places(
     database: &Database<'_>,
-    life: Life,
+    life: IncarnationId,
     up_to: Position,
     secret: [u64; 2],
     scratch: &dyn ScratchSource,

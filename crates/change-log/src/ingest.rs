@@ -5,7 +5,7 @@ use crate::database::{Database, EdgeError};
 use crate::key_index::Places;
 use crate::record::Kind;
 use crate::segment_header::{Head, Mark};
-use crate::segment_name::Life;
+use crate::segment_name::IncarnationId;
 use crate::{Position, SegmentName};
 use etcd_file::ScratchSource;
 use etcd_file::bolt::Cursor;
@@ -17,7 +17,7 @@ use std::io::{self, Write};
 /// Where the log continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Start {
-    pub life: Life,
+    pub life: IncarnationId,
     /// Everything up to here is in the log, or was compacted before it was read.
     pub after: Position,
     /// When everything up to `after` had been read. `None` if it was compacted.
@@ -37,7 +37,7 @@ impl Start {
         let compacted = database.compacted();
         let number = newest.map_or(0, |(name, _)| name.life.number);
         let new_life = Start {
-            life: Life {
+            life: IncarnationId {
                 number: number.saturating_add(1),
                 cluster_id,
             },

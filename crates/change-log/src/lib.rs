@@ -49,7 +49,7 @@ pub use replay::{Changes, ChangesError};
 pub use same_history::has_same_past;
 pub use segment::{Records, Segment};
 pub use segment_header::{Head, LastRecord, Mark, Progress};
-pub use segment_name::{Life, NotASegment, SegmentName};
+pub use segment_name::{IncarnationId, NotASegment, SegmentName};
 pub use watch::{
     Continuity, Discontinuity, InvalidEvent, WatchBatch, WatchResponse, WatchedChange,
 };

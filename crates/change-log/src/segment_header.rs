@@ -1,6 +1,6 @@
 //! What a segment says about itself.
 
-use crate::segment_name::Life;
+use crate::segment_name::IncarnationId;
 use crate::{Position, SegmentName};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -75,7 +75,7 @@ impl Head {
     pub fn name(&self) -> Option<SegmentName> {
         let position = |text: &str| text.parse::<Position>().ok();
         Some(SegmentName {
-            life: Life {
+            life: IncarnationId {
                 number: self.life,
                 cluster_id: u64::from_str_radix(&self.cluster_id, 16).ok()?,
             },

@@ -12,7 +12,7 @@ const THINNED: &str = "thinned";
 
 /// One life of a cluster: until it is restored or emptied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Life {
+pub struct IncarnationId {
     /// Counts the lives that this log has seen, from 1.
     pub number: u64,
     /// The ID of the cluster.
@@ -22,7 +22,7 @@ pub struct Life {
 /// What the name of a segment says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentName {
-    pub life: Life,
+    pub life: IncarnationId,
     /// The segment has every change after this one,
     pub after: Position,
     /// up to and with this one.
@@ -38,7 +38,7 @@ pub struct SegmentName {
 impl SegmentName {
     /// The order in which segments were read.
     #[must_use]
-    pub fn order(&self) -> (Life, Position, Position) {
+    pub fn order(&self) -> (IncarnationId, Position, Position) {
         (self.life, self.after, self.to)
     }
 
@@ -86,7 +86,7 @@ fn parse(text: &str) -> Option<SegmentName> {
     let (parts, ending) = text.rsplit_once('.')?;
     let mut parts = parts.split('-');
     let mut next = || parts.next();
-    let life = Life {
+    let life = IncarnationId {
         number: next()?.parse().ok()?,
         cluster_id: u64::from_str_radix(next()?, 16).ok()?,
     };

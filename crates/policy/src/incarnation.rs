@@ -6,7 +6,7 @@
 //!
 //! In doubt, two backups are of different lives. That costs the space of a few backups. The other mistake costs the only backup of a lost cluster.
 
-use crate::retention::rules::{Candidate, RecordedLife};
+use crate::retention::rules::{Candidate, RecordedIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// etcd can write the index of an entry a moment before the revision that it makes (`server/etcdserver/server.go`, `getTxPostLockInsideApplyHook`).
@@ -27,16 +27,16 @@ pub enum Past {
 }
 
 /// One life, as far as its backups were looked at. The newest one comes first.
-struct Life<'c> {
+struct Incarnation<'c> {
     /// The newest backup, proven if there is one.
     newest: &'c Candidate,
     /// How the records name it.
-    recorded: BTreeSet<&'c RecordedLife>,
+    recorded: BTreeSet<&'c RecordedIncarnation>,
     /// The lowest revision of each member. It never falls in one life.
     lowest: BTreeMap<&'c str, i64>,
 }
 
-impl<'c> Life<'c> {
+impl<'c> Incarnation<'c> {
     fn add(&mut self, older: &'c Candidate) {
         self.recorded.extend(&older.recorded_life);
         // The revision can be too low if records are missing.
@@ -53,7 +53,7 @@ impl<'c> Life<'c> {
     /// Whether the records say that an older backup is of this life. `None` if they do not say it.
     fn has_recorded(&self, older: &Candidate) -> Option<bool> {
         let own = older.recorded_life.as_ref()?;
-        let is_same_node = |one: &&RecordedLife| one.node == own.node;
+        let is_same_node = |one: &&RecordedIncarnation| one.node == own.node;
         (self.recorded.iter().any(is_same_node)).then(|| self.recorded.contains(own))
     }
 
@@ -72,7 +72,7 @@ impl<'c> Life<'c> {
 pub fn set_lives(candidates: &mut [Candidate], compare: &dyn Fn(&Candidate, &Candidate) -> Past) {
     let mut newest_first: Vec<_> = (0..).zip(candidates.iter()).collect();
     newest_first.sort_by(|(_, one), (_, other)| other.order().cmp(&one.order()));
-    let mut lives: Vec<Life<'_>> = Vec::new();
+    let mut lives: Vec<Incarnation<'_>> = Vec::new();
     let mut found: BTreeMap<usize, Option<usize>> = BTreeMap::new();
     let mut last = 0;
     let mut has_proven = false;
@@ -102,7 +102,7 @@ pub fn set_lives(candidates: &mut [Candidate], compare: &dyn Fn(&Candidate, &Can
         found.insert(place, Some(last));
         match lives.get_mut(last) {
             Some(life) => life.add(candidate),
-            None => lives.push(Life {
+            None => lives.push(Incarnation {
                 newest: candidate,
                 recorded: candidate.recorded_life.iter().collect(),
                 lowest: BTreeMap::from([(candidate.member_id.as_str(), candidate.revision)]),

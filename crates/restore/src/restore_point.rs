@@ -1,7 +1,7 @@
 //! A moment of a cluster that is restored: a backup, and the changes of the change log since.
 
 use jiff::Timestamp;
-use repository::timeline::Life;
+use repository::timeline::IncarnationSpan;
 use std::path::PathBuf;
 use text::shell::ShellCommand;
 
@@ -50,9 +50,9 @@ pub struct FoundPoint {
     /// What the log has after it.
     pub lost: Option<Lost>,
     /// Which life of the cluster it is of, if not of the running one.
-    pub life: Option<Life>,
+    pub life: Option<IncarnationSpan>,
     /// Another life that had the same revision with other data, and cannot be brought back to it.
-    pub other: Option<Life>,
+    pub other: Option<IncarnationSpan>,
 }
 
 /// What came after a moment.

@@ -9,7 +9,7 @@ pub(crate) mod table;
 pub use table::{NewestRecord, PlacesError, Table};
 
 use crate::Position;
-use crate::segment_name::Life;
+use crate::segment_name::IncarnationId;
 use etcd_file::{Scratch, ScratchSource};
 use std::collections::HashMap;
 use std::io::{self, BufWriter, Write};
@@ -55,7 +55,7 @@ impl<'f> Places<'f> {
     }
 
     #[must_use]
-    pub fn life(&self) -> Life {
+    pub fn life(&self) -> IncarnationId {
         self.header.life
     }
 
@@ -195,7 +195,7 @@ mod tests {
 
     fn empty_places() -> Places<'static> {
         let header = Header {
-            life: Life {
+            life: IncarnationId {
                 number: 1,
                 cluster_id: 7,
             },

@@ -1,7 +1,7 @@
 //! A table of places in a file: a header, and then entries of one size, ordered by hash.
 
 use crate::Position;
-use crate::segment_name::Life;
+use crate::segment_name::IncarnationId;
 use etcd_file::ReadAt;
 use etcd_file::mvcc::Revision;
 use siphasher::sip::SipHasher13;
@@ -36,7 +36,7 @@ pub enum PlacesError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
-    pub(crate) life: Life,
+    pub(crate) life: IncarnationId,
     pub(crate) up_to: Position,
     pub(crate) secret: [u64; 2],
 }
@@ -62,7 +62,7 @@ impl Header {
         let (numbers, _) = bytes.as_chunks::<8>();
         let number = |index: usize| numbers.get(index).map(|bytes| u64::from_le_bytes(*bytes));
         let header = Header {
-            life: Life {
+            life: IncarnationId {
                 number: number(1)?,
                 cluster_id: number(2)?,
             },

@@ -3,7 +3,7 @@
 use super::error::PastError;
 use super::key_set::{KeySet, KeySetBuilder};
 use crate::state_view::sources::When;
-use change_log::{History, Kind, Life, Mark};
+use change_log::{History, IncarnationId, Kind, Mark};
 use disk::scratch_file::ScratchDir;
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::{is_terminating, written_at};
@@ -39,9 +39,9 @@ pub struct Change<'c> {
 
 /// What the log knows about one life of the cluster.
 pub(super) struct Part {
-    life: Life,
+    life: IncarnationId,
     /// Its number in the timeline, and what is known of it.
-    of: (usize, Option<timeline::Life>),
+    of: (usize, Option<timeline::IncarnationSpan>),
     history: History<'static>,
 }
 
@@ -85,7 +85,7 @@ pub struct Gap {
     pub from: Timestamp,
     pub to: Timestamp,
     /// The life that ended here, if another one began.
-    pub ended: Option<timeline::Life>,
+    pub ended: Option<timeline::IncarnationSpan>,
 }
 
 impl Changes {

@@ -1,7 +1,7 @@
 //! Which backup and which part of the change log know the state of a moment.
 
 use super::error::PastError;
-use change_log::{Life, SegmentName, known_to};
+use change_log::{IncarnationId, SegmentName, known_to};
 use jiff::Timestamp;
 use repository::timeline::at_time::AtTime;
 use repository::timeline::{KnownBackup, Moment, Timeline, Unrecorded};
@@ -17,7 +17,7 @@ pub enum When {
     Revision(i64),
     /// Of a life that the change log counts so.
     Logged {
-        life: Life,
+        life: IncarnationId,
         revision: i64,
     },
 }

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use repository::change_log::maintenance::is_of_no_use;
 use repository::change_log::taken_at;
 use repository::directory::Repository;
-use repository::timeline::{Life, Timeline, Unrecorded};
+use repository::timeline::{IncarnationSpan, Timeline, Unrecorded};
 use restore::Source;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ pub struct Past {
     /// The last time at which the cluster is known to have been in this state. `None` for a snapshot of another tool.
     pub at: Option<Timestamp>,
     /// Which life it was, if it is not the running one.
-    pub life: Option<Life>,
+    pub life: Option<IncarnationSpan>,
     /// Why this is an earlier state than the requested one, if it may be.
     pub unrecorded: Option<Unrecorded>,
     source: Source,

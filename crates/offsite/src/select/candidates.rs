@@ -5,7 +5,7 @@ use crate::download::backup::Copy;
 use crate::format::LineageId;
 use policy::incarnation::{Past, set_lives};
 use policy::metadata::Record;
-use policy::retention::rules::{Candidate, RecordedLife};
+use policy::retention::rules::{Candidate, RecordedIncarnation};
 use repository::directory::candidate_of;
 use std::collections::BTreeMap;
 
@@ -47,7 +47,8 @@ pub(crate) fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
     oldest_first.sort_by_key(|(copy, _)| (&copy.made, &copy.backup, &copy.key));
     let newest = oldest_first.last().map(|(copy, _)| &copy.key.holder);
     // Of the last copy of each node: its revision, what its record names the life, and what that is named here.
-    let mut seen: BTreeMap<&str, (&Copy, i64, RecordedLife, RecordedLife)> = BTreeMap::new();
+    let mut seen: BTreeMap<&str, (&Copy, i64, RecordedIncarnation, RecordedIncarnation)> =
+        BTreeMap::new();
     let candidates = (1..).zip(oldest_first).map(|(sequence, (copy, record))| {
         let name = copy.key.short();
         let known = candidate_of(&name, record);
@@ -56,7 +57,7 @@ pub(crate) fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
         let has_records = copy.key.is_last_of_former() || newest == Some(&copy.key.holder);
         let LineageId(lineage) = copy.key.holder.lineage;
         let recorded_life = known.recorded_life.map(|recorded| {
-            let named = RecordedLife {
+            let named = RecordedIncarnation {
                 node: match has_records {
                     true => recorded.node.clone(),
                     false => format!("{}/{lineage:x}", recorded.node),
@@ -69,7 +70,7 @@ pub(crate) fn candidates(known: &[(&Copy, Record)]) -> Vec<Candidate> {
                 .filter(|(_, _, before, _)| *before == recorded)
             {
                 // A server that was set back as a whole has old records, too, and goes on with the life that these name.
-                Some((_, revision, _, _)) if known.revision < *revision => RecordedLife {
+                Some((_, revision, _, _)) if known.revision < *revision => RecordedIncarnation {
                     first: name.clone(),
                     since: known.started_at,
                     ..named

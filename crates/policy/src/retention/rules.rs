@@ -43,7 +43,7 @@ pub enum Policy {
 
 /// A life of a cluster, as the records of one node name it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RecordedLife {
+pub struct RecordedIncarnation {
     pub node: String,
     /// The first backup of it there.
     pub first: String,
@@ -73,7 +73,7 @@ pub struct Candidate {
     /// The uid of its cluster of Kubernetes, if the record has it.
     pub cluster_uid: Option<String>,
     /// The life of the cluster, as its record names it.
-    pub recorded_life: Option<RecordedLife>,
+    pub recorded_life: Option<RecordedIncarnation>,
     /// The number of its keys.
     pub keys: u64,
     /// The raft index of the last entry in it, if it is known.

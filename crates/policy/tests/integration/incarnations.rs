@@ -2,7 +2,9 @@
 
 use jiff::{SignedDuration, Timestamp};
 use policy::incarnation::{Past, recorded_name, set_lives};
-use policy::retention::rules::{Candidate, Policy, RecordedLife, removals, removals_for_space};
+use policy::retention::rules::{
+    Candidate, Policy, RecordedIncarnation, removals, removals_for_space,
+};
 use policy::retention::tiers::{Rules, Tiers, decide, history_origin};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -284,7 +286,7 @@ impl World {
             && new.sequence % 3 != 0
         {
             let first = recorded_name(new, "n", &self.candidates, &compare);
-            let recorded = first.map(|first| RecordedLife {
+            let recorded = first.map(|first| RecordedIncarnation {
                 node: "n".into(),
                 first,
                 since: Timestamp::UNIX_EPOCH,

@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use policy::incarnation::{Past, set_lives};
 use policy::retention::rules::{
-    Candidate, Policy, RecordedLife, last_of_former_lives, removals, removals_for_space,
+    Candidate, Policy, RecordedIncarnation, last_of_former_lives, removals, removals_for_space,
 };
 use proptest::prelude::*;
 
@@ -117,7 +117,7 @@ fn of_many_former_clusters_the_last_two_keep_a_backup_and_for_a_week_all_of_them
     let gone = ["b0", "b1", "b2", "b3", "b4", "b5", "b6"];
     assert_eq!(names(&all, Policy::Number(3), None), gone);
     for one in &mut all[9..] {
-        one.recorded_life = Some(RecordedLife {
+        one.recorded_life = Some(RecordedIncarnation {
             node: "n".into(),
             first: "b".into(),
             since: Timestamp::UNIX_EPOCH + SignedDuration::from_hours(7 * 24),

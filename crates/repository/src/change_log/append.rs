@@ -3,10 +3,12 @@
 use super::error::ChangeLogError;
 use super::writer::{Allowance, LEVEL, Staged, Taken, Writer};
 use change_log::key_index::Places;
-use change_log::{EdgeError, LastRecord, Life, Position, Progress, Start, WatchBatch, Writing};
+use change_log::{
+    EdgeError, IncarnationId, LastRecord, Position, Progress, Start, WatchBatch, Writing,
+};
 
 /// Where the newest segment ends, if there is one. Merging does not change it.
-pub type End = Option<(Life, Position)>;
+pub type End = Option<(IncarnationId, Position)>;
 
 impl Writer {
     pub fn end(&self) -> Result<End, ChangeLogError> {

@@ -5,7 +5,7 @@ use super::events::{ChangeLogEvent, Listener};
 use crate::directory::{Repository, lock_file};
 use change_log::compaction::{Stored, without_replaced};
 use change_log::key_index::{Places, Table};
-use change_log::{History, Life, Segment, SegmentError, SegmentName};
+use change_log::{History, IncarnationId, Segment, SegmentError, SegmentName};
 use disk::regular_file::{LocalFile, OpenError};
 use jiff::Timestamp;
 use std::fs::File;
@@ -170,7 +170,7 @@ impl ChangeLog {
     ///
     /// # Errors
     /// The directory cannot be read.
-    pub fn life(&self, number: u64) -> Result<Option<Life>, ChangeLogError> {
+    pub fn life(&self, number: u64) -> Result<Option<IncarnationId>, ChangeLogError> {
         let mut lives = self.stored()?.into_iter().map(|one| one.name.life);
         Ok(lives.find(|life| life.number == number))
     }
@@ -182,7 +182,7 @@ impl ChangeLog {
     /// The directory cannot be read.
     pub fn history(
         &self,
-        life: Option<Life>,
+        life: Option<IncarnationId>,
     ) -> Result<(History<'static>, Vec<ChangeLogError>), ChangeLogError> {
         let stored = self.stored()?;
         let life = life.or(stored.last().map(|one| one.name.life));

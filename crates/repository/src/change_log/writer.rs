@@ -5,7 +5,8 @@ use super::error::ChangeLogError;
 use crate::change_log::disk_budget::Share;
 use change_log::key_index::{Places, PlacesError, Table};
 use change_log::{
-    Database, EdgeError, Head, Life, Position, Segment, SegmentName, Start, Writing, build_places,
+    Database, EdgeError, Head, IncarnationId, Position, Segment, SegmentName, Start, Writing,
+    build_places,
 };
 use disk::durable_file;
 use disk::durable_file::SYNCED_EVERY_BYTES;
@@ -243,7 +244,7 @@ impl Writer {
     fn build_places(
         &self,
         database: &Database<'_>,
-        life: Life,
+        life: IncarnationId,
         up_to: Position,
     ) -> Result<Places<'static>, ChangeLogError> {
         let allowance = Allowance::of(self.share.for_places_bytes(&self.log)?);

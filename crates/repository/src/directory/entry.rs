@@ -4,7 +4,7 @@ use super::backup::Backup;
 use super::names::{PARTIAL, RECORD_FILE, snapshot_file, time_of_name};
 use super::provenance::Provenance;
 use policy::metadata::{Level, Record};
-use policy::retention::rules::{Candidate, RecordedLife};
+use policy::retention::rules::{Candidate, RecordedIncarnation};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -123,7 +123,7 @@ pub fn candidate_of(name: &str, record: &Record) -> Candidate {
         member_id: record.member.id.clone(),
         revision: record.snapshot.reached_revision(),
         cluster_uid: record.cluster.as_ref().map(|cluster| cluster.uid.clone()),
-        recorded_life: record.life.as_ref().map(|first| RecordedLife {
+        recorded_life: record.life.as_ref().map(|first| RecordedIncarnation {
             node: record.node.clone(),
             first: first.clone(),
             since: time_of_name(first).unwrap_or(record.started_at),

@@ -42,7 +42,7 @@ pub enum Event {
     /// What etcd has, by resource.
     Sizes(Sizes),
     /// A new life of the cluster has begun.
-    Life(Life),
+    Life(NewIncarnation),
     /// Data was restored on this node, or a restore was undone.
     Restore(Restore),
     /// A program has another version than before.
@@ -95,7 +95,7 @@ pub struct CopyFailure {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Life {
+pub struct NewIncarnation {
     /// How it was noticed.
     pub because: Because,
     /// Where the new life is in the first backup of it.

@@ -1,4 +1,4 @@
-use super::event::{Backup, Because, Copied, CopyFailure, Failure, Life, line_of};
+use super::event::{Backup, Because, Copied, CopyFailure, Failure, NewIncarnation, line_of};
 use super::{At, Day, Event};
 use crate::logbook::daily_summary::{MAX_BYTES, Object};
 use crate::logbook::format::{End, KEPT_DAYS, date_of, days, end, folded};
@@ -40,7 +40,7 @@ fn failure() -> Event {
 }
 
 fn life() -> Event {
-    Event::Life(Life {
+    Event::Life(NewIncarnation {
         because: Because::RevisionFell,
         revision: 7,
         cluster_id: "7953e40dc976563a".into(),

@@ -4,7 +4,7 @@ use super::error::TimelineError;
 use super::exact_time::last_until;
 use crate::timeline::incarnation::Moment;
 use crate::timeline::sources::Timeline;
-use change_log::{History, Life as LogLife, Mark, SegmentName};
+use change_log::{History, IncarnationId, Mark, SegmentName};
 use jiff::{SignedDuration, Timestamp};
 
 /// The resolution of timestamps in the change log.
@@ -40,7 +40,7 @@ struct Sight {
     revision: i64,
     life: usize,
     /// The change log's own incarnation. `None` for a backup.
-    in_log: Option<LogLife>,
+    in_log: Option<IncarnationId>,
 }
 
 impl Sight {

@@ -1,6 +1,6 @@
 //! Formats a cluster incarnation for display.
 
-use crate::timeline::incarnation::Life;
+use crate::timeline::incarnation::IncarnationSpan;
 use jiff::Timestamp;
 use std::fmt;
 use text::escape::counted;
@@ -22,7 +22,7 @@ fn grouped(number: u64) -> String {
     text
 }
 
-impl fmt::Display for Life {
+impl fmt::Display for IncarnationSpan {
     /// For example "cluster created 3 May 2026, 21,874 keys, ended 12 June 2026 14:05 UTC".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.created_at {
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn a_former_cluster_is_named_by_its_age_its_size_and_its_end() {
-        let mut life = Life {
+        let mut life = IncarnationSpan {
             is_running: false,
             since: "2026-06-01T00:00:00Z".parse().unwrap(),
             until: "2026-06-12T14:05:59Z".parse().unwrap(),

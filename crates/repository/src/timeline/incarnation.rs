@@ -44,7 +44,7 @@ impl KnownBackup {
 
 /// A summary of one incarnation: the span between two resets or restores of etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Life {
+pub struct IncarnationSpan {
     pub is_running: bool,
     /// `since` and `until` bound the time that its backups and change log cover.
     pub since: Timestamp,

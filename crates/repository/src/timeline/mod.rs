@@ -21,5 +21,5 @@ mod sources;
 pub use at_time::Unrecorded;
 pub use error::TimelineError;
 
-pub use incarnation::{KnownBackup, Life, Moment};
+pub use incarnation::{IncarnationSpan, KnownBackup, Moment};
 pub use sources::Timeline;

@@ -3,9 +3,9 @@
 use super::error::TimelineError;
 use crate::change_log::{ChangeLog, taken_at};
 use crate::directory::{Entry, Repository};
-use crate::timeline::incarnation::{KnownBackup, Life, Moment};
+use crate::timeline::incarnation::{IncarnationSpan, KnownBackup, Moment};
 use crate::timeline::segment_links::{Groups, Link, link};
-use change_log::{History, Life as LogLife, SegmentName};
+use change_log::{History, IncarnationId, SegmentName};
 use jiff::Timestamp;
 use policy::metadata::Level;
 use std::collections::BTreeMap;
@@ -116,7 +116,7 @@ impl Timeline {
     }
 
     /// Maps an incarnation of the change log to its number in the timeline.
-    pub fn life_in_log(&self, life: LogLife) -> Option<usize> {
+    pub fn life_in_log(&self, life: IncarnationId) -> Option<usize> {
         let mut segments = self.segments.iter();
         let (_, found) = segments.find(|(name, _)| name.life == life)?;
         Some(*found)
@@ -129,11 +129,11 @@ impl Timeline {
 
     /// Returns the incarnations and their numbers, newest first.
     #[must_use]
-    pub fn lives(&self) -> Vec<(usize, Life)> {
+    pub fn lives(&self) -> Vec<(usize, IncarnationSpan)> {
         let running = self.running();
-        let mut lives: BTreeMap<usize, Life> = BTreeMap::new();
+        let mut lives: BTreeMap<usize, IncarnationSpan> = BTreeMap::new();
         let mut see = |life, since: Timestamp, until: Timestamp| {
-            let known = lives.entry(life).or_insert(Life {
+            let known = lives.entry(life).or_insert(IncarnationSpan {
                 is_running: running == Some(life),
                 since,
                 until,
@@ -167,7 +167,7 @@ impl Timeline {
 
     /// Returns the incarnation of `moment`, unless it is the running one.
     #[must_use]
-    pub fn life_of(&self, moment: &Moment) -> Option<Life> {
+    pub fn life_of(&self, moment: &Moment) -> Option<IncarnationSpan> {
         let mut lives = self.lives().into_iter();
         let (_, life) = lives.find(|(number, _)| *number == moment.life)?;
         Some(life).filter(|life| !life.is_running)

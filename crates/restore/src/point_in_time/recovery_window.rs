@@ -92,7 +92,7 @@ mod tests {
     /// One revision a second.
     fn segment(after: i64, to: i64) -> SegmentName {
         SegmentName {
-            life: change_log::Life {
+            life: change_log::IncarnationId {
                 number: 1,
                 cluster_id: 7,
             },
