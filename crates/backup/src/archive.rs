@@ -34,9 +34,9 @@ pub(crate) fn archive(
     let mut go_on = || {
         stopped |= monitor.advance(0).is_break();
         if stopped {
-            return Err("the backup was stopped".to_string());
+            return Err(io::Error::other("the backup was stopped"));
         }
-        space.check().map_err(|error| error.to_string())
+        space.check().map_err(io::Error::other)
     };
     let written = write_archive(root, dirs, path, &mut go_on);
     if stopped {
@@ -64,7 +64,7 @@ fn write_archive(
     root: &Path,
     dirs: &[PathBuf],
     path: &Path,
-    go_on: &mut dyn FnMut() -> Result<(), String>,
+    go_on: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<ArchiveFile> {
     let file = SyncedInPieces {
         file: durable_file::create(path)?,

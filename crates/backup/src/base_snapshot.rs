@@ -7,6 +7,7 @@ use etcd_client::Status;
 use policy::metadata::Level;
 use repository::directory::disk_use;
 use repository::directory::{Backup, Repository, RepositoryError};
+use std::io;
 use std::path::Path;
 
 /// Each change of a shared page adds pieces, and a clone of the file takes some 20 µs for each of them. A file that is in more than these is
@@ -64,17 +65,17 @@ impl Base {
                 Ok(base) => return Ok(Some(base)),
                 Err(problem) => on_event(RunEvent::UnreadableBase {
                     name: name.into(),
-                    problem,
+                    problem: problem.to_string(),
                 }),
             }
         }
         Ok(None)
     }
 
-    fn open(backup: &Backup) -> Result<Base, String> {
-        let snapshot = LocalFile::open(&backup.snapshot()).map_err(|error| error.to_string())?;
+    fn open(backup: &Backup) -> io::Result<Base> {
+        let snapshot = LocalFile::open(&backup.snapshot()).map_err(io::Error::other)?;
         // Whoever needs them reads them again: megabytes, if the database is large.
-        backup.block_hashes()?;
+        backup.block_hashes().map_err(io::Error::other)?;
         Ok(Base {
             snapshot,
             backup: backup.clone(),
@@ -92,8 +93,8 @@ impl Base {
     }
 
     /// The contents of its `blocks.b3`.
-    pub(crate) fn block_hashes(&self) -> Result<Vec<u8>, String> {
-        self.backup.block_hashes()
+    pub(crate) fn block_hashes(&self) -> io::Result<Vec<u8>> {
+        self.backup.block_hashes().map_err(io::Error::other)
     }
 }
 

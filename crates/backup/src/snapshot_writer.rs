@@ -20,7 +20,6 @@ use repository::directory::block_hashes;
 use repository::directory::block_hashes::{BLOCK_BYTES, Hashes};
 use rustix::fs::Advice;
 use std::fs::File;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -97,7 +96,7 @@ impl SnapshotWriter {
         let mut not_cloned = None;
         let has_base = base.is_some();
         if let Some(base) = base {
-            let hashes = base.block_hashes().map_err(io::Error::other);
+            let hashes = base.block_hashes();
             let is_cloned = durable_file::clone_from(&file, &base.snapshot);
             match hashes.and_then(|hashes| Ok(is_cloned?.then_some(hashes))) {
                 Ok(Some(hashes)) => {

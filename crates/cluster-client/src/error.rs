@@ -2,6 +2,17 @@
 
 use std::time::Duration;
 
+/// A failed request to the API server, as a message for the user.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ApiError(pub(crate) String);
+
+impl ApiError {
+    pub(crate) fn new(action: &str, error: &kube::Error) -> Self {
+        ApiError(format!("cannot {action}: {}", api_error_message(error)))
+    }
+}
+
 /// The message of an error of the API server, without the repetitions in the library's text.
 #[must_use]
 pub fn api_error_message(error: &kube::Error) -> String {

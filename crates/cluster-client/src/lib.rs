@@ -29,4 +29,4 @@ pub mod watch;
 
 pub use connect::{ConnectError, connect, with_time_limits};
 pub use env_settings::WrongSetting;
-pub use error::api_error_message;
+pub use error::{ApiError, api_error_message};

@@ -51,11 +51,16 @@ impl Access {
     }
 }
 
+/// Why a directory of the node cannot be mounted into pods.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidDirectory(String);
+
 /// Checks a directory of the node that pods mount in addition, as people write it in flags.
-pub fn node_directory(path: &str) -> Result<String, String> {
+pub fn node_directory(path: &str) -> Result<String, InvalidDirectory> {
     const MAX_BYTES: usize = 200;
     const NOT_FILES: [&str; 3] = ["/proc", "/sys", "/dev"];
-    let refused = |why: &str| Err(format!("cannot mount {path:?}: {why}"));
+    let refused = |why: &str| Err(InvalidDirectory(format!("cannot mount {path:?}: {why}")));
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
     let Some(parts) = path.strip_prefix('/').filter(|_| path.len() <= MAX_BYTES) else {
         return refused("the path must be absolute and at most 200 characters long");

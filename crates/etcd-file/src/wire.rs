@@ -26,12 +26,17 @@ pub enum Content<'b> {
     Fixed(u64),
 }
 
+/// Why a protobuf message cannot be decoded.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidMessage(pub(crate) &'static str);
+
 /// Reads a message with these fields, which are numbered from 1. Passes its own known fields to `on_field`, and skips unknown ones.
 pub(crate) fn read<'b>(
     mut bytes: &'b [u8],
     fields: &[Field],
     on_field: &mut dyn FnMut(u64, Content<'b>),
-) -> Result<(), &'static str> {
+) -> Result<(), InvalidMessage> {
     while !bytes.is_empty() {
         let (number, content, rest) = next(bytes)?;
         bytes = rest;
@@ -40,14 +45,14 @@ pub(crate) fn read<'b>(
             .and_then(|at| fields.get(at));
         let content = match (known, content) {
             (None, _) => continue,
-            (Some(_), Content::Fixed(_)) => return Err("unsupported wire type"),
+            (Some(_), Content::Fixed(_)) => return Err(InvalidMessage("unsupported wire type")),
             (Some(Field::Number), number @ Content::Number(_)) => number,
             (Some(Field::Bytes), bytes @ Content::Bytes(_)) => bytes,
             (Some(Field::Message(fields)), Content::Bytes(inner)) => {
                 read(inner, fields, &mut |_, _| {})?;
                 Content::Bytes(inner)
             }
-            (Some(_), _) => return Err("wrong wire type for field"),
+            (Some(_), _) => return Err(InvalidMessage("wrong wire type for field")),
         };
         on_field(number, content);
     }
@@ -55,7 +60,7 @@ pub(crate) fn read<'b>(
 }
 
 /// Whether a message has a field.
-pub(crate) fn has_field(mut bytes: &[u8], wanted: u64) -> Result<bool, &'static str> {
+pub(crate) fn has_field(mut bytes: &[u8], wanted: u64) -> Result<bool, InvalidMessage> {
     while !bytes.is_empty() {
         let (number, _, rest) = next(bytes)?;
         if number == wanted {
@@ -103,23 +108,23 @@ pub fn fields(mut bytes: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
 ///
 /// # Errors
 /// What is wrong with the field.
-pub fn next(bytes: &[u8]) -> Result<(u64, Content<'_>, &[u8]), &'static str> {
+pub fn next(bytes: &[u8]) -> Result<(u64, Content<'_>, &[u8]), InvalidMessage> {
     const NUMBER: u64 = 0;
     const FIXED64: u64 = 1;
     const BYTES: u64 = 2;
     const FIXED32: u64 = 5;
-    let (tag, rest) = varint(bytes).ok_or("missing field number")?;
+    let (tag, rest) = varint(bytes).ok_or(InvalidMessage("missing field number"))?;
     let (number, wire_type) = (tag >> 3, tag & 7);
     if !(1..=MAX_FIELD).contains(&number) {
-        return Err("invalid field number");
+        return Err(InvalidMessage("invalid field number"));
     }
     match wire_type {
         NUMBER => {
-            let (value, rest) = varint(rest).ok_or("truncated varint")?;
+            let (value, rest) = varint(rest).ok_or(InvalidMessage("truncated varint"))?;
             Ok((number, Content::Number(value), rest))
         }
         BYTES => {
-            let (len, rest) = varint(rest).ok_or("truncated field length")?;
+            let (len, rest) = varint(rest).ok_or(InvalidMessage("truncated field length"))?;
             let (value, rest) = split_at(rest, len)?;
             Ok((number, Content::Bytes(value), rest))
         }
@@ -129,14 +134,14 @@ pub fn next(bytes: &[u8]) -> Result<(u64, Content<'_>, &[u8]), &'static str> {
             let value = value.fold(0, |value, byte| value << 8 | u64::from(*byte));
             Ok((number, Content::Fixed(value), rest))
         }
-        _ => Err("unsupported wire type"),
+        _ => Err(InvalidMessage("unsupported wire type")),
     }
 }
 
-fn split_at(bytes: &[u8], len: u64) -> Result<(&[u8], &[u8]), &'static str> {
+fn split_at(bytes: &[u8], len: u64) -> Result<(&[u8], &[u8]), InvalidMessage> {
     let len = usize::try_from(len).ok();
     let split = len.and_then(|len| bytes.split_at_checked(len));
-    split.ok_or("field extends past the end of the message")
+    split.ok_or(InvalidMessage("field extends past the end of the message"))
 }
 
 /// A message whose fields are all numbers. Those that are zero are left out.
@@ -150,7 +155,7 @@ pub(crate) fn write_numbers(numbers: &[u64]) -> Vec<u8> {
 }
 
 /// Reads a message whose fields are all numbers.
-pub(crate) fn numbers<const N: usize>(bytes: &[u8]) -> Result<[u64; N], &'static str> {
+pub(crate) fn numbers<const N: usize>(bytes: &[u8]) -> Result<[u64; N], InvalidMessage> {
     let mut numbers = [0; N];
     read(bytes, &[Field::Number; N], &mut |field, content| {
         let place = usize::try_from(field - 1)
@@ -227,7 +232,7 @@ mod tests {
         Field::Message(&[Field::Number]),
     ];
 
-    fn read_numbers(bytes: &[u8]) -> Result<Vec<u64>, &'static str> {
+    fn read_numbers(bytes: &[u8]) -> Result<Vec<u64>, InvalidMessage> {
         let mut numbers = Vec::new();
         read(bytes, FIELDS, &mut |number, _| numbers.push(number))?;
         Ok(numbers)
@@ -262,7 +267,7 @@ mod tests {
             (b"\x29\0\0", "extends past the end"),
         ] {
             let error = read_numbers(bytes).unwrap_err();
-            assert!(error.contains(problem), "{bytes:x?}: {error}");
+            assert!(error.0.contains(problem), "{bytes:x?}: {error}");
         }
     }
 }

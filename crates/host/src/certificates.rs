@@ -30,7 +30,7 @@ pub fn problem_of(
     let refused = |problem: String| Some(CertificateProblem::Refused(problem));
     let (chain, authorities) = match (read(file), read(ca_file)) {
         (Ok(chain), Ok(authorities)) => (chain, authorities),
-        (Err(problem), _) | (_, Err(problem)) => return refused(problem),
+        (Err(problem), _) | (_, Err(problem)) => return Some(problem),
     };
     let verifier = match Trust::new(authorities) {
         Ok(verifier) => verifier,
@@ -88,9 +88,10 @@ pub fn has_expired(file: &str, now_seconds: u64) -> bool {
     )
 }
 
-fn read(file: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    read_certificates(Path::new(file))
-        .map_err(|error| format!("cannot read certificate {file}: {error}"))
+fn read(file: &str) -> Result<Vec<CertificateDer<'static>>, CertificateProblem> {
+    read_certificates(Path::new(file)).map_err(|error| {
+        CertificateProblem::Refused(format!("cannot read certificate {file}: {error}"))
+    })
 }
 
 #[cfg(test)]

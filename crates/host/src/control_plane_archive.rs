@@ -55,7 +55,7 @@ pub fn archive(
     root: &Path,
     dirs: &[PathBuf],
     out: impl Write,
-    go_on: &mut dyn FnMut() -> Result<(), String>,
+    go_on: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<Archived> {
     let mut archived = Archived::default();
     let mut tar = tar::Builder::new(GzEncoder::new(out, Compression::default()));
@@ -68,7 +68,9 @@ pub fn archive(
             if archived.entries < MAX_ENTRIES {
                 Ok(())
             } else {
-                Err(format!("exceeded the limit of {MAX_ENTRIES} files"))
+                Err(io::Error::other(format!(
+                    "exceeded the limit of {MAX_ENTRIES} files"
+                )))
             }
         });
         if let Err(why) = allowed {
@@ -330,7 +332,7 @@ mod tests {
             if left > 0 {
                 Ok(())
             } else {
-                Err("not enough space".into())
+                Err(io::Error::other("not enough space"))
             }
         };
         let mut bytes = Vec::new();

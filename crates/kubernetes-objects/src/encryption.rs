@@ -57,16 +57,22 @@ struct Key {
     name: String,
 }
 
+/// Why an `EncryptionConfiguration` cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidConfiguration(String);
+
 /// Reads an `EncryptionConfiguration`.
 ///
 /// # Errors
 /// Where the text is not one. Its content is not repeated.
-pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, String> {
-    let configuration: Configuration =
-        serde_saphyr::from_str(text).map_err(|error| match error.location() {
+pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, InvalidConfiguration> {
+    let configuration: Configuration = serde_saphyr::from_str(text).map_err(|error| {
+        InvalidConfiguration(match error.location() {
             Some(location) => format!("unexpected YAML at line {}", location.line()),
             None => "unexpected YAML".into(),
-        })?;
+        })
+    })?;
     let groups: Vec<_> = configuration.resources.into_iter().map(group).collect();
     let names = groups.iter().flat_map(|group| {
         let of_providers = group.providers.iter().flat_map(|provider| {
@@ -76,16 +82,20 @@ pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, String> {
         group.resources.iter().chain(of_providers)
     });
     if groups.len() > MAX_NAMES {
-        return Err(format!("more than {MAX_NAMES} resource groups"));
+        return Err(InvalidConfiguration(format!(
+            "more than {MAX_NAMES} resource groups"
+        )));
     }
     let mut count = 0;
     for name in names {
         count += 1;
         if count > MAX_NAMES {
-            return Err(format!("more than {MAX_NAMES} names"));
+            return Err(InvalidConfiguration(format!("more than {MAX_NAMES} names")));
         }
         if name.len() > MAX_NAME_BYTES {
-            return Err(format!("a name is longer than {MAX_NAME_BYTES} bytes"));
+            return Err(InvalidConfiguration(format!(
+                "a name is longer than {MAX_NAME_BYTES} bytes"
+            )));
         }
     }
     Ok(groups)
@@ -168,10 +178,15 @@ resources:
             "\t",
             "resources: [{providers: [secret-value]}]",
         ] {
-            let problem = parse(text).unwrap_err();
+            let problem = parse(text).unwrap_err().to_string();
             assert!(!problem.contains("secret-value"), "{problem}");
         }
         let many = format!("resources: [{{resources: [{}]}}]", "a,".repeat(1001));
-        assert!(parse(&many).unwrap_err().contains("more than 1000"));
+        assert!(
+            parse(&many)
+                .unwrap_err()
+                .to_string()
+                .contains("more than 1000")
+        );
     }
 }

@@ -18,17 +18,24 @@ pub struct Named {
     pub name: Option<String>,
 }
 
+/// Why arguments do not name resource types or objects.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidSelection(String);
+
 /// Splits arguments into kinds and names.
 ///
 /// # Errors
 /// They mean nothing.
-pub fn named(arguments: &[String]) -> Result<Vec<Named>, String> {
+pub fn named(arguments: &[String]) -> Result<Vec<Named>, InvalidSelection> {
     let with_name = |kind: &str, name: Option<&str>| Named {
         kind: kind.into(),
         name: name.map(str::to_string),
     };
     let Some((first, rest)) = arguments.split_first() else {
-        return Err("specify a resource type, such as deployments or configmap/web".into());
+        return Err(InvalidSelection(
+            "specify a resource type, such as deployments or configmap/web".into(),
+        ));
     };
     if arguments.iter().any(|argument| argument.contains('/')) {
         let split = |argument: &String| match argument.split_once('/') {
@@ -36,9 +43,9 @@ pub fn named(arguments: &[String]) -> Result<Vec<Named>, String> {
                 Ok(with_name(kind, Some(name)))
             }
             None if argument == ALL || argument == VOLUMES => Ok(with_name(argument, None)),
-            _ => Err(format!(
+            _ => Err(InvalidSelection(format!(
                 "invalid argument {argument:?}: expected KIND/NAME, such as configmap/web"
-            )),
+            ))),
         };
         return arguments.iter().map(split).collect();
     }
@@ -50,7 +57,9 @@ pub fn named(arguments: &[String]) -> Result<Vec<Named>, String> {
             .collect(),
     };
     match all.is_empty() {
-        true => Err(format!("{first:?} is not a valid resource type")),
+        true => Err(InvalidSelection(format!(
+            "{first:?} is not a valid resource type"
+        ))),
         false => Ok(all),
     }
 }
@@ -149,7 +158,7 @@ impl Selection {
 ///
 /// # Errors
 /// One of them is not a kind.
-pub fn prefixes_of_kinds(kinds: &str) -> Result<Vec<String>, String> {
+pub fn prefixes_of_kinds(kinds: &str) -> Result<Vec<String>, InvalidSelection> {
     let of_kind = |name: &str| {
         let built_in = built_in().find(|resource| resource.is_named(name));
         // `PLURAL.GROUP` is enough to know where a custom resource is.
@@ -165,10 +174,10 @@ pub fn prefixes_of_kinds(kinds: &str) -> Result<Vec<String>, String> {
             (None, Some((plural, group))) => Ok(format!("{group}/{plural}")),
             (None, None) => {
                 let name: String = name.chars().take(64).collect();
-                Err(format!(
+                Err(InvalidSelection(format!(
                     "{name:?} is not a valid resource type; use a name such as secrets or \
                      widgets.example.com"
-                ))
+                )))
             }
         }
     };

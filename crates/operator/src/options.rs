@@ -48,6 +48,11 @@ pub(crate) const FRESHNESS: &str = "freshness";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Controllers(BTreeSet<&'static str>);
 
+/// A name in the list of controllers is unknown.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UnknownController(String);
+
 impl Controllers {
     /// The names of all controllers, as in the flag `--controllers`, in logs and in metrics.
     pub const NAMES: [&'static str; 6] = [
@@ -69,7 +74,7 @@ impl Controllers {
     ///
     /// # Errors
     /// If a name is unknown.
-    pub fn parse(list: &str) -> Result<Self, String> {
+    pub fn parse(list: &str) -> Result<Self, UnknownController> {
         let mut chosen = BTreeSet::new();
         let mut without = BTreeSet::new();
         for word in list
@@ -85,11 +90,11 @@ impl Controllers {
                 Some(known) => drop(set.insert(known)),
                 None if word == "*" => set.extend(Self::NAMES),
                 None => {
-                    return Err(format!(
+                    return Err(UnknownController(format!(
                         "unknown controller {word:?}: expected \"*\" (all) or one of {}. To \
                          disable a controller, prefix its name with \"-\"",
                         Self::NAMES.join(", ")
-                    ));
+                    )));
                 }
             }
         }
@@ -114,7 +119,7 @@ mod tests {
             chosen("backup, backup-removal").map(|chosen| chosen.len()),
             Ok(2)
         );
-        let problem = chosen("freshnes").err().unwrap_or_default();
+        let problem = chosen("freshnes").unwrap_err().to_string();
         assert!(
             problem.contains(r#"expected "*" (all) or one of default-backup"#),
             "{problem}"

@@ -72,6 +72,11 @@ pub async fn not_fenced(client: &Client, node: &str) -> Result<Option<String>, k
     Ok(Some(format!("Node {node} is still in the cluster")))
 }
 
+/// Why the pod that reads a backup volume cannot be created or started.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ReaderError(String);
+
 /// Creates the pod, on another node than the lost one.
 ///
 /// # Errors
@@ -81,8 +86,8 @@ pub async fn create(
     namespace: &str,
     pvc: &str,
     lost: &str,
-) -> Result<ServerPod, String> {
-    let failed = |error: kube::Error| api_error_message(&error);
+) -> Result<ServerPod, ReaderError> {
+    let failed = |error: kube::Error| ReaderError(api_error_message(&error));
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
     let of_servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
     let (sets, _) = lenient::list(&sets, &of_servers).await.map_err(failed)?;
@@ -94,10 +99,10 @@ pub async fn create(
         pod.containers.first()?.image.clone()
     });
     let image = image.ok_or_else(|| {
-        format!(
+        ReaderError(format!(
             "cannot determine the image for the volume reader pod: DaemonSet {DAEMON_SET} \
              not found in namespace {namespace}"
-        )
+        ))
     })?;
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let created = pods
@@ -114,14 +119,14 @@ pub async fn create(
 ///
 /// # Errors
 /// Why it does not run.
-pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), String> {
+pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), ReaderError> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     let name = &pod.name;
     let deadline = Instant::now() + RUNS_WITHIN;
     loop {
         let found = pods.get_opt(name).await;
-        let found = found.map_err(|error| api_error_message(&error))?;
-        let found = found.ok_or_else(|| format!("pod {name} was deleted"))?;
+        let found = found.map_err(|error| ReaderError(api_error_message(&error)))?;
+        let found = found.ok_or_else(|| ReaderError(format!("pod {name} was deleted")))?;
         let phase = found
             .status
             .as_ref()
@@ -131,10 +136,10 @@ pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), 
         }
         if Instant::now() > deadline || phase.as_deref() == Some("Failed") {
             let problem = pod_problem(&found).unwrap_or_else(|| "the pod did not start".into());
-            return Err(format!(
+            return Err(ReaderError(format!(
                 "cannot read the backup volume from pod {name}: {problem}. If the \
                  PersistentVolume uses node-local storage, it cannot be mounted on another node"
-            ));
+            )));
         }
         tokio::time::sleep(LOOK_AGAIN).await;
     }

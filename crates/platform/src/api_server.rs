@@ -85,7 +85,7 @@ impl ApiServer {
                 version: pod.image_tag().filter(is_version).map(String::from),
                 ..Self::with_flags(manifest, &pod.words(), &|path| pod.on_node(path), files)
             },
-            Err(problem) => ApiServer::unknown(manifest, &problem),
+            Err(problem) => ApiServer::unknown(manifest, &problem.0),
         }
     }
 

@@ -25,7 +25,7 @@ pub(super) fn find(
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(API_SERVER_MANIFEST);
-    let pod = StaticPod::read(&manifest, "kube-apiserver").map_err(&incomplete)?;
+    let pod = StaticPod::read(&manifest, "kube-apiserver").map_err(|error| incomplete(error.0))?;
     let flags = pod.settings();
     let servers = servers_of(flags.get("etcd-servers").map_or("", String::as_str), ',');
     if servers.is_empty() {

@@ -4,7 +4,7 @@
 //! dot (kubernetes/kubernetes: `pkg/kubelet/config/file.go`), so all of them are read. A service is found by the name of its unit.
 
 use super::microshift;
-use super::node_files::NodeFiles;
+use super::node_files::{InvalidDefinition, NodeFiles};
 use super::static_pod::StaticPod;
 use super::systemd::Service;
 use crate::etcd_settings::Settings;
@@ -155,7 +155,7 @@ impl ControlPlane {
                 let Ok(pod) = StaticPod::read(&text, component.name()) else {
                     continue;
                 };
-                is_new(&parts, component, &path).map_err(&incomplete)?;
+                is_new(&parts, component, &path).map_err(|error| incomplete(error.0))?;
                 let settings = pod.settings();
                 let on_node = |path: &str| pod.on_node(path);
                 match component {
@@ -192,7 +192,7 @@ impl ControlPlane {
             };
             let path = service.found_in.first().map_or("", String::as_str);
             let incomplete = PlatformError::incomplete(path);
-            is_new(&parts, component, path).map_err(&incomplete)?;
+            is_new(&parts, component, path).map_err(|error| incomplete(error.0))?;
             let on_node = |path: &str| path.to_string();
             match component {
                 Component::Etcd => {
@@ -284,22 +284,24 @@ fn is_enabled(files: &dyn NodeFiles, unit: &str) -> bool {
 }
 
 /// Whether none of the parts runs the component that is also in this file.
-fn is_new(parts: &[Part], component: Component, path: &str) -> Result<(), String> {
+fn is_new(parts: &[Part], component: Component, path: &str) -> Result<(), InvalidDefinition> {
     let Some(twice) = parts.iter().find(|part| part.component == component) else {
         return Ok(());
     };
     let name = component.name();
     let other = twice.started_by.name();
-    Err(match (&twice.started_by, path.starts_with(MANIFESTS)) {
-        (StartedBy::Manifest(_), true) => format!(
-            "{name} is also defined in {other}, and the kubelet reads both manifests. Keep \
+    Err(InvalidDefinition(
+        match (&twice.started_by, path.starts_with(MANIFESTS)) {
+            (StartedBy::Manifest(_), true) => format!(
+                "{name} is also defined in {other}, and the kubelet reads both manifests. Keep \
              the correct one and move the other out of the manifests directory"
-        ),
-        _ => format!(
-            "{name} is also defined in {other}, so it would be started twice; remove the \
+            ),
+            _ => format!(
+                "{name} is also defined in {other}, so it would be started twice; remove the \
              definition that this node does not use"
-        ),
-    })
+            ),
+        },
+    ))
 }
 
 impl OwnMember {

@@ -1,7 +1,7 @@
 //! etcd's own settings, by the names of its flags, from the same sources as in etcd itself: its command line, its
 //! environment, its configuration file.
 
-use super::node_files::not_yaml;
+use super::node_files::{InvalidDefinition, not_yaml};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -76,8 +76,9 @@ impl Settings {
     }
 
     /// From a configuration file.
-    pub(super) fn from_config_file(text: &str) -> Result<Self, String> {
-        let config: ConfigFile = serde_saphyr::from_str(text).map_err(|error| not_yaml(&error))?;
+    pub(super) fn from_config_file(text: &str) -> Result<Self, InvalidDefinition> {
+        let config: ConfigFile =
+            serde_saphyr::from_str(text).map_err(|error| InvalidDefinition(not_yaml(&error)))?;
         let mut settings = BTreeMap::new();
         let mut set = |name: &str, value: Option<String>| {
             if let Some(value) = value {

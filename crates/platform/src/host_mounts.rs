@@ -183,6 +183,11 @@ const ENTRIES: [Entry; 9] = [
     },
 ];
 
+/// No node layout has the given name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UnknownLayout(String);
+
 impl NodeLayout {
     fn entry(self) -> &'static Entry {
         const FIRST: &Entry = &ENTRIES[0];
@@ -202,12 +207,14 @@ impl NodeLayout {
     }
 
     /// Parses the name of a layout, as it is in flags and labels.
-    pub fn parse(name: &str) -> Result<Self, String> {
+    pub fn parse(name: &str) -> Result<Self, UnknownLayout> {
         let found = Self::all().find(|layout| layout.name() == name);
         found.ok_or_else(|| {
             let all: Vec<_> = Self::all().map(NodeLayout::name).collect();
             let all = all.join(", ");
-            format!("unknown node layout {name:?}: expected one of {all}")
+            UnknownLayout(format!(
+                "unknown node layout {name:?}: expected one of {all}"
+            ))
         })
     }
 
@@ -254,7 +261,7 @@ mod tests {
             assert_eq!(NodeLayout::parse(layout.name()), Ok(layout));
             assert_eq!(layout.entry().layout, layout);
         }
-        let problem = NodeLayout::parse("kubeadm").unwrap_err();
+        let problem = NodeLayout::parse("kubeadm").unwrap_err().to_string();
         assert!(
             problem.contains("expected one of static-pod, openshift"),
             "{problem}"

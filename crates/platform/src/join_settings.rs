@@ -2,7 +2,7 @@
 //! after an installation, an empty member would begin a cluster of its own.
 
 use super::control_plane::Component;
-use super::node_files::NodeFiles;
+use super::node_files::{InvalidDefinition, NodeFiles};
 use super::static_pod::StaticPod;
 use super::systemd::Service;
 use crate::etcd_settings::Settings;
@@ -21,19 +21,21 @@ pub struct ChangedFile {
 }
 
 /// The manifest of etcd, changed so that it joins a cluster.
-pub fn manifest_that_joins(manifest: &str, initial_cluster: &str) -> Result<String, String> {
+pub fn manifest_that_joins(
+    manifest: &str,
+    initial_cluster: &str,
+) -> Result<String, InvalidDefinition> {
     let joined = with_lines(manifest, "- --", "=", initial_cluster);
     // Whatever form the text had: only the result counts.
-    let words =
-        |text: &str| Ok::<_, String>(StaticPod::read(text, Component::Etcd.name())?.words());
+    let words = |text: &str| StaticPod::read(text, Component::Etcd.name()).map(|pod| pod.words());
     let (before, after) = (words(manifest)?, words(&joined)?);
     let is_same = without_cluster(&before) == without_cluster(&after);
     if joins(&Settings::from_words(&after), initial_cluster) && is_same {
         Ok(joined)
     } else {
-        Err(format!(
+        Err(InvalidDefinition(format!(
             "the etcd command has no `- --{CLUSTER}=…` line that can be edited automatically"
-        ))
+        )))
     }
 }
 
@@ -233,7 +235,9 @@ mod tests {
         let again = manifest_that_joins(&joined, "node1=https://10.0.0.1:2380").unwrap();
         assert_eq!(again.matches("--initial-cluster-state=existing").count(), 1);
         assert!(!again.contains("node2"));
-        let error = manifest_that_joins("spec: {containers: []}", all).unwrap_err();
+        let error = manifest_that_joins("spec: {containers: []}", all)
+            .unwrap_err()
+            .0;
         assert!(error.contains("no container named etcd"), "{error}");
         let other = ETCD.replace(
             "    - --initial-cluster=",
@@ -242,6 +246,7 @@ mod tests {
         assert!(
             manifest_that_joins(&other, all)
                 .unwrap_err()
+                .to_string()
                 .contains("has no `- --initial-cluster=…` line")
         );
     }

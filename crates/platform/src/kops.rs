@@ -20,7 +20,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(MANIFEST);
-    let pod = StaticPod::read(&manifest, "kube-apiserver").map_err(&incomplete)?;
+    let pod = StaticPod::read(&manifest, "kube-apiserver").map_err(|error| incomplete(error.0))?;
     let flags = pod.settings();
     let servers = flags.get("etcd-servers").map_or("", String::as_str);
     let endpoint = local_url(&servers_of(servers, ',').join(","))

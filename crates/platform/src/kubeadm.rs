@@ -33,7 +33,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         return Ok(None);
     };
     let incomplete = PlatformError::incomplete(MANIFEST);
-    let pod = StaticPod::read(&manifest, "etcd").map_err(&incomplete)?;
+    let pod = StaticPod::read(&manifest, "etcd").map_err(|error| incomplete(error.0))?;
     let settings = pod.settings();
     let endpoint = settings
         .endpoint()

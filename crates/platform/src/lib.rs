@@ -27,9 +27,9 @@ mod systemd_unit;
 mod talos;
 
 pub use additional_etcds::OtherEtcd;
-pub use host_mounts::{Mount, NodeLayout, Owner};
+pub use host_mounts::{Mount, NodeLayout, Owner, UnknownLayout};
 pub use located_etcd::{FoundEtcd, Platform, PlatformError};
-pub use node_files::NodeFiles;
+pub use node_files::{InvalidDefinition, NodeFiles};
 pub use platforms::{ClusterSigns, RestoredBy, find, find_member, of_cluster};
 
 mod additional_etcds;

@@ -16,6 +16,11 @@ pub trait NodeFiles {
     fn names(&self, path: &str) -> Vec<String>;
 }
 
+/// Why the manifest or configuration file of a component cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidDefinition(pub(crate) String);
+
 /// Describes a YAML error without quoting the file, which may contain tokens. The message ends up
 /// in logs, events and metrics.
 pub(super) fn not_yaml(error: &serde_saphyr::Error) -> String {

@@ -40,7 +40,7 @@ pub(super) fn find(files: &dyn NodeFiles) -> Result<Option<FoundEtcd>, PlatformE
         Ok(pod) => (pod, true),
         Err(problem) => match StaticPod::read(&manifest, "etcdctl") {
             Ok(pod) => (pod, false),
-            Err(_) => return Err(incomplete(problem)),
+            Err(_) => return Err(incomplete(problem.0)),
         },
     };
     let variable = |name: &str| {
@@ -112,7 +112,8 @@ fn endpoint_beside_data(
                 .into(),
         ));
     };
-    let settings = Settings::from_config_file(&text).map_err(PlatformError::incomplete(&path))?;
+    let settings = Settings::from_config_file(&text)
+        .map_err(|error| PlatformError::incomplete(&path)(error.0))?;
     Ok(settings.endpoint().map(|url| by_name(&url)))
 }
 

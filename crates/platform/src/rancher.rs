@@ -251,7 +251,7 @@ fn find(
     };
     found_in.push(config.clone());
     let incomplete = PlatformError::incomplete(&config);
-    let settings = Settings::from_config_file(&text).map_err(&incomplete)?;
+    let settings = Settings::from_config_file(&text).map_err(|error| incomplete(error.0))?;
     let get = |name: &str| settings.get(name).cloned();
     let ca = get("trusted-ca-file");
     let client = ca.as_deref().map(|ca| {

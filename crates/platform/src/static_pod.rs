@@ -1,6 +1,6 @@
 //! Parses a static pod manifest and maps container paths to host paths.
 
-use super::node_files::not_yaml;
+use super::node_files::{InvalidDefinition, not_yaml};
 use crate::etcd_settings::Settings;
 use kubernetes_objects::or_default;
 use serde::Deserialize;
@@ -75,14 +75,15 @@ pub(super) struct StaticPod {
 
 impl StaticPod {
     /// Parses a manifest and selects the container called `name`.
-    pub(super) fn read(manifest: &str, name: &str) -> Result<Self, String> {
-        let pod: Pod = serde_saphyr::from_str(manifest).map_err(|error| not_yaml(&error))?;
+    pub(super) fn read(manifest: &str, name: &str) -> Result<Self, InvalidDefinition> {
+        let pod: Pod = serde_saphyr::from_str(manifest)
+            .map_err(|error| InvalidDefinition(not_yaml(&error)))?;
         let container = pod
             .spec
             .containers
             .into_iter()
             .find(|container| container.name == name)
-            .ok_or_else(|| format!("the pod has no container named {name}"))?;
+            .ok_or_else(|| InvalidDefinition(format!("the pod has no container named {name}")))?;
         Ok(StaticPod {
             container,
             volumes: pod.spec.volumes,

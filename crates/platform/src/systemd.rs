@@ -90,7 +90,8 @@ impl Service {
             let incomplete = PlatformError::incomplete(&path);
             let text =
                 read(files, &path)?.ok_or_else(|| incomplete("the file does not exist".into()))?;
-            settings = Settings::from_config_file(&text).map_err(incomplete)?;
+            settings =
+                Settings::from_config_file(&text).map_err(move |error| incomplete(error.0))?;
             found_in.push(path);
         }
         Ok((!found_in.is_empty()).then_some(Service {

@@ -185,6 +185,11 @@ impl RestoreError {
         }
     }
 
+    pub fn not_replayed(problem: impl ToString) -> RestoreError {
+        let problem = problem.to_string();
+        RestoreError::NotReplayed { problem }
+    }
+
     pub(super) fn damaged(path: &Path, problem: impl ToString) -> RestoreError {
         RestoreError::Damaged {
             path: path.into(),

@@ -169,8 +169,9 @@ fn backup_at(path: &Path, snapshot: &Path) -> Result<Option<Backup>, RestoreErro
         path: path.into(),
         problem,
     };
-    let backup = Backup::read(path, &name_in(snapshot)).map_err(damaged)?;
-    unchanged_files(&backup).map_err(damaged)?;
+    let backup =
+        Backup::read(path, &name_in(snapshot)).map_err(|error| damaged(error.to_string()))?;
+    unchanged_files(&backup).map_err(|error| damaged(error.to_string()))?;
     Ok(Some(backup))
 }
 
@@ -189,7 +190,7 @@ fn block_hashes(backup: &Backup, file: &LocalFile) -> Result<Option<Vec<u8>>, Re
     let hashes = read_small(&backup.path(block_hashes::FILE), max_bytes)
         .map_err(|error| damaged(format!("{}: {error}", block_hashes::FILE)))?;
     let total_bytes = block_hashes::Hashes::parse(&hashes)
-        .map_err(damaged)?
+        .map_err(|error| damaged(error.to_string()))?
         .total_bytes();
     if total_bytes != file.size_bytes() {
         let found = file.size_bytes();

@@ -16,7 +16,7 @@ use crate::releases::releases;
 use crate::seen::Seen;
 use crate::stored::StoredVersions;
 use crate::upgrade::{Distribution, Upgrade, etcd_of};
-use crate::version::{EtcdVersion, Version};
+use crate::version::{EtcdVersion, Version, VersionError};
 use crate::volumes::Volumes;
 use crate::webhooks::{KUBE_SYSTEM, NODE_LEASES, RESTARTS_WITHIN, Webhooks};
 use crate::writers::{self, Writers};
@@ -101,17 +101,17 @@ impl Survey {
     ///
     /// # Errors
     /// What runs is unknown, or is newer.
-    pub fn upgrade_to(mut self, to: Option<Version>) -> Result<Check, String> {
-        let from = self.nodes.version().max(self.flags.version()).ok_or(
-            "cannot determine the current Kubernetes version: no Node objects found in the backup",
-        )?;
+    pub fn upgrade_to(mut self, to: Option<Version>) -> Result<Check, VersionError> {
+        let from = self
+            .nodes
+            .version()
+            .max(self.flags.version())
+            .ok_or(VersionError::Unknown)?;
         let to = to.unwrap_or_else(|| Version::of_minor(from.minor.saturating_add(1)));
         if to.minor < from.minor
             || (to.minor == from.minor && to.patch.is_some_and(|to| Some(to) < from.patch))
         {
-            return Err(format!(
-                "the cluster is already running {from}, which is newer than {to}"
-            ));
+            return Err(VersionError::Downgrade { from, to });
         }
         let distribution = match (self.nodes.distribution(), self.flags.distribution()) {
             (Some(distribution), _) => distribution,

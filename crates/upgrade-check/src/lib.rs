@@ -37,4 +37,4 @@ pub use check::{Check, Facts, Survey};
 pub use etcd::{Etcd, Member};
 pub use finding::{BOOTSTRAP_TOKEN, Breaks, Certainty, DISRUPTION_BUDGETS, Finding};
 pub use seen::Seen;
-pub use version::Version;
+pub use version::{Version, VersionError};

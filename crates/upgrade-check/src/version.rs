@@ -31,18 +31,26 @@ impl Display for Version {
     }
 }
 
+/// Why a Kubernetes version cannot be the start or the target of an upgrade.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VersionError {
+    #[error(
+        "invalid Kubernetes version {0:?}: expected a version such as 1.38, \
+         v1.33.11+rke2r1, or 4.21 for OpenShift"
+    )]
+    Invalid(String),
+    #[error("cannot determine the current Kubernetes version: no Node objects found in the backup")]
+    Unknown,
+    #[error("the cluster is already running {from}, which is newer than {to}")]
+    Downgrade { from: Version, to: Version },
+}
+
 impl FromStr for Version {
-    type Err = String;
+    type Err = VersionError;
 
     /// Reads `1.38`, `v1.33.11+rke2r1`, or `4.21` of OpenShift.
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || {
-            let text: String = text.chars().take(64).collect();
-            format!(
-                "invalid Kubernetes version {text:?}: expected a version such as 1.38, \
-                 v1.33.11+rke2r1, or 4.21 for OpenShift"
-            )
-        };
+    fn from_str(text: &str) -> Result<Self, VersionError> {
+        let wrong = || VersionError::Invalid(text.chars().take(64).collect());
         match numbers(text).as_slice() {
             [1, minor] => Ok(Version::of_minor(*minor)),
             [1, minor, patch] => Ok(Version {
@@ -117,7 +125,7 @@ mod tests {
             "4.4294967295",
             "1.-2",
         ] {
-            let problem = text.parse::<Version>().unwrap_err();
+            let problem = text.parse::<Version>().unwrap_err().to_string();
             assert!(
                 problem.contains("expected a version such as 1.38"),
                 "{text}: {problem}"

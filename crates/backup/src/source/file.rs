@@ -110,11 +110,10 @@ impl FileSource<'_> {
         let db = self.db.clone();
         let opening = move || {
             let database = Database::open(&db, metas)?;
-            let facts = read_facts(&database, &db).map_err(|error| error.to_string())?;
-            Ok::<_, String>((database, facts))
+            let facts = read_facts(&database, &db).map_err(|error| unusable(&db, error))?;
+            Ok::<_, RunError>((database, facts))
         };
-        let opened = disk.run("opening the database", opening).await?;
-        let (database, facts) = opened.map_err(|problem| self.unusable(problem))?;
+        let (database, facts) = disk.run("opening the database", opening).await??;
         self.check(&facts).await?;
         Ok((transaction, database))
     }
@@ -150,10 +149,10 @@ impl FileSource<'_> {
 }
 
 /// The problem becomes a label of a metric, so it has no number that is another one in each run.
-fn unusable(db: &Path, problem: String) -> RunError {
+fn unusable(db: &Path, problem: impl ToString) -> RunError {
     RunError::UnusableFile {
         db: db.into(),
-        problem,
+        problem: problem.to_string(),
     }
 }
 
@@ -202,18 +201,21 @@ struct Database {
 }
 
 impl Database {
-    fn open(db: &Path, streamed: Vec<u8>) -> Result<Self, String> {
-        let file = LocalFile::open(db).map_err(|error| error.to_string())?;
-        let on_disk = Bolt::open(&file).map_err(|error| error.to_string())?;
+    fn open(db: &Path, streamed: Vec<u8>) -> Result<Self, RunError> {
+        let file = LocalFile::open(db).map_err(|error| unusable(db, error))?;
+        let on_disk = Bolt::open(&file).map_err(|error| unusable(db, error))?;
         let newest = on_disk.meta().txid;
         let mut database = Database {
             metas: streamed,
             file,
         };
-        let wanted = Bolt::open(&database).map_err(|error| error.to_string())?;
+        let wanted = Bolt::open(&database).map_err(|error| unusable(db, error))?;
         let meta = wanted.meta();
         if newest < meta.txid {
-            return Err("the member is using a different, newer file; check --data-dir".into());
+            return Err(unusable(
+                db,
+                "the member is using a different, newer file; check --data-dir",
+            ));
         }
         let bytes = 2 * meta.page_size as usize;
         database.metas.truncate(bytes);

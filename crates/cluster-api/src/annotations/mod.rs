@@ -6,3 +6,8 @@ pub mod defragmentation;
 pub mod placement;
 pub mod snapshot_source;
 pub mod tiered_retention;
+
+/// Why the value of an annotation or flag cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidSetting(String);

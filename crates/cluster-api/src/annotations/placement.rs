@@ -1,5 +1,6 @@
 //! Where the backups of `Backup/default` are, and which servers make them: annotations, because the CRD has the fields of `OpenShift`'s.
 
+use super::InvalidSetting;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -53,14 +54,14 @@ impl Storage {
     ///
     /// # Errors
     /// The name is unknown.
-    pub fn parse(name: &str) -> Result<Self, String> {
+    pub fn parse(name: &str) -> Result<Self, InvalidSetting> {
         let mut all = Self::ALL.into_iter();
         all.find(|storage| storage.name() == name).ok_or_else(|| {
-            format!(
+            InvalidSetting(format!(
                 "unknown storage type {:?}: use one of {}",
                 short(name),
                 Self::ALL.map(Storage::name).join(", ")
-            )
+            ))
         })
     }
 }
@@ -99,7 +100,7 @@ impl Placement {
     ///
     /// # Errors
     /// Which annotation has a value that cannot be used, and what to write instead.
-    pub fn read(annotations: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub fn read(annotations: &BTreeMap<String, String>) -> Result<Self, InvalidSetting> {
         let of = |key: &str| annotations.get(key).map(String::as_str);
         let servers = match of(SERVERS) {
             None | Some("daemon-set") => Servers::DaemonSet,
@@ -109,7 +110,7 @@ impl Placement {
                     "unknown value {:?}: use daemon-set or sidecar",
                     short(other)
                 );
-                return Err(wrong(SERVERS)(problem));
+                return Err(wrong(SERVERS)(InvalidSetting(problem)));
             }
         };
         Ok(Placement {
@@ -138,8 +139,8 @@ pub fn has_server_pods(annotations: &BTreeMap<String, String>) -> bool {
         .is_none_or(|servers| servers != SIDECAR)
 }
 
-fn wrong(key: &str) -> impl Fn(String) -> String {
-    move |problem| format!("invalid annotation {key}: {problem}")
+fn wrong(key: &str) -> impl Fn(InvalidSetting) -> InvalidSetting {
+    move |problem| InvalidSetting(format!("invalid annotation {key}: {problem}"))
 }
 
 fn short(text: &str) -> String {
@@ -147,18 +148,18 @@ fn short(text: &str) -> String {
 }
 
 /// Checks the name of a StorageClass.
-pub fn storage_class(name: &str) -> Result<String, String> {
+pub fn storage_class(name: &str) -> Result<String, InvalidSetting> {
     if policy::metadata::is_origin(name) {
         return Ok(name.into());
     }
-    Err(format!(
+    Err(InvalidSetting(format!(
         "{:?} is not a valid StorageClass name: choose one from `kubectl get storageclasses`",
         short(name)
-    ))
+    )))
 }
 
 /// Checks the size of a volume: a whole number of Mi, Gi or Ti, of at least 100Mi.
-pub fn volume_size(text: &str) -> Result<String, String> {
+pub fn volume_size(text: &str) -> Result<String, InvalidSetting> {
     const LEAST_MIB: u64 = 100;
     let wrong = || {
         format!(
@@ -177,7 +178,7 @@ pub fn volume_size(text: &str) -> Result<String, String> {
         });
     match mib {
         Some(mib) if mib >= LEAST_MIB => Ok(text.into()),
-        _ => Err(wrong()),
+        _ => Err(InvalidSetting(wrong())),
     }
 }
 
@@ -220,7 +221,7 @@ pub fn volumes(
     wish: Storage,
     class: Option<&str>,
     around: &Surroundings,
-) -> Result<Volumes, String> {
+) -> Result<Volumes, InvalidSetting> {
     let class = class.or(around.default_class.as_deref());
     let none = |why: &str| Ok(Volumes::None(why.into()));
     match wish {
@@ -232,10 +233,10 @@ pub fn volumes(
         }
         Storage::Pvc => match class {
             Some(class) => Ok(Volumes::Class(class.into())),
-            None => Err(format!(
+            None => Err(InvalidSetting(format!(
                 "cannot provision backup volumes: the cluster has no default StorageClass. \
                  Specify a StorageClass with the {STORAGE_CLASS} annotation"
-            )),
+            ))),
         },
         Storage::AutoPvc => match (&around.infrastructure, class) {
             (None, _) => none(
@@ -262,7 +263,7 @@ pub fn volumes(
 mod tests {
     use super::*;
 
-    fn read(pairs: &[(&str, &str)]) -> Result<Placement, String> {
+    fn read(pairs: &[(&str, &str)]) -> Result<Placement, InvalidSetting> {
         let own = |(key, value): &(&str, &str)| (key.to_string(), value.to_string());
         Placement::read(&pairs.iter().map(own).collect())
     }
@@ -310,7 +311,7 @@ mod tests {
             ),
         ] {
             for value in values {
-                let problem = read(&[(key, value)]).unwrap_err();
+                let problem = read(&[(key, value)]).unwrap_err().to_string();
                 assert!(problem.contains(key), "{problem}");
                 assert!(problem.contains(expected), "{problem}");
                 assert!(!problem.contains('\u{1b}'), "{problem:?}");

@@ -1,5 +1,6 @@
 //! The source of the servers' snapshots, set by an annotation of `Backup/default`.
 
+use super::InvalidSetting;
 use policy::metadata::SnapshotSource;
 use std::collections::BTreeMap;
 
@@ -10,16 +11,18 @@ pub const SOURCE: &str = "lifeboat.etcd.io/source";
 ///
 /// # Errors
 /// The annotation has an unknown value. The message lists the valid ones.
-pub fn source(annotations: &BTreeMap<String, String>) -> Result<Option<SnapshotSource>, String> {
+pub fn source(
+    annotations: &BTreeMap<String, String>,
+) -> Result<Option<SnapshotSource>, InvalidSetting> {
     match annotations.get(SOURCE).map(String::as_str) {
         None => Ok(None),
         Some("auto" | "stream") => Ok(Some(SnapshotSource::Stream)),
         Some("file") => Ok(Some(SnapshotSource::File)),
         Some(other) => {
             let value: String = other.chars().take(64).collect();
-            Err(format!(
+            Err(InvalidSetting(format!(
                 "invalid value {value:?} for annotation {SOURCE}: use stream, file or auto"
-            ))
+            )))
         }
     }
 }
@@ -35,6 +38,11 @@ mod tests {
         assert_eq!(of("auto"), Ok(Some(SnapshotSource::Stream)));
         assert_eq!(of("stream"), Ok(Some(SnapshotSource::Stream)));
         assert_eq!(of("file"), Ok(Some(SnapshotSource::File)));
-        assert!(of("disk").unwrap_err().contains("use stream, file or auto"));
+        assert!(
+            of("disk")
+                .unwrap_err()
+                .to_string()
+                .contains("use stream, file or auto")
+        );
     }
 }

@@ -1,5 +1,6 @@
 //! How much history `Backup/default` keeps: annotations, because the CRD has the fields of `OpenShift`'s.
 
+use super::InvalidSetting;
 use policy::retention::tiers::{History, MAX_PERIODS};
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ pub const KEEP_DAILY: &str = "lifeboat.etcd.io/keep-daily";
 ///
 /// # Errors
 /// Which annotation has a value that cannot be used, and what to write instead.
-pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, String> {
+pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, InvalidSetting> {
     let of = |key: &str| {
         let Some(text) = annotations.get(key) else {
             return Ok(None);
@@ -20,10 +21,10 @@ pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, String
         let number = text.parse().ok().filter(|number| *number <= MAX_PERIODS);
         number.map(Some).ok_or_else(|| {
             let text: String = text.chars().take(64).collect();
-            format!(
+            InvalidSetting(format!(
                 "invalid value {text:?} for annotation {key}: expected an integer from 0 to \
                  {MAX_PERIODS}"
-            )
+            ))
         })
     };
     Ok(History::Kept {
@@ -87,7 +88,7 @@ mod tests {
             assert_eq!(history_of_flags(&flags(pairs)), read(pairs).unwrap());
         }
         for wrong in ["", "-1", "101", "a day", "1.5"] {
-            let problem = read(&[(KEEP_DAILY, wrong)]).unwrap_err();
+            let problem = read(&[(KEEP_DAILY, wrong)]).unwrap_err().to_string();
             assert!(problem.contains("from 0 to 100"), "{problem}");
         }
     }

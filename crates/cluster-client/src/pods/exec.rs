@@ -1,7 +1,7 @@
 //! Runs a command in the pod of a node's backup server, as `kubectl exec` does. So nothing on the node listens on the network, and
 //! the cluster's RBAC decides who can run it.
 
-use crate::api_error_message;
+use crate::error::{ApiError, api_error_message};
 use crate::names::REPOSITORY;
 use crate::pods::remote_process::RemoteProcess;
 use crate::pods::servers;
@@ -69,7 +69,7 @@ pub enum ExecError {
     #[error("the API server is not responding")]
     ApiServerTimeout,
     #[error("{0}")]
-    PodLookup(String),
+    PodLookup(ApiError),
     #[error(
         "no backup server is running on node {0}; to access its backups, log in to the node and \
          look in {REPOSITORY}"

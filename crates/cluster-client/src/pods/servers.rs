@@ -2,7 +2,7 @@
 //! So a pod must be in the operator's namespace and must belong to a DaemonSet of the operator.
 
 use crate::cluster_info::read_namespace;
-use crate::error::api_error_message;
+use crate::error::ApiError;
 use crate::lenient;
 use crate::lenient::Lenient;
 use crate::names::volume_set_name;
@@ -29,20 +29,14 @@ pub struct ServerPod {
 }
 
 /// Finds the running backup server of a node. Returns `None` if no backup server runs there.
-pub async fn on_node(client: &Client, node: &str) -> Result<Option<ServerPod>, String> {
+pub async fn on_node(client: &Client, node: &str) -> Result<Option<ServerPod>, ApiError> {
     let of_servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
-    let namespace = read_namespace(client).await.map_err(|error| {
-        format!(
-            "cannot determine the operator's namespace: {}",
-            api_error_message(&error)
-        )
-    })?;
+    let namespace = read_namespace(client)
+        .await
+        .map_err(|error| ApiError::new("determine the operator's namespace", &error))?;
     let failed = |what: &'static str| {
         move |error: kube::Error| {
-            format!(
-                "cannot list {what} in namespace {namespace}: {}",
-                api_error_message(&error)
-            )
+            ApiError::new(&format!("list {what} in namespace {namespace}"), &error)
         }
     };
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
@@ -78,17 +72,15 @@ fn server_container(pod: &Pod) -> &'static str {
 }
 
 /// Finds the backup server in the static pod of etcd on a node. Users who are not allowed to list these pods find none.
-async fn beside_etcd(client: &Client, node: &str) -> Result<Option<ServerPod>, String> {
+async fn beside_etcd(client: &Client, node: &str) -> Result<Option<ServerPod>, ApiError> {
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), ETCD_POD_NAMESPACE);
     let of_etcd = ListParams::default().labels(ETCD_POD_LABELS);
     let pods = match lenient::list(&pods, &of_etcd).await {
         Ok((pods, _)) => pods,
         Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
         Err(error) => {
-            let problem = api_error_message(&error);
-            return Err(format!(
-                "cannot list etcd pods in namespace {ETCD_POD_NAMESPACE}: {problem}"
-            ));
+            let action = format!("list etcd pods in namespace {ETCD_POD_NAMESPACE}");
+            return Err(ApiError::new(&action, &error));
         }
     };
     let found = pods.iter().find(|pod| is_beside_etcd(pod, node));
@@ -160,13 +152,12 @@ fn serves(pod: &Pod, node: &str, owners: &[String]) -> bool {
 }
 
 /// The nodes that have backups, those with the newest one first.
-pub async fn nodes(client: &Client) -> Result<Vec<String>, String> {
+pub async fn nodes(client: &Client) -> Result<Vec<String>, ApiError> {
     let all: Api<Lenient<NodeBackup>> = Api::all(client.clone());
     let (mut all, _) = match lenient::list(&all, &ListParams::default()).await {
         // Without its CRD there is no NodeBackup.
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Vec::new()),
-        listed => listed
-            .map_err(|error| format!("cannot list NodeBackups: {}", api_error_message(&error)))?,
+        listed => listed.map_err(|error| ApiError::new("list NodeBackups", &error))?,
     };
     let newest = |node: &NodeBackup| {
         // The first entry is the newest backup that the node made. Imported ones may follow.
@@ -178,17 +169,12 @@ pub async fn nodes(client: &Client) -> Result<Vec<String>, String> {
 }
 
 /// Reads the `NodeBackup` of a node. Returns `None` if it does not exist or cannot be parsed.
-pub async fn node_backup(client: &Client, node: &str) -> Result<Option<NodeBackup>, String> {
+pub async fn node_backup(client: &Client, node: &str) -> Result<Option<NodeBackup>, ApiError> {
     let all: Api<Lenient<NodeBackup>> = Api::all(client.clone());
     match lenient::get(&all, node).await {
         // Without its CRD there is no NodeBackup.
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        found => found.map_err(|error| {
-            format!(
-                "cannot read NodeBackup/{node}: {}",
-                api_error_message(&error)
-            )
-        }),
+        found => found.map_err(|error| ApiError::new(&format!("read NodeBackup/{node}"), &error)),
     }
 }
 

@@ -2,7 +2,7 @@
 //! who writes the runbook also writes: the operator needs no right for it.
 
 use crate::cluster_info::{read_cluster_info, read_namespace};
-use crate::error::api_error_message;
+use crate::error::{ApiError, api_error_message};
 use crate::lenient;
 use crate::lenient::Lenient;
 use crate::names::ROLES;
@@ -150,8 +150,12 @@ fn volume_of(volume: &PersistentVolume, namespace: &str) -> Option<RunbookVolume
 }
 
 /// Remembers that a runbook was written for these nodes.
-pub async fn remember(client: &Client, facts: &RunbookFacts, now: Timestamp) -> Result<(), String> {
-    let nodes = serde_json::to_string(&facts.nodes).map_err(|error| error.to_string())?;
+pub async fn remember(
+    client: &Client,
+    facts: &RunbookFacts,
+    now: Timestamp,
+) -> Result<(), ApiError> {
+    let nodes = serde_json::to_string(&facts.nodes).map_err(|error| ApiError(error.to_string()))?;
     let map = ConfigMap {
         metadata: ObjectMeta {
             name: Some(NAME.into()),
@@ -169,7 +173,7 @@ pub async fn remember(client: &Client, facts: &RunbookFacts, now: Timestamp) -> 
     let written = maps.patch(NAME, &params, &Patch::Apply(&map)).await;
     written
         .map(|_| ())
-        .map_err(|error| api_error_message(&error))
+        .map_err(|error| ApiError(api_error_message(&error)))
 }
 
 /// When the last runbook was written. `None` if there is none, or if the user is not allowed to see it.

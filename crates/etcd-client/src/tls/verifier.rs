@@ -7,6 +7,7 @@
 //! `client/pkg/transport/listener.go`).
 
 use crate::tls::p521::{P521_SHA256, P521_SHA384, P521_SHA512};
+use rustls::client::VerifierBuilderError;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring};
@@ -41,7 +42,7 @@ pub struct Trust {
 
 impl Trust {
     /// Trusts only `given`. Fails if none of the certificates is usable.
-    pub fn new(given: Vec<CertificateDer<'static>>) -> Result<Self, String> {
+    pub fn new(given: Vec<CertificateDer<'static>>) -> Result<Self, VerifierBuilderError> {
         Self::beside(RootCertStore::empty(), given)
     }
 
@@ -49,7 +50,7 @@ impl Trust {
     pub fn beside(
         mut roots: RootCertStore,
         given: Vec<CertificateDer<'static>>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, VerifierBuilderError> {
         let provider = CryptoProvider {
             signature_verification_algorithms: WebPkiSupportedAlgorithms {
                 all: &ALGORITHMS,
@@ -60,7 +61,7 @@ impl Trust {
         roots.add_parsable_certificates(given.iter().cloned());
         let signed =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider));
-        let signed = signed.build().map_err(|error| error.to_string())?;
+        let signed = signed.build()?;
         Ok(Trust { given, signed })
     }
 }

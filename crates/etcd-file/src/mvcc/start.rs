@@ -35,7 +35,7 @@ fn error(problem: impl Into<String>) -> Result<(), Problem> {
     Err(Problem::Error(problem.into()))
 }
 
-fn undecodable(what: &str, problem: &str) -> Problem {
+fn undecodable(what: &str, problem: impl std::fmt::Display) -> Problem {
     Problem::Error(format!("etcd cannot decode {what}: {problem}"))
 }
 

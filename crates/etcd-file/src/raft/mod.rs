@@ -13,6 +13,8 @@ mod wal_writer;
 pub use replay_requests::{changes_data, raise_no_space};
 pub use snapshot_file::snapshot_file;
 pub use v2_store::has_v2_data;
-pub use wal_reader::{Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal, segment_number};
+pub use wal_reader::{
+    RecordError, Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal, segment_number,
+};
 pub use wal_tail::{TailProblem, WalTail};
 pub use wal_writer::WalWriter;

@@ -74,6 +74,29 @@ pub struct WalEnd {
     pub is_torn: bool,
 }
 
+/// Why reading ends at a record of the WAL.
+#[derive(Debug, thiserror::Error)]
+pub enum RecordError {
+    /// It is not the expected protobuf message.
+    #[error("malformed record: {0}")]
+    Malformed(#[from] wire::InvalidMessage),
+    /// The checksum of the preceding records differs from the stored one.
+    #[error("running checksum is {0:08x}, expected {1:08x}")]
+    RunningChecksum(u32, u32),
+    /// Its computed checksum differs from the stored one.
+    #[error("checksum is {0:08x}, expected {1:08x}")]
+    Checksum(u32, u32),
+    /// etcd writes no records of this type.
+    #[error("unknown record type {0}")]
+    UnknownType(u64),
+    /// Raft would not accept the entry with this index.
+    #[error("entry {0} has an invalid type")]
+    InvalidEntry(u64),
+    /// The caller wants no more records.
+    #[error("")]
+    Stopped,
+}
+
 /// Why a log can't be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -139,7 +162,7 @@ pub(super) fn segment_name(name: &str) -> Option<(u64, u64)> {
 /// A segment is missing or damaged. A record that is cut short at the very end is no error.
 pub fn read_wal(
     segments: &[Segment<'_>],
-    on_record: &mut dyn FnMut(WalRecord<'_>) -> Result<(), String>,
+    on_record: &mut dyn FnMut(WalRecord<'_>) -> Result<(), RecordError>,
 ) -> Result<WalEnd, WalError> {
     let mut reader = Reader {
         crc: 0,
@@ -171,7 +194,7 @@ pub fn read_wal(
 struct Reader<'r> {
     crc: u32,
     buf: Vec<u8>,
-    on_record: &'r mut dyn FnMut(WalRecord<'_>) -> Result<(), String>,
+    on_record: &'r mut dyn FnMut(WalRecord<'_>) -> Result<(), RecordError>,
 }
 
 impl Reader<'_> {
@@ -233,16 +256,16 @@ impl Reader<'_> {
             match self.record() {
                 Ok(()) => at = data_at + whole,
                 Err(_) if is_last && has_empty_sector(&self.buf, data_at) => return Ok(end(true)),
-                Err(problem) => return Err(damaged(problem)),
+                Err(problem) => return Err(damaged(problem.to_string())),
             }
         }
     }
 
-    fn record(&mut self) -> Result<(), String> {
+    fn record(&mut self) -> Result<(), RecordError> {
         let (mut kind, mut crc) = (0, 0);
         let mut data: &[u8] = &[];
         const FIELDS: &[Field] = &[Field::Number, Field::Number, Field::Bytes];
-        read(
+        wire::read(
             &self.buf,
             FIELDS,
             &mut |field, content| match (field, content) {
@@ -255,22 +278,19 @@ impl Reader<'_> {
         if kind == CRC {
             // The first record of each segment.
             if self.crc != 0 && self.crc != crc {
-                return Err(format!(
-                    "running checksum is {:08x}, expected {crc:08x}",
-                    self.crc
-                ));
+                return Err(RecordError::RunningChecksum(self.crc, crc));
             }
             self.crc = crc;
             return Ok(());
         }
         let computed = crc32c::crc32c_append(self.crc, data);
         if computed != crc {
-            return Err(format!("checksum is {computed:08x}, expected {crc:08x}"));
+            return Err(RecordError::Checksum(computed, crc));
         }
         self.crc = computed;
         let record = match kind {
             METADATA => {
-                let [member_id, cluster_id] = numbers(data)?;
+                let [member_id, cluster_id] = wire::numbers(data)?;
                 WalRecord::Metadata {
                     member_id,
                     cluster_id,
@@ -278,34 +298,17 @@ impl Reader<'_> {
             }
             ENTRY => WalRecord::Entry(entry(data)?),
             STATE => {
-                let [term, vote, commit] = numbers(data)?;
+                let [term, vote, commit] = wire::numbers(data)?;
                 WalRecord::State { term, vote, commit }
             }
             SNAPSHOT => snapshot(data)?,
-            _ => return Err(format!("unknown record type {kind}")),
+            _ => return Err(RecordError::UnknownType(kind)),
         };
         (self.on_record)(record)
     }
 }
 
-fn read<'b>(
-    bytes: &'b [u8],
-    fields: &[Field],
-    on_field: &mut dyn FnMut(u64, Content<'b>),
-) -> Result<(), String> {
-    wire::read(bytes, fields, on_field).map_err(in_record)
-}
-
-/// A message whose fields are all numbers.
-fn numbers<const N: usize>(bytes: &[u8]) -> Result<[u64; N], String> {
-    wire::numbers(bytes).map_err(in_record)
-}
-
-fn in_record(problem: &str) -> String {
-    format!("malformed record: {problem}")
-}
-
-fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, String> {
+fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, RecordError> {
     const FIELDS: &[Field] = &[Field::Number, Field::Number, Field::Number, Field::Bytes];
     let mut entry = WalEntry {
         kind: 0,
@@ -313,7 +316,7 @@ fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, String> {
         index: 0,
         data: &[],
     };
-    read(
+    wire::read(
         bytes,
         FIELDS,
         &mut |field, content| match (field, content) {
@@ -327,9 +330,9 @@ fn entry(bytes: &[u8]) -> Result<WalEntry<'_>, String> {
     Ok(entry)
 }
 
-fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, String> {
+fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, RecordError> {
     let (mut index, mut term, mut config) = (0, 0, &[][..]);
-    read(
+    wire::read(
         bytes,
         &[Field::Number, Field::Number, Field::Bytes],
         &mut |field, content| match (field, content) {
@@ -340,7 +343,7 @@ fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, String> {
         },
     )?;
     let mut voters = Vec::new();
-    read(config, &[Field::Number], &mut |_, content| {
+    wire::read(config, &[Field::Number], &mut |_, content| {
         if let Content::Number(id) = content {
             voters.push(id);
         }

@@ -1,6 +1,8 @@
 //! The tail of a WAL: the entries after the last one that a database has applied.
 
-use super::wal_reader::{Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal, segment_name};
+use super::wal_reader::{
+    RecordError, Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal, segment_name,
+};
 
 /// `EntryConfChangeV2` in `raftpb/raft.proto`.
 const LAST_ENTRY_KIND: u64 = 2;
@@ -108,10 +110,10 @@ impl<'t, 's> WalTail<'t, 's> {
         tail
     }
 
-    fn take_entry(&mut self, position: u64, entry: &WalEntry<'_>) -> Result<(), String> {
+    fn take_entry(&mut self, position: u64, entry: &WalEntry<'_>) -> Result<(), RecordError> {
         // The checksum of a record does not cover its type, so this can be another record.
         if entry.kind > LAST_ENTRY_KIND || !entry.is_request() && entry.data.is_empty() {
-            return Err(format!("entry {} has an invalid type", entry.index));
+            return Err(RecordError::InvalidEntry(entry.index));
         }
         if entry.index > self.last_index().saturating_add(1) {
             return self.stop_at_gap(entry.index);
@@ -124,7 +126,7 @@ impl<'t, 's> WalTail<'t, 's> {
     }
 
     /// A snapshot from the leader replaces the log, including entries that were never committed.
-    fn take_snapshot(&mut self, index: u64, term: u64) -> Result<(), String> {
+    fn take_snapshot(&mut self, index: u64, term: u64) -> Result<(), RecordError> {
         let Some(offset) = index.saturating_sub(self.applied).checked_sub(1) else {
             // Terms never decrease along a log, so these entries are those of a deposed leader.
             if self.entries.first().is_some_and(|(_, own)| *own < term) {
@@ -143,10 +145,10 @@ impl<'t, 's> WalTail<'t, 's> {
         }
     }
 
-    fn stop_at_gap(&mut self, next: u64) -> Result<(), String> {
+    fn stop_at_gap(&mut self, next: u64) -> Result<(), RecordError> {
         let last = self.last_index();
         self.problem = Some(TailProblem::Gap { last, next });
-        Err(String::new())
+        Err(RecordError::Stopped)
     }
 
     fn last_index(&self) -> u64 {
@@ -185,7 +187,7 @@ impl<'t, 's> WalTail<'t, 's> {
                     on_entry(&entry);
                 }
             }
-            wanted.peek().map(|_| ()).ok_or_else(String::new)
+            wanted.peek().map(|_| ()).ok_or(RecordError::Stopped)
         });
         match (wanted.peek(), read) {
             (None, _) => Ok(()),

@@ -1,5 +1,6 @@
 //! From protobuf to JSON, as `kubectl get -o json` shows it, by the table of types.
 
+use super::Unreadable;
 use super::special::special;
 use super::types::{Around, Field, Shape, Type, Types};
 use base64::Engine;
@@ -46,9 +47,11 @@ impl<'t> Decoder<'t> {
         of: &'t Type<'t>,
         mut bytes: &[u8],
         out: &mut Object,
-    ) -> Result<(), String> {
+    ) -> Result<(), Unreadable> {
         if self.path.len() > MAX_DEPTH {
-            return Err(format!("nested more than {MAX_DEPTH} levels deep"));
+            return Err(Unreadable::Damaged(format!(
+                "nested more than {MAX_DEPTH} levels deep"
+            )));
         }
         let mut contents: Vec<Vec<Content<'_>>> = vec![Vec::new(); of.fields.len()];
         while !bytes.is_empty() {
@@ -110,7 +113,7 @@ impl<'t> Decoder<'t> {
         field: &Field<'t>,
         of: &'t Type<'t>,
         contents: &[Content<'_>],
-    ) -> Result<Option<Value>, String> {
+    ) -> Result<Option<Value>, Unreadable> {
         let Some((around, inner)) = field.shape.outer() else {
             let is_zero = |value: &Value| match value {
                 Value::String(text) => text.is_empty(),
@@ -159,10 +162,11 @@ impl<'t> Decoder<'t> {
         of: &'t Type<'t>,
         content: Content<'_>,
         all: &mut Vec<Value>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Unreadable> {
         if let ("int", Content::Bytes(mut packed)) = (shape.0, content) {
             while !packed.is_empty() {
-                let (number, rest) = varint(packed).ok_or("truncated number")?;
+                let (number, rest) =
+                    varint(packed).ok_or_else(|| Unreadable::Damaged("truncated number".into()))?;
                 all.push(number.cast_signed().into());
                 packed = rest;
             }
@@ -180,7 +184,7 @@ impl<'t> Decoder<'t> {
         shape: Shape<'t>,
         of: &'t Type<'t>,
         mut message: &[u8],
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Unreadable> {
         let mut all = Vec::new();
         while !message.is_empty() {
             let (number, content, rest) = next(message)?;
@@ -198,11 +202,11 @@ impl<'t> Decoder<'t> {
         shape: Shape<'t>,
         of: &'t Type<'t>,
         entries: &[Content<'_>],
-    ) -> Result<Object, String> {
+    ) -> Result<Object, Unreadable> {
         let mut all = Map::new();
         for entry in entries {
             let Content::Bytes(mut entry) = *entry else {
-                return Err("a map entry has the wrong type".into());
+                return Err(Unreadable::Damaged("a map entry has the wrong type".into()));
             };
             let (mut key, mut value) = (String::new(), Vec::new());
             while !entry.is_empty() {
@@ -220,7 +224,7 @@ impl<'t> Decoder<'t> {
                 Some((Around::ListInMessage, inner)) => {
                     self.list_in_message(inner, of, &joined(&value))?
                 }
-                Some(_) => return Err("unexpected map value type".into()),
+                Some(_) => return Err(Unreadable::Damaged("unexpected map value type".into())),
             };
             self.path.pop();
             all.insert(key, value);
@@ -234,7 +238,7 @@ impl<'t> Decoder<'t> {
         shape: Shape<'t>,
         of: &'t Type<'t>,
         contents: &[Content<'_>],
-    ) -> Result<Value, String> {
+    ) -> Result<Value, Unreadable> {
         let number = match contents.last() {
             Some(Content::Number(number) | Content::Fixed(number)) => *number,
             _ => 0,
@@ -255,7 +259,7 @@ impl<'t> Decoder<'t> {
                     let inner = self
                         .types
                         .named(name, of)
-                        .ok_or("missing type definition")?;
+                        .ok_or_else(|| Unreadable::Damaged("missing type definition".into()))?;
                     let mut object = Map::new();
                     self.message(inner, &joined(contents), &mut object)?;
                     object.into()

@@ -9,7 +9,7 @@ pub use decode::UnknownField;
 
 use crate::kind::PROTOBUF;
 use decode::Decoder;
-use etcd_file::wire::{Content, first_field, next};
+use etcd_file::wire::{Content, InvalidMessage, first_field, next};
 use serde_json::{Map, Value};
 use types::Types;
 
@@ -32,6 +32,12 @@ pub enum Unreadable {
     Foreign,
     #[error("the value is corrupt: {0}")]
     Damaged(String),
+}
+
+impl From<InvalidMessage> for Unreadable {
+    fn from(error: InvalidMessage) -> Self {
+        Unreadable::Damaged(error.to_string())
+    }
 }
 
 /// Who has encrypted a value: `k8s:enc:PROVIDER:VERSION:KEY:`.
@@ -123,11 +129,10 @@ fn read_protobuf(message: &[u8]) -> Result<Stored, Unreadable> {
     let types = Types::all();
     let mut decoder = Decoder::new(types);
     let mut object = Map::new();
-    let read = match types.of_kind(&api_version, &kind) {
-        Some(known) => decoder.message(known, content, &mut object),
-        None => read_unknown_kind(&mut decoder, content, &mut object),
-    };
-    read.map_err(Unreadable::Damaged)?;
+    match types.of_kind(&api_version, &kind) {
+        Some(known) => decoder.message(known, content, &mut object)?,
+        None => read_unknown_kind(&mut decoder, content, &mut object)?,
+    }
     object.insert("apiVersion".into(), api_version.into());
     object.insert("kind".into(), kind.into());
     Ok(Stored {
@@ -141,7 +146,7 @@ fn read_unknown_kind(
     decoder: &mut Decoder<'static>,
     mut content: &[u8],
     object: &mut Map<String, Value>,
-) -> Result<(), String> {
+) -> Result<(), Unreadable> {
     while !content.is_empty() {
         let (number, field, rest) = next(content)?;
         content = rest;

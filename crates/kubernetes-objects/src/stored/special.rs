@@ -1,11 +1,12 @@
 //! Types that have a form of their own in JSON (kubernetes/apimachinery: `pkg/apis/meta/v1`, `pkg/api/resource`, `pkg/util/intstr`, `pkg/runtime`).
 
+use super::Unreadable;
 use etcd_file::wire::{Content, first_field, next};
 use jiff::Timestamp;
 use serde_json::Value;
 
 /// The value of a type that the table names by a word. `None` if it is another type.
-pub(super) fn special(name: &str, message: &[u8]) -> Option<Result<Value, String>> {
+pub(super) fn special(name: &str, message: &[u8]) -> Option<Result<Value, Unreadable>> {
     Some(match name {
         "Time" => time(message, 1_000_000_000, "%Y-%m-%dT%H:%M:%SZ"),
         "MicroTime" => time(message, 1000, "%Y-%m-%dT%H:%M:%S%.6fZ"),
@@ -21,7 +22,7 @@ pub(super) fn special(name: &str, message: &[u8]) -> Option<Result<Value, String
         "Json" => match first_field(message, 1) {
             None | Some([]) => Ok(Value::Null),
             Some(raw) => serde_json::from_slice(raw)
-                .map_err(|error| format!("invalid embedded JSON: {error}")),
+                .map_err(|error| Unreadable::Damaged(format!("invalid embedded JSON: {error}"))),
         },
         _ => return None,
     })
@@ -48,14 +49,15 @@ fn number(mut message: &[u8], wanted: u64) -> i64 {
 }
 
 /// Seconds and nanoseconds. A time that was never set has neither.
-fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, String> {
+fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, Unreadable> {
     if is_empty(message) {
         return Ok(Value::Null);
     }
     let (seconds, nanoseconds) = (number(message, 1), number(message, 2));
     let nanoseconds = i32::try_from(nanoseconds - nanoseconds % precision).unwrap_or_default();
     let time = Timestamp::new(seconds, nanoseconds);
-    let time = time.map_err(|_| format!("Unix timestamp {seconds} is out of range"))?;
+    let time =
+        time.map_err(|_| Unreadable::Damaged(format!("Unix timestamp {seconds} is out of range")))?;
     Ok(time.strftime(format).to_string().into())
 }
 
@@ -120,6 +122,11 @@ mod tests {
         );
         assert_eq!(time("Time", b"").unwrap(), Value::Null);
         let huge = b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\x7f";
-        assert!(time("Time", huge).unwrap_err().contains("is out of range"));
+        assert!(
+            time("Time", huge)
+                .unwrap_err()
+                .to_string()
+                .contains("is out of range")
+        );
     }
 }

@@ -99,12 +99,13 @@ async fn connect() -> anyhow::Result<kube::Client> {
 /// Runs until a signal to stop, or until its lease is lost.
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let checked = gate(&args.feature_gates).and_then(|gate| {
-        let chosen = Controllers::parse(&args.controllers)?;
+        let chosen = Controllers::parse(&args.controllers).map_err(|error| error.to_string())?;
         let layout = args
             .node_layout
             .as_deref()
             .map(NodeLayout::parse)
-            .transpose()?;
+            .transpose()
+            .map_err(|error| error.to_string())?;
         let storage =
             Storage::parse(&args.storage).map_err(|problem| format!("--storage: {problem}"))?;
         Ok((gate, chosen, layout, storage))

@@ -70,6 +70,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let remembering = tokio::time::timeout(ANSWER_WITHIN, remember(&client, &facts, now));
         let remembered = remembering
             .await
+            .map(|written| written.map_err(|error| error.to_string()))
             .unwrap_or_else(|_| Err("the API server is not responding".into()));
         if let Err(problem) = remembered {
             output::error(&format!(

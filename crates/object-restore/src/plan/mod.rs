@@ -68,5 +68,5 @@ pub use options::Wishes;
 pub use ownership::{given_back, with_old_writers};
 pub use services::without_taken;
 pub use undo::undone;
-pub use undo_record::Done;
+pub use undo_record::{Done, UndoConflict};
 pub use volumes::{uses_claim, volumes_in_question};

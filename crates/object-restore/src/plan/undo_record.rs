@@ -44,6 +44,19 @@ fn writers(object: &Value) -> Vec<Value> {
     fields.filter(is_other).cloned().collect()
 }
 
+/// Why the restore of an object cannot be undone safely.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UndoConflict {
+    #[error("the API server did not confirm that this object was restored; check it manually")]
+    Unconfirmed,
+    #[error("deleted and recreated since the restore")]
+    Recreated,
+    #[error("modified since the restore")]
+    Modified,
+    #[error("modified by {0} since the restore")]
+    ModifiedBy(String),
+}
+
 impl Done {
     /// `before` and `after` are the object as it was, and as it is now.
     #[must_use]
@@ -108,15 +121,12 @@ impl Done {
     ///
     /// # Errors
     /// Why not.
-    pub fn check(&self, live: &Value) -> Result<(), String> {
+    pub fn check(&self, live: &Value) -> Result<(), UndoConflict> {
         let Some(after) = self.after else {
-            return Err(
-                "the API server did not confirm that this object was restored; check it manually"
-                    .into(),
-            );
+            return Err(UndoConflict::Unconfirmed);
         };
         if text(live, "/metadata/uid") != self.uid {
-            return Err("deleted and recreated since the restore".into());
+            return Err(UndoConflict::Recreated);
         }
         let now = writers(live);
         // Without these entries, nobody knows who has written.
@@ -126,8 +136,8 @@ impl Done {
         }
         let new = now.iter().find(|entry| !self.writers.contains(entry));
         Err(match new.map_or("", |entry| text(entry, "/manager")) {
-            "" => "modified since the restore".into(),
-            by => format!("modified by {by} since the restore"),
+            "" => UndoConflict::Modified,
+            by => UndoConflict::ModifiedBy(by.into()),
         })
     }
 
@@ -185,12 +195,17 @@ mod tests {
             (live("9", &[("helm", "2")]), "by helm since the restore"),
             (live("9", &[]), "modified since the restore"),
         ] {
-            let found = done.check(&now).unwrap_err();
+            let found = done.check(&now).unwrap_err().to_string();
             assert!(found.ends_with(reason), "{found}");
         }
         let mut other = after.clone();
         other["metadata"]["uid"] = "2".into();
-        assert!(done.check(&other).unwrap_err().contains("recreated"));
+        assert!(
+            done.check(&other)
+                .unwrap_err()
+                .to_string()
+                .contains("recreated")
+        );
         assert!(Done::unknown(&after).check(&after).is_err());
         let mut untracked = live("8", &[]);
         untracked["metadata"]

@@ -69,6 +69,11 @@ impl Extents {
     }
 }
 
+/// Why the extent map of a manifest cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct InvalidExtents(pub(super) &'static str);
+
 /// Reads the next `count` rows of a map, for a file of `units` units. `packs` has the units of each pack.
 ///
 /// # Errors
@@ -78,36 +83,39 @@ pub(super) fn read(
     count: u64,
     units: u64,
     packs: &[u64],
-) -> Result<Vec<Extent>, &'static str> {
+) -> Result<Vec<Extent>, InvalidExtents> {
     // Each row has at least four bytes, so a wrong count cannot take much memory.
     if count > map.len() as u64 / 4 {
-        return Err("the extent map is truncated");
+        return Err(InvalidExtents("the extent map is truncated"));
     }
     let mut extents = Vec::with_capacity(usize::try_from(count).unwrap_or_default());
     let mut end = 0_u64;
     for _ in 0..count {
-        let mut next = || -> Result<u64, &'static str> {
-            let (number, rest) = varint(map).ok_or("the extent map contains an invalid number")?;
+        let mut next = || -> Result<u64, InvalidExtents> {
+            let (number, rest) =
+                varint(map).ok_or(InvalidExtents("the extent map contains an invalid number"))?;
             *map = rest;
             Ok(number)
         };
         let (gap, length, pack, place) = (next()?, next()?, next()?, next()?);
         let start = end
             .checked_add(gap)
-            .ok_or("an extent lies outside the file")?;
+            .ok_or(InvalidExtents("an extent lies outside the file"))?;
         end = start
             .checked_add(length)
             .filter(|end| *end <= units && length > 0)
-            .ok_or("an extent lies outside the file")?;
+            .ok_or(InvalidExtents("an extent lies outside the file"))?;
         let pack_units = usize::try_from(pack)
             .ok()
             .and_then(|pack| packs.get(pack))
-            .ok_or("an extent refers to a pack that is not in the manifest")?;
+            .ok_or(InvalidExtents(
+                "an extent refers to a pack that is not in the manifest",
+            ))?;
         let is_in_pack = place
             .checked_add(length)
             .is_some_and(|end| end <= *pack_units);
         if !is_in_pack {
-            return Err("an extent lies outside its pack");
+            return Err(InvalidExtents("an extent lies outside its pack"));
         }
         extents.push(Extent {
             start,

@@ -149,7 +149,9 @@ impl Manifest {
             .files
             .iter()
             .map(|file| extents::read(&mut map, file.extents, file.units(), &units));
-        let extents = extents.collect::<Result<_, _>>().map_err(damaged)?;
+        let extents = extents
+            .collect::<Result<_, _>>()
+            .map_err(|error| damaged(error.0))?;
         Ok(Manifest { head, extents })
     }
 }

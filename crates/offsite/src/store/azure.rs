@@ -126,7 +126,7 @@ impl Account {
         let endpoint = endpoint.or_else(usual);
         if let Some(endpoint) = &endpoint {
             check_url("the endpoint in AZURE_STORAGE_CONNECTION_STRING", endpoint)
-                .map_err(Unusable::Setting)?;
+                .map_err(|error| Unusable::Setting(error.0))?;
         }
         Ok(Account {
             endpoint,

@@ -81,11 +81,16 @@ fn is_in_word(char: char) -> bool {
     char.is_ascii_alphanumeric() || ".-_:[]".contains(char)
 }
 
+/// Why a variable that configures a destination cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct InvalidVariable(pub(super) String);
+
 /// Checks the address of a store. `name` is the setting that has it.
 ///
 /// # Errors
 /// It is none. The error says what to write.
-pub(super) fn check_url(name: &str, value: &str) -> Result<(), String> {
+pub(super) fn check_url(name: &str, value: &str) -> Result<(), InvalidVariable> {
     if is_url(value) {
         return Ok(());
     }
@@ -99,33 +104,35 @@ pub(super) fn check_url(name: &str, value: &str) -> Result<(), String> {
         true => format!("https://{host}, or http://{host} if the server does not use TLS"),
         false => "a URL such as https://minio.example:9000".into(),
     };
-    Err(format!("{name} is {shown}; use {example}"))
+    Err(InvalidVariable(format!("{name} is {shown}; use {example}")))
 }
 
 /// Checks a setting, if the protocol has it.
 ///
 /// # Errors
 /// Its value cannot be right. The error names it, and shows no secret.
-pub(super) fn check(protocol: Protocol, name: &str, value: &str) -> Result<(), String> {
+pub(super) fn check(protocol: Protocol, name: &str, value: &str) -> Result<(), InvalidVariable> {
     if value.is_empty() || !is_for(protocol, name) {
         return Ok(());
     }
     match form(name) {
         Form::Url => check_url(name, value),
-        Form::Word if !value.chars().all(is_in_word) => Err(format!(
+        Form::Word if !value.chars().all(is_in_word) => Err(InvalidVariable(format!(
             "invalid {name} {value:.100?}: only letters, digits, dots, hyphens and \
              underscores are allowed"
-        )),
-        Form::Line if !value.chars().all(|char| (' '..='~').contains(&char)) => Err(format!(
-            "{name} contains a line break or another invalid character; paste it again as a \
+        ))),
+        Form::Line if !value.chars().all(|char| (' '..='~').contains(&char)) => {
+            Err(InvalidVariable(format!(
+                "{name} contains a line break or another invalid character; paste it again as a \
              single line"
-        )),
+            )))
+        }
         // As curl takes it: http:// can be missing. A password in it is not shown.
         Form::Proxy if !is_host_of_url(value.split("://").last().unwrap_or_default()) => {
-            Err(format!(
+            Err(InvalidVariable(format!(
                 "{name} is not a valid proxy address: expected a URL such as \
                  http://proxy.example:3128"
-            ))
+            )))
         }
         Form::Word | Form::Line | Form::Proxy | Form::Any => Ok(()),
     }
@@ -199,7 +206,7 @@ mod tests {
                 "http://localhost:4443",
             ),
         ] {
-            let problem = check(protocol, name, value).unwrap_err();
+            let problem = check(protocol, name, value).unwrap_err().to_string();
             let is_named = problem.trim_start_matches("invalid ").starts_with(name);
             let is_right = problem.contains(expected) && is_named;
             assert!(is_right && !problem.contains("gehe"), "{problem}");

@@ -115,9 +115,14 @@ impl CredentialProvider for OfMachine {
     }
 }
 
+/// Why the metadata server provided no access token.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct TokenError(String);
+
 impl OfMachine {
     /// <https://cloud.google.com/compute/docs/access/authenticate-workloads>
-    async fn ask(&self) -> Result<(Arc<GcpCredential>, Duration), String> {
+    async fn ask(&self) -> Result<(Arc<GcpCredential>, Duration), TokenError> {
         #[derive(Deserialize)]
         struct Token {
             access_token: String,
@@ -126,16 +131,19 @@ impl OfMachine {
         let request: HttpRequest = http::Request::get(&self.url)
             .header("Metadata-Flavor", "Google")
             .body(HttpRequestBody::empty())
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| TokenError(error.to_string()))?;
         let answer = self.client.execute(request).await;
-        let answer = answer.map_err(|error| error.to_string())?;
+        let answer = answer.map_err(|error| TokenError(error.to_string()))?;
         if !answer.status().is_success() {
-            return Err(answer.status().to_string());
+            return Err(TokenError(answer.status().to_string()));
         }
         let body = Limited::new(answer.into_body(), MAX_TOKEN_BYTES);
-        let body = body.collect().await.map_err(|error| error.to_string())?;
+        let body = body
+            .collect()
+            .await
+            .map_err(|error| TokenError(error.to_string()))?;
         let token: Token = serde_json::from_slice(&body.to_bytes())
-            .map_err(|_| "the response contains no token".to_string())?;
+            .map_err(|_| TokenError("the response contains no token".to_string()))?;
         let lasts = Duration::from_secs(token.expires_in.min(24 * 3600));
         let bearer = token.access_token;
         Ok((Arc::new(GcpCredential { bearer }), lasts))

@@ -1,5 +1,6 @@
 //! The HTTP client of `object_store`: the one that the program has anyway.
 
+use super::env_values::InvalidVariable;
 use super::interface::Expiration;
 use super::proxy::{Proxies, Way};
 use super::settings::{StoreSettings, Variables};
@@ -170,7 +171,7 @@ impl Connector {
         variables: &Variables,
         settings: &StoreSettings,
         answer: &LastAnswer,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, InvalidVariable> {
         Ok(Connector {
             tls: Arc::new(tls(variables.get("AWS_CA_BUNDLE"))?),
             proxies: Proxies::new(variables),
@@ -396,7 +397,7 @@ fn damaged(bytes: Bytes) -> Bytes {
 /// Trusts the authorities of this machine, and those of the usual browsers: an image from scratch has none.
 ///
 /// `more` is a bundle of certificates such as that of a company, or the path of one.
-fn tls(more: Option<&str>) -> Result<rustls::ClientConfig, String> {
+fn tls(more: Option<&str>) -> Result<rustls::ClientConfig, InvalidVariable> {
     let mut roots = rustls::RootCertStore::empty();
     roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     // SSL_CERT_FILE and SSL_CERT_DIR name more.
@@ -407,20 +408,22 @@ fn tls(more: Option<&str>) -> Result<rustls::ClientConfig, String> {
             more.as_bytes().to_vec()
         } else {
             read_small(Path::new(more), MAX_BUNDLE_BYTES)
-                .map_err(|error| format!("cannot read {more}: {error}"))?
+                .map_err(|error| InvalidVariable(format!("cannot read {more}: {error}")))?
         };
         given.extend(CertificateDer::pem_slice_iter(&bundle).filter_map(Result::ok));
         let mut usable = rustls::RootCertStore::empty();
         if usable.add_parsable_certificates(given.iter().cloned()).0 == 0 {
-            return Err("no valid certificate found in AWS_CA_BUNDLE".into());
+            return Err(InvalidVariable(
+                "no valid certificate found in AWS_CA_BUNDLE".into(),
+            ));
         }
     }
     // That of a store of one's own has often signed itself.
-    let trust = Trust::beside(roots, given)?;
+    let trust = Trust::beside(roots, given).map_err(|error| InvalidVariable(error.to_string()))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| InvalidVariable(error.to_string()))?;
     let config = config.dangerous();
     let config = config.with_custom_certificate_verifier(Arc::new(trust));
     Ok(config.with_no_client_auth())

@@ -57,13 +57,14 @@ impl StoreUrl {
             problem,
         };
         let variables = Variables::read(settings.credentials.as_deref())?;
-        variables.check(protocol).map_err(wrong)?;
+        variables.check(protocol).map_err(|error| wrong(error.0))?;
         let answer = LastAnswer::default();
         let opening = Opening {
             bucket,
             variables: &variables,
             settings,
-            connector: Connector::new(&variables, settings, &answer).map_err(wrong)?,
+            connector: Connector::new(&variables, settings, &answer)
+                .map_err(|error| wrong(error.0))?,
         };
         let clients: Result<Clients, Unusable> = match protocol {
             Protocol::S3 => s3::clients(opening),

@@ -1,7 +1,7 @@
 //! How a store is used: its credentials, its address, and limits.
 
 use super::url::{Protocol, UrlError};
-use crate::store::env_values::check;
+use crate::store::env_values::{InvalidVariable, check};
 use disk::regular_file::read_small;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -134,7 +134,7 @@ impl Variables {
     ///
     /// # Errors
     /// One cannot be right. The error names it.
-    pub(super) fn check(&self, protocol: Protocol) -> Result<(), String> {
+    pub(super) fn check(&self, protocol: Protocol) -> Result<(), InvalidVariable> {
         let mut all = self.0.iter();
         all.try_for_each(|(name, value)| check(protocol, name, trimmed(value)))
     }

@@ -213,7 +213,7 @@ async fn create_job(
     }
     let (origin, policy) = match origin_and_policy(cache, request) {
         Ok(found) => found,
-        Err(message) => {
+        Err(InvalidOrigin(message)) => {
             return write_outcome(context, request, Outcome::Failed, message, None).await;
         }
     };
@@ -304,19 +304,27 @@ fn access(context: &Context, cache: &Cache, node: Option<&str>) -> Access {
     context.access(cache, labelled)
 }
 
+/// Why a request cannot belong to the `Backup` that its annotation names.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct InvalidOrigin(String);
+
 /// The origin and retention of a request, from the `Backup` in its annotation. Refuses a `Backup` that does not create requests,
 /// because the annotation decides which backups are removed.
-fn origin_and_policy(cache: &Cache, request: &EtcdBackup) -> Result<(String, Policy), String> {
+fn origin_and_policy(
+    cache: &Cache,
+    request: &EtcdBackup,
+) -> Result<(String, Policy), InvalidOrigin> {
     let on_demand = Policy::Number(DEFAULT_NUMBER.unsigned_abs().into());
     let Some(name) = request.annotations().get(BACKUP_ANNOTATION) else {
         return Ok((ON_DEMAND.into(), on_demand));
     };
     let refused = |why: &str| {
         let short: String = name.chars().take(MAX_NAME_CHARS).collect();
-        Err(format!(
+        Err(InvalidOrigin(format!(
             "invalid value {short:?} for annotation {BACKUP_ANNOTATION}: {why}. This \
              annotation is reserved for scheduled backups; remove it"
-        ))
+        )))
     };
     if !is_origin(name) {
         return refused("not a valid Backup name");

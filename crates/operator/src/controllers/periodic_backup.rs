@@ -198,7 +198,10 @@ async fn apply_objects(
             if !has_sidecars {
                 apply_servers(context, cache, valid, history, owner.as_ref()).await?;
             }
-            return Ok(StatusUpdate::degraded(StatusReason::Invalid, problem));
+            return Ok(StatusUpdate::degraded(
+                StatusReason::Invalid,
+                problem.to_string(),
+            ));
         }
         if has_sidecars {
             let message =

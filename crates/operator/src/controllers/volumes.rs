@@ -152,7 +152,7 @@ async fn provide(
         Storage::AutoPvc | Storage::Pvc => surroundings(context).await?,
     };
     let class = match volumes(wish, placement.storage_class.as_deref(), &around) {
-        Err(problem) => return Ok(Provided::Impossible(problem)),
+        Err(problem) => return Ok(Provided::Impossible(problem.to_string())),
         Ok(Volumes::None(why)) => {
             delete_sets(context, cache, &BTreeSet::new()).await?;
             return Ok(Provided::NotWanted(why));

@@ -26,18 +26,23 @@ pub(crate) const DEFAULT_DOCS_URL: &str = "docs";
 /// The punctuation allowed in the manual's URL. The chart's `values.schema.json` has the same set.
 const URL_PUNCTUATION: &str = "._~:/%@+=-";
 
+/// The URL of the documentation is empty or contains a character that is not allowed.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "invalid URL: only letters, digits and the characters {URL_PUNCTUATION} are \
+     allowed (no query string or fragment)"
+)]
+pub struct InvalidDocsUrl;
+
 /// Validates the base URL of the manual and removes trailing slashes.
 ///
 /// # Errors
 /// The URL is empty or contains a character that is not allowed. Prometheus expands annotations as
 /// templates, which rules out braces, and a path is appended, which rules out `?` and `#`.
-pub fn parse_docs_url(url: &str) -> Result<String, String> {
+pub fn parse_docs_url(url: &str) -> Result<String, InvalidDocsUrl> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || URL_PUNCTUATION.contains(c);
     if url.is_empty() || !url.chars().all(is_allowed) {
-        return Err(format!(
-            "invalid URL: only letters, digits and the characters {URL_PUNCTUATION} are \
-             allowed (no query string or fragment)"
-        ));
+        return Err(InvalidDocsUrl);
     }
     Ok(url.trim_end_matches('/').into())
 }

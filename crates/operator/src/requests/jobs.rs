@@ -90,19 +90,26 @@ pub(crate) async fn run(
     })
 }
 
+/// Why a Job did not succeed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct JobFailure(String);
+
 /// Waits for the end of a Job. The inner error is why it made no backup.
 async fn wait_for_end(
     client: &Client,
     namespace: &str,
     name: &str,
     deadline: Option<Instant>,
-) -> Result<Result<(), String>, kube::Error> {
+) -> Result<Result<(), JobFailure>, kube::Error> {
     let jobs: Api<Job> = Api::namespaced(client.clone(), namespace);
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), namespace);
     let of_job = ListParams::default().labels(&format!("batch.kubernetes.io/job-name={name}"));
     loop {
         let Some(job) = jobs.get_opt(name).await? else {
-            return Ok(Err(format!("Job {name} was deleted before it finished")));
+            return Ok(Err(JobFailure(format!(
+                "Job {name} was deleted before it finished"
+            ))));
         };
         let status = job.status.unwrap_or_default();
         if status.succeeded.unwrap_or_default() > 0 {
@@ -121,10 +128,10 @@ async fn wait_for_end(
             } else {
                 format!("Job {name} timed out")
             };
-            return Ok(Err(match problem {
+            return Ok(Err(JobFailure(match problem {
                 Some(problem) => format!("{what}: {problem}"),
                 None => what,
-            }));
+            })));
         }
         tokio::time::sleep(LOOK_AGAIN).await;
     }

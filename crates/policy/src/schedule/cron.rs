@@ -44,6 +44,11 @@ pub struct ScheduleError {
     pub problem: String,
 }
 
+/// Why one field of a schedule is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct InvalidField(String);
+
 struct Bounds {
     name: &'static str,
     min: u32,
@@ -240,7 +245,7 @@ pub fn unexpected(schedule: &str) -> Option<String> {
 }
 
 /// One field: parts with commas between them.
-fn bits_of_field(field: &str, bounds: &Bounds) -> Result<u64, String> {
+fn bits_of_field(field: &str, bounds: &Bounds) -> Result<u64, InvalidField> {
     // Empty parts are skipped, as robfig does.
     field
         .split(',')
@@ -249,11 +254,15 @@ fn bits_of_field(field: &str, bounds: &Bounds) -> Result<u64, String> {
 }
 
 /// One part: `*`, `5`, `5-9`, each with or without a step.
-fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, String> {
+fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, InvalidField> {
     let (range, step) = match part.split('/').collect::<Vec<_>>().as_slice() {
         [range] => (*range, None),
         [range, step] => (*range, Some(number(step)?)),
-        _ => return Err("too many slashes; expected a single step, such as */5".into()),
+        _ => {
+            return Err(InvalidField(
+                "too many slashes; expected a single step, such as */5".into(),
+            ));
+        }
     };
     let ends: Vec<_> = range.split('-').collect();
     let single = ends.len() == 1;
@@ -268,7 +277,11 @@ fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, String> {
             number_or_name(end, bounds)?,
             0,
         ),
-        _ => return Err("too many hyphens; expected a single range, such as 1-5".into()),
+        _ => {
+            return Err(InvalidField(
+                "too many hyphens; expected a single range, such as 1-5".into(),
+            ));
+        }
     };
     if let Some(step) = step {
         // "5/15" starts at 5 and ends at the maximum.
@@ -288,15 +301,17 @@ fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, String> {
         } else {
             ""
         };
-        return Err(format!("expected a value from {min} to {max}{hint}"));
+        return Err(InvalidField(format!(
+            "expected a value from {min} to {max}{hint}"
+        )));
     }
     if start > end {
-        return Err(format!(
+        return Err(InvalidField(format!(
             "the start of the range ({start}) is greater than its end ({end})"
-        ));
+        )));
     }
     if step == 0 {
-        return Err("the step must be at least 1".into());
+        return Err(InvalidField("the step must be at least 1".into()));
     }
     let bits = (start..=end)
         .step_by(step as usize)
@@ -304,7 +319,7 @@ fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, String> {
     Ok(bits | star)
 }
 
-fn number_or_name(text: &str, bounds: &Bounds) -> Result<u32, String> {
+fn number_or_name(text: &str, bounds: &Bounds) -> Result<u32, InvalidField> {
     let lower = text.to_ascii_lowercase();
     match (bounds.min..)
         .zip(bounds.names)
@@ -315,9 +330,9 @@ fn number_or_name(text: &str, bounds: &Bounds) -> Result<u32, String> {
     }
 }
 
-fn number(text: &str) -> Result<u32, String> {
+fn number(text: &str) -> Result<u32, InvalidField> {
     text.parse()
-        .map_err(|_| format!("{text:?} is not a valid number or name"))
+        .map_err(|_| InvalidField(format!("{text:?} is not a valid number or name")))
 }
 
 /// A duration as Go writes it: numbers with units, such as `1h30m` or `1.5h`.

@@ -4,7 +4,7 @@ use crate::console::Console;
 use crate::inspect::{cluster_identity, etcd_binary};
 use crate::journal::Journal;
 use crate::node::Node;
-use restore::{Accepted, Backups, MemberFiles, RecoveryOptions};
+use restore::{Accepted, Backups, MemberFiles, RecoveryOptions, RestoreError};
 use std::path::{Path, PathBuf};
 
 /// What the restore in this journal accepts.
@@ -55,7 +55,7 @@ fn with_member(
     console: &dyn Console,
 ) -> RecoveryOptions {
     let etcd = |dir: &Path| {
-        etcd_binary::provide(node, &dir.join("etcd")).map_err(|error| error.to_string())
+        etcd_binary::provide(node, &dir.join("etcd")).map_err(RestoreError::not_replayed)
     };
     let exists = |data_dir: &Path| data_dir.join("member").symlink_metadata().is_ok();
     let member = member.as_ref();

@@ -15,7 +15,7 @@ use etcd_file::membership::StoredMember;
 use host::api_server_health;
 use jiff::Timestamp;
 use platform::control_plane::{Component, Part, StartedBy};
-use restore::{OldMember, Source, Survivor, is_locked, restore, restored_cluster};
+use restore::{OldMember, RestoreError, Source, Survivor, is_locked, restore, restored_cluster};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use text::escape::counted;
@@ -220,7 +220,7 @@ impl Work<'_> {
         } else {
             let etcd = || {
                 let provided = etcd_binary::provide(self.node, &dirs.etcd_program());
-                provided.map_err(|error| error.to_string())
+                provided.map_err(RestoreError::not_replayed)
             };
             let survived = survivor.collect(&dirs.replay_dir(), &etcd, &*monitor)?;
             (survived.db, survived.revision)

@@ -1,5 +1,6 @@
 //! An opened backup. Only this module decides which files belong to a backup.
 
+use super::error::BackupFileError;
 use super::names::{RECORD_FILE, snapshot_file};
 use crate::directory::block_hashes;
 use crate::directory::block_hashes::Hashes;
@@ -24,20 +25,21 @@ pub struct Backup {
 impl Backup {
     /// Reads the record of the backup `name` in the directory `dir`, which has another name while the backup is not published.
     /// Its other files may be damaged or missing.
-    pub fn read(dir: &Path, name: &str) -> Result<Self, String> {
+    pub fn read(dir: &Path, name: &str) -> Result<Self, BackupFileError> {
         let json = read_small(&dir.join(RECORD_FILE), MAX_RECORD_BYTES)
-            .map_err(|error| format!("{RECORD_FILE}: {error}"))?;
-        let record = Record::from_json(&json).map_err(|error| format!("{RECORD_FILE}: {error}"))?;
+            .map_err(|error| BackupFileError(format!("{RECORD_FILE}: {error}")))?;
+        let record = Record::from_json(&json)
+            .map_err(|error| BackupFileError(format!("{RECORD_FILE}: {error}")))?;
         if !is_origin(&record.origin) {
-            return Err(format!(
+            return Err(BackupFileError(format!(
                 "{RECORD_FILE}: origin {:?} is not a valid name for a Backup resource",
                 record.origin
-            ));
+            )));
         }
         if let Some(file) = record.sha256.keys().find(|file| file.contains('/')) {
-            return Err(format!(
+            return Err(BackupFileError(format!(
                 "{RECORD_FILE} lists {file:?}, which is not a file in the same directory"
-            ));
+            )));
         }
         Ok(Backup {
             name: name.into(),
@@ -47,24 +49,26 @@ impl Backup {
     }
 
     /// Reads the record, and checks that the other files exist and that the snapshot has the recorded length.
-    pub(crate) fn open(dir: &Path, name: &str) -> Result<Self, String> {
+    pub(crate) fn open(dir: &Path, name: &str) -> Result<Self, BackupFileError> {
         let backup = Backup::read(dir, name)?;
         let found_bytes = std::fs::metadata(backup.snapshot())
-            .map_err(|error| format!("cannot read the snapshot: {error}"))?
+            .map_err(|error| BackupFileError(format!("cannot read the snapshot: {error}")))?
             .len();
         let expected_bytes = backup.record.snapshot.file_bytes().ok_or_else(|| {
             let bytes = backup.record.snapshot.size_bytes;
-            format!("{RECORD_FILE} records an invalid snapshot size of {bytes} bytes")
+            BackupFileError(format!(
+                "{RECORD_FILE} records an invalid snapshot size of {bytes} bytes"
+            ))
         })?;
         if expected_bytes != found_bytes {
-            return Err(format!(
+            return Err(BackupFileError(format!(
                 "snapshot size mismatch: found {found_bytes} bytes, expected {expected_bytes}"
-            ));
+            )));
         }
         for file in backup.record.sha256.keys() {
             let metadata = dir.join(file).symlink_metadata();
             if !metadata.is_ok_and(|metadata| metadata.is_file()) {
-                return Err(format!("file {file:?} is missing"));
+                return Err(BackupFileError(format!("file {file:?} is missing")));
             }
         }
         Ok(backup)
@@ -85,17 +89,20 @@ impl Backup {
     ///
     /// # Errors
     /// It is missing or damaged.
-    pub fn block_hashes(&self) -> Result<Vec<u8>, String> {
+    pub fn block_hashes(&self) -> Result<Vec<u8>, BackupFileError> {
         let snapshot_bytes = self.record.snapshot.file_bytes().unwrap_or_default();
         let hashes = read_small(
             &self.path(block_hashes::FILE),
             block_hashes::max_bytes(snapshot_bytes),
         )
-        .map_err(|error| format!("{}: {error}", block_hashes::FILE))?;
+        .map_err(|error| BackupFileError(format!("{}: {error}", block_hashes::FILE)))?;
         if self.record.sha256.get(block_hashes::FILE)
             != Some(&hex(digest(&SHA256, &hashes).as_ref()))
         {
-            return Err(format!("{} is corrupt", block_hashes::FILE));
+            return Err(BackupFileError(format!(
+                "{} is corrupt",
+                block_hashes::FILE
+            )));
         }
         Hashes::parse(&hashes)?;
         Ok(hashes)

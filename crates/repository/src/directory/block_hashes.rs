@@ -3,6 +3,7 @@
 //!
 //! The file is a line of text, `lifeboat-blocks-1 65536 <bytes of the snapshot>`, and then 32 bytes per block.
 
+use super::error::BackupFileError;
 use etcd_file::ReadAt;
 use std::io;
 use std::ops::{ControlFlow, Range};
@@ -91,8 +92,8 @@ pub struct Hashes<'h> {
 
 impl<'h> Hashes<'h> {
     /// Reads the content of `blocks.b3`.
-    pub fn parse(file: &'h [u8]) -> Result<Self, String> {
-        let damaged = || format!("{FILE} is corrupt");
+    pub fn parse(file: &'h [u8]) -> Result<Self, BackupFileError> {
+        let damaged = || BackupFileError(format!("{FILE} is corrupt"));
         let end_of_line = file.iter().position(|byte| *byte == b'\n');
         let (line, hashes) = end_of_line
             .and_then(|end| file.split_at_checked(end))
@@ -161,7 +162,7 @@ pub fn damaged(
     hashes: &[u8],
     at_most: usize,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
-) -> Result<Vec<Range<u64>>, String> {
+) -> Result<Vec<Range<u64>>, BackupFileError> {
     let hashes = Hashes::parse(hashes)?;
     let all = 0..hashes.len();
     Ok(damaged_among(all, snapshot, &hashes, at_most, progress))
@@ -302,7 +303,7 @@ mod tests {
         snapshot: &dyn ReadAt,
         hashes: &[u8],
         at_most: usize,
-    ) -> Result<Vec<Range<u64>>, String> {
+    ) -> Result<Vec<Range<u64>>, BackupFileError> {
         damaged(
             snapshot,
             hashes,

@@ -51,7 +51,7 @@ impl Kind {
         }
         match Backup::open(path, name) {
             Ok(backup) => Kind::Backup(Box::new(backup)),
-            Err(problem) => Kind::Unreadable(problem),
+            Err(problem) => Kind::Unreadable(problem.0),
         }
     }
 }

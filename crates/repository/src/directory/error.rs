@@ -3,6 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// Why a file of a backup is unreadable or corrupt.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct BackupFileError(pub(crate) String);
+
 /// Why a repository cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

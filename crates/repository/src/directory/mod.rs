@@ -29,7 +29,7 @@ mod tmpfs;
 pub use backup::Backup;
 pub(crate) use backup::MAX_RECORD_BYTES;
 pub use entry::{Entry, Kind, candidate_of, describe_imported};
-pub use error::RepositoryError;
+pub use error::{BackupFileError, RepositoryError};
 pub use free_space::Space;
 pub use handle::{DEFAULT_ROOT, Locked, Repository, Swept};
 pub use names::{name_of, time_of_name};

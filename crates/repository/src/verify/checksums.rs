@@ -105,7 +105,7 @@ pub(super) fn damaged_blocks(file: &LocalFile, dir: &Path) -> Vec<String> {
                 )
             })
             .collect(),
-        Err(problem) => vec![problem],
+        Err(problem) => vec![problem.0],
     }
 }
 

@@ -13,31 +13,36 @@ pub enum Comparison {
     Impossible(String),
 }
 
+/// Why the member's hash cannot be compared with that of a snapshot.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NotComparable(pub(super) String);
+
 /// Requests the member's HashKV at the snapshot's revision.
-pub async fn ask(member: &MemberClient, summary: &Summary) -> Result<HashKv, String> {
+pub async fn ask(member: &MemberClient, summary: &Summary) -> Result<HashKv, NotComparable> {
     let revision = summary.current_revision;
     let theirs = match member.hash_kv(revision).await {
         Ok(HashKvAnswer::Hash(theirs)) => theirs,
         Ok(HashKvAnswer::Compacted) => {
-            return Err(format!(
+            return Err(NotComparable(format!(
                 "the member has already compacted the snapshot's revision ({revision}); only a \
                  newer snapshot can be compared"
-            ));
+            )));
         }
         Ok(HashKvAnswer::Future) => {
-            return Err(format!(
+            return Err(NotComparable(format!(
                 "the member has not reached the snapshot's revision ({revision}); it may be \
                  lagging or belong to a different cluster"
-            ));
+            )));
         }
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(NotComparable(error.to_string())),
     };
     if theirs.compact_revision < summary.compact_revision {
-        return Err(format!(
+        return Err(NotComparable(format!(
             "the hashes are not comparable because the compact revisions differ ({} on the \
              member, {} in the snapshot); try again with a new snapshot",
             theirs.compact_revision, summary.compact_revision
-        ));
+        )));
     }
     Ok(theirs)
 }

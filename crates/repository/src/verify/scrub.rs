@@ -190,7 +190,7 @@ fn damage_of(backup: &Backup, monitor: &dyn Monitor) -> Result<Option<Damage>, S
     };
     let hashes = match backup.block_hashes() {
         Ok(hashes) => hashes,
-        Err(problem) => return other(problem),
+        Err(problem) => return other(problem.0),
     };
     let file = match DeviceFile::open(&backup.snapshot()) {
         Ok(file) => file,
@@ -215,7 +215,7 @@ fn damage_of(backup: &Backup, monitor: &dyn Monitor) -> Result<Option<Damage>, S
     }
     let damage = Damage {
         places: places.unwrap_or_default(),
-        other: unchanged_files(backup).err(),
+        other: unchanged_files(backup).err().map(|error| error.0),
     };
     if is_removed(backup) {
         return Err(ScrubError::Removed);
@@ -246,7 +246,9 @@ fn repair(
     };
     let mut places = damage.places;
     // Check again: the error may have been transient, or caused by a removal that was undone.
-    let other = damage.other.and_then(|_| unchanged_files(&backup).err());
+    let other = damage
+        .other
+        .and_then(|_| unchanged_files(&backup).err().map(|error| error.0));
     if let (Ok(hashes), Ok(file)) = (backup.block_hashes(), DeviceFile::open(&backup.snapshot()))
         && let Ok(hashes) = Hashes::parse(&hashes)
     {
@@ -273,7 +275,7 @@ fn repair(
                     &mut places,
                     &mut may_go_on,
                 )
-                .is_ok()
+                .is_some()
                 && places.len() < before
             {
                 from.push(other.name.clone());
@@ -310,17 +312,14 @@ fn copy_blocks(
     hashes: &Hashes<'_>,
     places: &mut Vec<Range<u64>>,
     may_go_on: &mut dyn FnMut() -> bool,
-) -> Result<(), String> {
-    let other = Backup::read(&repository.root().join(other), other)?;
-    let of_other = other.block_hashes()?;
-    let of_other = Hashes::parse(&of_other)?;
-    let open = |backup: &Backup| {
-        let file = DeviceFile::open(&backup.snapshot());
-        file.map_err(|error| error.to_string())
-    };
+) -> Option<()> {
+    let other = Backup::read(&repository.root().join(other), other).ok()?;
+    let of_other = other.block_hashes().ok()?;
+    let of_other = Hashes::parse(&of_other).ok()?;
+    let open = |backup: &Backup| DeviceFile::open(&backup.snapshot()).ok();
     let (source, written) = (open(&other)?, open(backup)?);
     let file = OpenOptions::new().write(true).open(backup.snapshot());
-    let file = file.map_err(|error| error.to_string())?;
+    let file = file.ok()?;
     places.retain(|place| {
         let index = place.start / BLOCK_BYTES as u64;
         let wanted = hashes.of_block(index);
@@ -334,7 +333,7 @@ fn copy_blocks(
             && is_whole(&written, place, hashes, &mut block);
         !is_repaired
     });
-    Ok(())
+    Some(())
 }
 
 /// Reads a block from the disk into `block` and returns whether its hash matches.

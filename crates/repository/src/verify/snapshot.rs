@@ -3,9 +3,9 @@
 //! Levels are cumulative: `trailer` checks the SHA-256 at the end of the file, `structure` walks
 //! all pages, `content` reads all records, and `member` compares HashKV with a live member.
 
-use crate::directory::Backup;
 use crate::directory::block_hashes;
 use crate::directory::names::RECORD_FILE;
+use crate::directory::{Backup, BackupFileError};
 use crate::verify::archives::open_snapshot;
 pub(crate) use crate::verify::checksums::name_in;
 use crate::verify::checksums::{TRAILER, check_blocks, check_trailer, damaged_blocks};
@@ -346,11 +346,11 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
     let failed = |detail: String| (Some(Check::new(FILES, Some(false), detail, start)), None);
     let backup = match Backup::read(dir, &name_in(snapshot)) {
         Ok(backup) => backup,
-        Err(problem) => return failed(problem),
+        Err(problem) => return failed(problem.0),
     };
     let unchanged = match unchanged_files(&backup) {
         Ok(unchanged) => unchanged,
-        Err(problem) => return failed(problem),
+        Err(problem) => return failed(problem.0),
     };
     let detail = format!("{} intact", counted(unchanged, "additional file"));
     let mut check = Check::new(FILES, Some(true), detail, start);
@@ -360,7 +360,7 @@ fn check_files(dir: &Path, snapshot: &Path) -> (Option<Check>, Option<Backup>) {
 
 /// Checks all files of a backup except the snapshot, which has its own checks, against the digests
 /// in the metadata. Returns their number, or describes the first bad file.
-pub fn unchanged_files(backup: &Backup) -> Result<usize, String> {
+pub fn unchanged_files(backup: &Backup) -> Result<usize, BackupFileError> {
     let mut unchanged = 0;
     let snapshot = backup.snapshot();
     for (name, expected) in &backup.record.sha256 {
@@ -377,11 +377,11 @@ pub fn unchanged_files(backup: &Backup) -> Result<usize, String> {
         match found {
             Ok(found) if found == *expected => unchanged += 1,
             Ok(found) => {
-                return Err(format!(
+                return Err(BackupFileError(format!(
                     "{name}: SHA-256 mismatch: found {found}, expected {expected}"
-                ));
+                )));
             }
-            Err(error) => return Err(format!("{name}: {error}")),
+            Err(error) => return Err(BackupFileError(format!("{name}: {error}"))),
         }
     }
     Ok(unchanged)
@@ -525,7 +525,7 @@ async fn check_member(
     let asked = async {
         let member = MemberClient::connect(connection)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| hash_comparison::NotComparable(error.to_string()))?;
         hash_comparison::ask(&member, summary).await
     };
     let theirs = match asked.await {

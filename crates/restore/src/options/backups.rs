@@ -73,7 +73,7 @@ impl Backups<'_> {
                     found.reference = Some(reference);
                     break;
                 }
-                Err(reason) => found.options.push(alone(Verdict::Rejected(reason))),
+                Err(Rejection(reason)) => found.options.push(alone(Verdict::Rejected(reason))),
             }
         }
         found
@@ -101,22 +101,27 @@ impl Backups<'_> {
     }
 }
 
+/// Why a backup cannot be restored.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Rejection(String);
+
 /// Opens and verifies a backup as a restore would, or returns the reason for rejecting it.
 fn open(
     entry: &Entry,
     path: &Path,
     accepted: Accepted,
     monitor: &dyn Monitor,
-) -> Result<(Source, Facts), String> {
+) -> Result<(Source, Facts), Rejection> {
     if let Kind::Unreadable(problem) = &entry.kind {
-        return Err(problem.clone());
+        return Err(Rejection(problem.clone()));
     }
     if let Some(missing) = entry.record().and_then(|record| record.incomplete.clone()) {
-        return Err(missing);
+        return Err(Rejection(missing));
     }
-    let source = Source::open(path).map_err(|error| error.reason())?;
+    let source = Source::open(path).map_err(|error| Rejection(error.reason()))?;
     let facts = accepted.verify(&source, monitor);
-    Ok((source, facts.map_err(|error| error.reason())?))
+    Ok((source, facts.map_err(|error| Rejection(error.reason()))?))
 }
 
 /// The part of the change log that follows a backup.

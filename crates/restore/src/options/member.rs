@@ -21,7 +21,7 @@ pub struct MemberFiles<'m> {
     /// The WAL directory, if it is not in the data directory.
     pub wal_dir: Option<&'m Path>,
     /// Provides the etcd binary, and may copy it into the directory that it is given.
-    pub etcd: &'m dyn Fn(&Path) -> Result<PathBuf, String>,
+    pub etcd: &'m dyn Fn(&Path) -> Result<PathBuf, RestoreError>,
 }
 
 /// Space for a replay, on the filesystem that the restore will use for its own.

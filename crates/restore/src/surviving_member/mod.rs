@@ -21,7 +21,7 @@ const RESERVE_BYTES: u64 = 384 << 20;
 
 /// Provides the node's etcd binary, and says why it cannot. It is only called if there is something
 /// to replay.
-pub type EtcdBinary<'e> = &'e dyn Fn() -> Result<PathBuf, String>;
+pub type EtcdBinary<'e> = &'e dyn Fn() -> Result<PathBuf, RestoreError>;
 
 /// A member whose database a restore accepts.
 pub struct Survivor {
@@ -97,21 +97,20 @@ impl Survivor {
             maybe_unconfirmed_entries: 0,
             wal_problem: tail.problem.as_ref().map(ToString::to_string),
         };
-        let not_replayed = |problem| RestoreError::NotReplayed { problem };
         let mut has_changes = false;
         let read = tail.each(&mut |entry| has_changes |= changes_data(entry));
-        read.map_err(|error| not_replayed(error.to_string()))?;
+        read.map_err(RestoreError::not_replayed)?;
         if has_changes {
             // A member that still runs on this filesystem must not run out of space.
             let needed = self.source.data_bytes.saturating_add(RESERVE_BYTES);
             let free = free_bytes(scratch)?;
             if free < needed {
                 let (needed, free) = (size(needed), size(free));
-                return Err(not_replayed(format!(
+                return Err(RestoreError::not_replayed(format!(
                     "not enough free space in the data directory: {needed} needed, {free} available"
                 )));
             }
-            let etcd = etcd().map_err(not_replayed)?;
+            let etcd = etcd()?;
             survived.db = replay(&self.source, &tail, &etcd, scratch, monitor)?;
             let facts = read_facts(&LocalFile::open(&survived.db)?, &survived.db)?;
             survived.revision = facts.current_revision;

@@ -1,6 +1,6 @@
 //! The requests in a log that change keys (etcd-io/etcd: `api/etcdserverpb/{raft_internal,rpc}.proto`).
 
-use crate::wire::{self, Content, Field, numbers};
+use crate::wire::{self, Content, Field, InvalidMessage, numbers};
 
 /// A log may have transactions within transactions. More levels than any client writes.
 const MAX_DEPTH: usize = 32;
@@ -100,7 +100,7 @@ const OLD_REQUEST: &[Field] = &[
 ];
 
 /// Reads an entry of a log.
-pub(super) fn request(data: &[u8]) -> Result<Request<'_>, &'static str> {
+pub(super) fn request(data: &[u8]) -> Result<Request<'_>, InvalidMessage> {
     let mut found = Vec::new();
     let read = wire::read(data, REQUEST, &mut |field, content| {
         if let Content::Bytes(bytes) = content {
@@ -126,7 +126,7 @@ pub(super) fn request(data: &[u8]) -> Result<Request<'_>, &'static str> {
     }
 }
 
-type Parser = for<'b> fn(&'b [u8]) -> Result<Request<'b>, &'static str>;
+type Parser = for<'b> fn(&'b [u8]) -> Result<Request<'b>, InvalidMessage>;
 
 const PARSERS: [(u64, Parser); 7] = [
     (4, |bytes| put(bytes).map(Request::Put)),
@@ -153,7 +153,7 @@ const PARSERS: [(u64, Parser); 7] = [
     }),
 ];
 
-fn put(bytes: &[u8]) -> Result<Put<'_>, &'static str> {
+fn put(bytes: &[u8]) -> Result<Put<'_>, InvalidMessage> {
     const FIELDS: &[Field] = &[
         Field::Bytes,
         Field::Bytes,
@@ -178,7 +178,7 @@ fn put(bytes: &[u8]) -> Result<Put<'_>, &'static str> {
     Ok(put)
 }
 
-fn range(bytes: &[u8]) -> Result<Range<'_>, &'static str> {
+fn range(bytes: &[u8]) -> Result<Range<'_>, InvalidMessage> {
     let mut range = Range::default();
     wire::read(
         bytes,
@@ -192,9 +192,9 @@ fn range(bytes: &[u8]) -> Result<Range<'_>, &'static str> {
     Ok(range)
 }
 
-fn transaction(bytes: &[u8], depth: usize) -> Result<Transaction<'_>, &'static str> {
+fn transaction(bytes: &[u8], depth: usize) -> Result<Transaction<'_>, InvalidMessage> {
     if depth > MAX_DEPTH {
-        return Err("transactions are nested too deeply");
+        return Err(InvalidMessage("transactions are nested too deeply"));
     }
     let mut parts = Vec::new();
     wire::read(bytes, &[Field::Bytes; 3], &mut |field, content| {
@@ -214,7 +214,7 @@ fn transaction(bytes: &[u8], depth: usize) -> Result<Transaction<'_>, &'static s
     Ok(transaction)
 }
 
-fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, &'static str> {
+fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, InvalidMessage> {
     let mut last = None;
     wire::read(bytes, &[Field::Bytes; 4], &mut |field, content| {
         if let (1..=4, Content::Bytes(part)) = (field, content) {
@@ -223,9 +223,9 @@ fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, &'static str> 
     })?;
     match last {
         // A member that starts leaves reads out, but not those in a transaction within another.
-        Some((1, part)) if depth > 0 && revision_of_read(part)? != 0 => {
-            Err("a nested transaction reads an earlier revision")
-        }
+        Some((1, part)) if depth > 0 && revision_of_read(part)? != 0 => Err(InvalidMessage(
+            "a nested transaction reads an earlier revision",
+        )),
         Some((2, part)) => put(part).map(Operation::Put),
         Some((3, part)) => range(part).map(Operation::Delete),
         Some((4, part)) => transaction(part, depth + 1).map(Operation::Transaction),
@@ -233,7 +233,7 @@ fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, &'static str> 
     }
 }
 
-fn revision_of_read(bytes: &[u8]) -> Result<u64, &'static str> {
+fn revision_of_read(bytes: &[u8]) -> Result<u64, InvalidMessage> {
     const FIELDS: &[Field] = &[Field::Bytes, Field::Bytes, Field::Number, Field::Number];
     let mut revision = 0;
     wire::read(bytes, FIELDS, &mut |field, content| {
@@ -244,7 +244,7 @@ fn revision_of_read(bytes: &[u8]) -> Result<u64, &'static str> {
     Ok(revision)
 }
 
-fn compare(bytes: &[u8]) -> Result<Compare<'_>, &'static str> {
+fn compare(bytes: &[u8]) -> Result<Compare<'_>, InvalidMessage> {
     const RANGE_END: usize = 64;
     static FIELDS: [Field; RANGE_END] = {
         let mut fields = [Field::Bytes; RANGE_END];

@@ -165,7 +165,7 @@ async fn look(
         let uid = now.pointer("/metadata/uid").and_then(Value::as_str);
         let has_claims = uid.is_some_and(|uid| with_claims.contains(uid));
         match (one.check(now), holds) {
-            (Err(reason), _) => back.refused.push((id.clone(), reason)),
+            (Err(reason), _) => back.refused.push((id.clone(), reason.to_string())),
             _ if !is_made => {
                 changed.push(one);
                 continue;
@@ -458,7 +458,7 @@ async fn delete(api: &mut Api, done: &Done) -> Result<Result<(), String>, kube::
             return Ok(Ok(()));
         };
         if let Err(reason) = done.check(&live) {
-            return Ok(Err(reason));
+            return Ok(Err(reason.to_string()));
         }
         tries += 1;
         match api.delete(&live).await {
@@ -493,7 +493,7 @@ async fn change_back(api: &mut Api, change: &Changed) -> Result<Result<(), Strin
             return Ok(Err("no longer exists".into()));
         };
         if let Err(reason) = change.done.check(&live) {
-            return Ok(Err(reason));
+            return Ok(Err(reason.to_string()));
         }
         let object = undone(&change.before, &change.after, &live);
         if object == live {
