@@ -1,11 +1,11 @@
 //! Defragments the member of this node, without a person, when it is its turn.
 
 use super::error::Result;
-use crate::space::inspect::look;
-use crate::space::member_ops::{Shrunk, move_leader, shrink};
-use crate::space::plan::{Facts, Obstacle, Turn, can_win, is_own_time, own_turn};
-use crate::space::safety_backup::lock_now;
-use crate::space::target::Place;
+use crate::inspect::look;
+use crate::member_ops::{Shrunk, move_leader, shrink};
+use crate::plan::{Facts, Obstacle, Turn, can_win, is_own_time, own_turn};
+use crate::safety_backup::lock_now;
+use crate::target::Place;
 use disk::Disk;
 use etcd_client::MemberClient;
 use jiff::Timestamp;

@@ -1,22 +1,18 @@
-//! Deletes what fills etcd through the API server, with the rights of the person. `recovery::space::plan` decides which ones.
+//! Deletes the objects that fill etcd through the API server, with the user's permissions.
 //!
 //! Each object goes by its uid, so one that was made again stays. What fails does not hold up the others, and the same command goes on later.
 
-use super::report::Deletable;
-use crate::cli::ask::{Consent, report_step};
-use crate::cli::output::{self, one_line};
-use anyhow::{Context, anyhow, bail};
+use crate::plan::Deletion;
 use cluster_client::api_error_message;
 use futures::{StreamExt, stream};
 use kube::api::{
     Api, ApiResource, DeleteParams, DynamicObject, ListParams, PartialObjectMeta, Preconditions,
 };
 use kube::{Client, ResourceExt, discovery};
-use recovery::space::plan::Deletion;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::{Duration, Instant};
-use text::escape::counted;
-use text::shell::ShellCommand;
+use text::escape::one_line;
 
 /// Objects of a page. Larger ones let the API server wait for too long when the objects are large.
 const PAGE: u32 = 500;
@@ -33,14 +29,74 @@ const MAX_LISTS: usize = 100;
 
 type Metadata = PartialObjectMeta<DynamicObject>;
 
+/// Why the objects of a kind were not counted or deleted.
+#[derive(Debug, thiserror::Error)]
+pub enum DeleteError {
+    #[error("cannot list {kind}: {}", api_error_message(error))]
+    List {
+        kind: String,
+        error: Box<kube::Error>,
+    },
+    #[error("cannot delete {kind} ({deleted} deleted so far): {reasons}")]
+    Delete {
+        kind: String,
+        deleted: u64,
+        reasons: String,
+    },
+}
+
+/// Progress with the objects of one kind.
+#[derive(Debug)]
+pub enum Event {
+    Counting(String),
+    NoSuchKind(String),
+    Progress {
+        kind: String,
+        deleted: u64,
+        total: u64,
+    },
+    Deleted {
+        kind: String,
+        deleted: u64,
+    },
+    SkippedNewer(String),
+    SomeFailed {
+        kind: String,
+        reasons: String,
+    },
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Event::Counting(kind) => write!(f, "counting {kind}"),
+            Event::NoSuchKind(kind) => write!(f, "there are no {kind} in this cluster"),
+            Event::Progress {
+                kind,
+                deleted,
+                total,
+            } => write!(f, "deleted {deleted} of {total} {kind}"),
+            Event::Deleted { kind, deleted } => write!(f, "deleted {deleted} {kind}"),
+            Event::SkippedNewer(kind) => write!(
+                f,
+                "skipped recently created or modified {kind}, because the backup may not contain \
+                 them"
+            ),
+            Event::SomeFailed { kind, reasons } => {
+                write!(f, "some {kind} could not be deleted: {reasons}")
+            }
+        }
+    }
+}
+
 /// The objects of a kind.
-pub(super) struct Flood {
-    deletion: Deletion,
+pub struct Flood {
+    pub deletion: Deletion,
     resource: ApiResource,
     /// How many can be deleted.
-    objects: u64,
+    pub objects: u64,
     /// How many stay, because etcd refuses to remove their finalizers while it is full.
-    held: u64,
+    pub held: u64,
     /// The revision at which they were counted, which precedes the backup.
     revision: Option<u64>,
 }
@@ -63,11 +119,11 @@ struct Outcome {
 
 impl Flood {
     /// Counts the objects. `None` if the cluster does not have this kind.
-    async fn of(client: &Client, deletion: Deletion) -> anyhow::Result<Option<Self>> {
+    async fn count(client: &Client, deletion: Deletion) -> Result<Option<Self>, DeleteError> {
         let kind = deletion.kind();
         let group = match discovery::group(client, deletion.group).await {
             Err(kube::Error::Discovery(_)) => return Ok(None),
-            group => group.map_err(|error| failed(&kind, &error))?,
+            group => group.map_err(|error| failed(&kind, error))?,
         };
         // The preferred version of a group does not have all kinds.
         let resources = group.resources_by_stability();
@@ -99,7 +155,7 @@ impl Flood {
                         lists += 1;
                         continue 'list;
                     }
-                    page => page.map_err(|error| failed(&kind, &error))?,
+                    page => page.map_err(|error| failed(&kind, error))?,
                 };
                 let held = page.iter().filter(|one| is_held(one)).count() as u64;
                 flood.revision = revision;
@@ -168,7 +224,7 @@ impl Flood {
     }
 
     /// Deletes all of them, page after page.
-    async fn delete(&self, client: &Client) -> anyhow::Result<Outcome> {
+    async fn delete(&self, client: &Client, sink: &dyn Fn(Event)) -> Result<Outcome, DeleteError> {
         let kind = self.deletion.kind();
         let mut outcome = Outcome::default();
         let mut told = Instant::now();
@@ -181,7 +237,7 @@ impl Flood {
                     lists += 1;
                     continue;
                 }
-                page => page.map_err(|error| failed(&kind, &error))?,
+                page => page.map_err(|error| failed(&kind, error))?,
             };
             let (newer, page): (Vec<_>, Vec<_>) = page
                 .into_iter()
@@ -199,19 +255,20 @@ impl Flood {
                 }
                 if told.elapsed() >= TELL_EVERY {
                     told = Instant::now();
-                    report_step(&format!(
-                        "deleted {} of {} {kind}",
-                        outcome.deleted, self.objects
-                    ));
+                    sink(Event::Progress {
+                        kind: kind.clone(),
+                        deleted: outcome.deleted,
+                        total: self.objects,
+                    });
                 }
             }
             // What holds for each of hundreds holds for all.
             if !page.is_empty() && outcome.deleted == before && passes == 1 {
-                bail!(
-                    "cannot delete {kind} ({} deleted so far): {}",
-                    outcome.deleted,
-                    outcome.reasons()
-                );
+                return Err(DeleteError::Delete {
+                    kind,
+                    deleted: outcome.deleted,
+                    reasons: outcome.reasons(),
+                });
             }
             next = more;
             if next.is_none() {
@@ -265,123 +322,55 @@ fn can_pass(error: &kube::Error) -> bool {
     }
 }
 
-fn failed(kind: &str, error: &kube::Error) -> anyhow::Error {
-    anyhow!("cannot list {kind}: {}", api_error_message(error))
+fn failed(kind: &str, error: kube::Error) -> DeleteError {
+    DeleteError::List {
+        kind: kind.into(),
+        error: Box::new(error),
+    }
 }
 
-/// Counts what can be deleted, lets the person type the number, and deletes it after `back_up` has succeeded. Returns what was there.
-pub(super) async fn delete(
+/// Counts the objects of each kind that the cluster has.
+///
+/// # Errors
+/// A kind cannot be listed.
+pub async fn count(
     client: &Client,
     wanted: &[Deletion],
-    known: &[Deletable],
-    (cluster, consent): (&str, Consent),
-    back_up: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<Vec<Flood>> {
+    sink: &dyn Fn(Event),
+) -> Result<Vec<Flood>, DeleteError> {
     let mut floods = Vec::new();
-    if wanted.is_empty() {
-        return Ok(floods);
-    }
     for deletion in wanted {
-        report_step(&format!("counting {}", deletion.kind()));
-        match Flood::of(client, *deletion).await? {
+        sink(Event::Counting(deletion.kind()));
+        match Flood::count(client, *deletion).await? {
             Some(flood) => floods.push(flood),
-            None => output::note(&format!("there are no {} in this cluster", deletion.kind())),
+            None => sink(Event::NoSuchKind(deletion.kind())),
         }
-    }
-    output::note(table(&floods, known).trim_end());
-    floods.retain(|flood| flood.objects > 0);
-    let objects: u64 = floods.iter().map(|flood| flood.objects).sum();
-    if objects == 0 {
-        output::note("There is nothing to delete.");
-        return Ok(floods);
-    }
-    consent.ask_for(
-        "the number of objects",
-        &objects.to_string(),
-        &format!(
-            "{cluster}\nThis will take a verified backup and delete {}. Any etcd members that \
-             are nearly full will then be defragmented one at a time. A member stops responding \
-             while it is being defragmented, so its clients may block and their leases may expire.",
-            counted(objects, "object")
-        ),
-    )?;
-    back_up
-        .await
-        .context("cannot take a backup before deleting objects; no changes were made")?;
-    let mut problems = Vec::new();
-    for flood in &floods {
-        let kind = flood.deletion.kind();
-        match flood.delete(client).await {
-            Ok(outcome) => {
-                report_step(&format!("deleted {} {kind}", outcome.deleted));
-                if outcome.has_newer {
-                    output::note(&format!(
-                        "skipped recently created or modified {kind}, because the backup may not \
-                         contain them"
-                    ));
-                }
-                if !outcome.failed.is_empty() {
-                    output::note(&format!(
-                        "some {kind} could not be deleted: {}",
-                        outcome.reasons()
-                    ));
-                }
-            }
-            Err(problem) => problems.push(output::with_causes(&problem)),
-        }
-    }
-    // What was deleted can be enough. If not, the next step says so.
-    for problem in &problems {
-        output::error(problem);
-    }
-    for (who, command) in writers(&floods) {
-        output::note(&format!(
-            "If {who} is creating these objects, stop it as soon as etcd accepts writes, or it \
-             will fill up the database again. For example, run this in another terminal:\n  \
-             {command}"
-        ));
     }
     Ok(floods)
 }
 
-fn writers(floods: &[Flood]) -> BTreeMap<&'static str, &'static str> {
-    let writers = floods.iter().filter_map(|flood| flood.deletion.writer);
-    writers.collect()
-}
-
-fn table(floods: &[Flood], known: &[Deletable]) -> String {
-    let rows = floods.iter().map(|flood| {
+/// Deletes the counted objects, and returns the errors of the kinds that failed. The caller must
+/// take a backup between [`count`] and this call.
+pub async fn delete(client: &Client, floods: &[Flood], sink: &dyn Fn(Event)) -> Vec<DeleteError> {
+    let mut errors = Vec::new();
+    for flood in floods {
         let kind = flood.deletion.kind();
-        let size = known.iter().find(|one| one.kind == kind);
-        [
-            flood.objects.to_string(),
-            size.map_or_else(|| "unknown".into(), |one| output::bytes(one.bytes)),
-            flood.held.to_string(),
-            kind,
-        ]
-    });
-    output::table(["TO DELETE", "SIZE", "SKIPPED (FINALIZERS)", "KIND"], rows)
-}
-
-/// Says how to restore the objects.
-pub(super) fn tell_way_back(floods: &[Flood]) {
-    let kinds = floods.iter().filter(|flood| flood.deletion.comes_back);
-    let lines: Vec<_> = kinds
-        .map(|flood| {
-            let command = ShellCommand::new("kubectl lifeboat restore").arg(flood.deletion.kind());
-            format!("\n  {}", command.flag("-A"))
-        })
-        .collect();
-    if !lines.is_empty() {
-        output::note(&format!(
-            "\nTo restore the deleted objects once there is enough space:{}",
-            lines.concat()
-        ));
+        match flood.delete(client, sink).await {
+            Ok(outcome) => {
+                sink(Event::Deleted {
+                    kind: kind.clone(),
+                    deleted: outcome.deleted,
+                });
+                if outcome.has_newer {
+                    sink(Event::SkippedNewer(kind.clone()));
+                }
+                if !outcome.failed.is_empty() {
+                    let reasons = outcome.reasons();
+                    sink(Event::SomeFailed { kind, reasons });
+                }
+            }
+            Err(error) => errors.push(error),
+        }
     }
-    if floods.iter().any(|flood| !flood.deletion.comes_back) {
-        output::note(
-            "\nEvents cannot be restored, but you can still view the deleted ones. For example, \
-             to list events as of 10 minutes ago:\n  kubectl lifeboat get events -A --at 10m",
-        );
-    }
+    errors
 }

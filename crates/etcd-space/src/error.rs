@@ -1,7 +1,7 @@
 //! Errors that occur while inspecting a full etcd cluster or freeing space in it.
 
-use crate::error::RecoveryError;
-use crate::space::plan::Refusal;
+use crate::plan::Refusal;
+use recovery::RecoveryError;
 
 /// The reason why space was not freed.
 #[derive(Debug, thiserror::Error)]
@@ -25,3 +25,19 @@ fn lines(refusals: &[Refusal]) -> String {
     let lines: Vec<_> = refusals.iter().map(Refusal::to_string).collect();
     lines.join("\n  also: ")
 }
+
+/// Creates an error with this text.
+macro_rules! problem {
+    ($($text:tt)*) => {
+        recovery::RecoveryError::InTheWay(format!($($text)*))
+    };
+}
+
+/// Returns an error with this text.
+macro_rules! bail {
+    ($($text:tt)*) => {
+        return Err($crate::error::problem!($($text)*).into())
+    };
+}
+
+pub(crate) use {bail, problem};

@@ -1,11 +1,12 @@
 //! Asks each member how full it is. Changes nothing.
 
 use super::error::{Result, SpaceError};
-use crate::error::{RecoveryError, bail};
-use crate::space::plan::{Absence, Alarm, Facts, Member, Refusal, Serving, State};
-use crate::space::target::Place;
+use crate::error::bail;
+use crate::plan::{Absence, Alarm, Facts, Member, Refusal, Serving, State};
+use crate::target::Place;
 use etcd_client::{AlarmKind, MemberClient, MemberError, Metrics, Peer, Status};
 use platform::Platform;
+use recovery::RecoveryError;
 use std::time::{Duration, Instant};
 use text::escape::one_line;
 use tokio::task::JoinSet;

@@ -7,11 +7,17 @@
 //! - `wait`: waits for members that are busy or restarting.
 
 mod auto_defrag;
+#[cfg(feature = "kubernetes")]
+pub mod delete_objects;
 mod error;
 mod inspect;
+#[cfg(feature = "kubernetes")]
+pub mod local_api_server;
 mod member_ops;
 pub mod plan;
 mod reclaim;
+#[cfg(feature = "kubernetes")]
+pub mod remote;
 mod safety_backup;
 mod target;
 mod wait;

@@ -4,58 +4,88 @@
 //! releases it when it cannot renew the Lease, so the address disappears when etcd is full
 //! (kube-vip/kube-vip: `pkg/cluster/clusterLeaderElection.go`).
 
-use crate::cli::flags::cluster::ClusterArgs;
-use crate::cli::output;
-use anyhow::{Context, anyhow};
+use cluster_client::{api_error_message, with_time_limits};
 use host::host_root::HostRoot;
 use kube::Client;
+use kubeconfig::{Connection, Overrides, Settings};
 use platform::Platform;
 use platform::control_plane::OwnApiServer;
 use std::path::Path;
 use std::time::Duration;
+use text::causes::with_causes;
+use text::escape::one_line;
+use tokio::time::error::Elapsed;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
+/// Why there is no connection to an API server.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    #[error(
+        "no kubeconfig found in the usual locations on this node: specify one with \
+         --kubeconfig FILE"
+    )]
+    NoKubeconfig,
+    #[error(transparent)]
+    Kubeconfig(#[from] kubeconfig::Error),
+    #[error(transparent)]
+    Url(#[from] http::uri::InvalidUri),
+    #[error("request timed out")]
+    Timeout(#[from] Elapsed),
+    #[error("{}", api_error_message(.0))]
+    Api(Box<kube::Error>),
+}
+
+/// A warning that the shared address is used instead of this node's API server.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot use this node's API server at {url}: {}; falling back to the address in the kubeconfig",
+    with_causes(error)
+)]
+pub struct Fallback {
+    url: String,
+    error: ConnectError,
+}
+
 /// Returns a client and a description of its cluster. An explicit `kubeconfig` is used as it is.
-pub(super) async fn connect(
+///
+/// # Errors
+/// There is no usable kubeconfig.
+pub async fn connect(
     kubeconfig: Option<&Path>,
     platform: Platform,
     root: &HostRoot<'_>,
-) -> anyhow::Result<(Client, String)> {
+    warn: &dyn Fn(Fallback),
+) -> Result<(Client, String), ConnectError> {
     let admin = || platform.admin_kubeconfig().map(|path| root.target(path));
     let file = kubeconfig.map(Path::to_path_buf).or_else(admin);
-    let file = file.context(
-        "no kubeconfig found in the usual locations on this node: specify one with \
-         --kubeconfig FILE",
-    )?;
-    let cluster = ClusterArgs::of_file(file);
-    let client = cluster.client().await?;
+    let overrides = Overrides {
+        kubeconfig: Some(file.ok_or(ConnectError::NoKubeconfig)?),
+        ..Overrides::default()
+    };
+    let connection = Connection::new(Settings::load(&overrides)?)?;
+    let client = with_time_limits(connection.client().await?, None);
     if kubeconfig.is_none()
         && let Some(local) = OwnApiServer::from_manifest(root)
     {
-        let url = output::one_line(&local.url);
-        match connect_at(&cluster, &local.url).await {
-            Ok(client) => {
-                return Ok((
-                    client,
-                    format!("Target cluster: {url} (this node's API server)"),
-                ));
-            }
-            Err(problem) => output::note(&format!(
-                "cannot use this node's API server at {url}: {}; falling back to the \
-                 address in the kubeconfig",
-                output::with_causes(&problem)
-            )),
+        let url = one_line(&local.url);
+        match connect_at(&connection, &local.url).await {
+            Ok(client) => return Ok((client, format!("{url} (this node's API server)"))),
+            Err(error) => warn(Fallback { url, error }),
         }
     }
-    Ok((client, cluster.described().await))
+    let settings = connection.settings();
+    let context = settings.context.as_ref();
+    let context = context.map_or_else(String::new, |context| format!(" (context {context})"));
+    let address = &settings.config.cluster_url;
+    Ok((client, one_line(&format!("{address}{context}"))))
 }
 
-async fn connect_at(cluster: &ClusterArgs, url: &str) -> anyhow::Result<Client> {
-    let client = cluster.client_at(url).await?;
+async fn connect_at(connection: &Connection, url: &str) -> Result<Client, ConnectError> {
+    let connection = connection.direct_to(url.parse()?);
+    let client = with_time_limits(connection.client().await?, None);
     tokio::time::timeout(ANSWER_WITHIN, client.apiserver_version())
-        .await
-        .context("request timed out")?
-        .map_err(|error| anyhow!(cluster_client::api_error_message(&error)))?;
+        .await?
+        .map_err(|error| ConnectError::Api(Box::new(error)))?;
     Ok(client)
 }

@@ -1,8 +1,9 @@
 //! What is done to one member, with a person and without.
 
 use super::error::Result;
-use crate::error::{bail, failed, problem};
+use crate::error::{bail, problem};
 use etcd_client::MemberClient;
+use recovery::failed;
 use std::time::{Duration, Instant};
 
 const ELECTED_WITHIN: Duration = Duration::from_secs(10);

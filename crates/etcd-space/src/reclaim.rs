@@ -2,16 +2,14 @@
 
 use super::error::{Result, SpaceError};
 use super::wait::{is_interrupted_by_restart, look_when_ready};
-use crate::console::{Console, Shown};
-use crate::error::{RecoveryError, bail, failed, problem};
-use crate::space::member_ops::{Shrunk, move_leader, shrink};
-use crate::space::plan::{
-    Done, Facts, Limits, Live, Pause, Refusal, Step, caveats, refusals, steps,
-};
-use crate::space::safety_backup::{back_up, hold_up_backups, live_now, read_live};
-use crate::space::target::Place;
+use crate::error::{bail, problem};
+use crate::member_ops::{Shrunk, move_leader, shrink};
+use crate::plan::{Done, Facts, Limits, Live, Pause, Refusal, Step, caveats, refusals, steps};
+use crate::safety_backup::{back_up, hold_up_backups, live_now, read_live};
+use crate::target::Place;
 use disk::Disk;
 use etcd_client::{AlarmKind, Connection, MemberClient};
+use recovery::{Console, RecoveryError, Shown, failed};
 use repository::change_log::{ChangeLog, Newest};
 use repository::directory::{Locked, Repository};
 use std::time::{Duration, Instant};

@@ -2,10 +2,9 @@
 
 use super::error::{Result, SpaceError};
 use super::wait::look_when_ready;
-use crate::console::Console;
 use crate::error::{bail, problem};
-use crate::space::plan::{Done, Facts, Limits, Live, Refusal, refusals};
-use crate::space::target::Place;
+use crate::plan::{Done, Facts, Limits, Live, Refusal, refusals};
+use crate::target::Place;
 use backup::{RunError, Runner};
 use disk::{Disk, run_without_runtime};
 use etcd_client::MemberClient;
@@ -15,6 +14,7 @@ use policy::failure_reason::Reason;
 use policy::metadata::{Level, Record};
 use policy::retention::rules::Policy;
 use policy::retention::tiers::Keep;
+use recovery::Console;
 use repository::directory::{Locked, Repository, RepositoryError};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,11 @@
 //! Waits for the end of a condition that passes without intervention.
 
 use super::error::{Result, SpaceError};
-use crate::console::Console;
-use crate::error::RecoveryError;
-use crate::space::inspect::look;
-use crate::space::plan::{Facts, Refusal};
-use crate::space::target::Place;
+use crate::inspect::look;
+use crate::plan::{Facts, Refusal};
+use crate::target::Place;
 use platform::Platform;
+use recovery::{Console, RecoveryError};
 use std::time::{Duration, Instant};
 
 /// How long a member has to answer again, and to catch up, after it was defragmented.

@@ -219,7 +219,7 @@ enum PluginCommand {
     Log(Box<commands::objects::in_cluster::LogInClusterArgs>),
     MoveResources(move_resources::Args),
     #[command(name = "restore", aliases = ["put-back", "undelete"])]
-    PutBack(Box<commands::put_back::Args>),
+    PutBack(Box<commands::restore_objects::Args>),
     #[command(after_help = "\
 Examples:
   kubectl lifeboat runbook > runbook.md
@@ -254,7 +254,7 @@ fn main() -> ExitCode {
             PluginCommand::Hold(args) => hold_on_node::run(args),
             PluginCommand::Log(args) => commands::objects::in_cluster::log(*args),
             PluginCommand::MoveResources(args) => move_resources::run(args),
-            PluginCommand::PutBack(args) => commands::put_back::run(*args),
+            PluginCommand::PutBack(args) => commands::restore_objects::run(*args),
             PluginCommand::Runbook(args) => runbook::run(args),
             PluginCommand::Space(args) => space::in_cluster::run(*args),
             PluginCommand::Top(args) => commands::objects::in_cluster::top(*args),

@@ -50,11 +50,11 @@ pub trait Console {
 }
 
 impl dyn Console + '_ {
-    pub(crate) fn report(&self, text: &str) {
+    pub fn report(&self, text: &str) {
         self.show(Shown::Step(text));
     }
 
-    pub(crate) fn print(&self, text: &str) {
+    pub fn print(&self, text: &str) {
         self.show(Shown::Result(text));
     }
 }

@@ -85,9 +85,7 @@ macro_rules! bail {
 pub(crate) use {bail, problem};
 
 /// What was attempted, before its error.
-pub(crate) fn failed<E: Into<RecoveryError>>(
-    what: impl Into<String>,
-) -> impl FnOnce(E) -> RecoveryError {
+pub fn failed<E: Into<RecoveryError>>(what: impl Into<String>) -> impl FnOnce(E) -> RecoveryError {
     let what = what.into();
     |error| RecoveryError::Failed {
         what,

@@ -1,5 +1,4 @@
-//! Restores a node's control plane step by step, and frees [`space`] in an etcd that has reached
-//! its quota.
+//! Restores a node's control plane step by step.
 //!
 //! The crate prints nothing. A [`Console`] shows progress and asks for confirmation.
 //!
@@ -25,12 +24,11 @@ mod operations;
 mod peers;
 mod platform_tools;
 mod preflight;
-pub mod space;
 
 pub use console::{Console, Shown};
 pub use control_plane::{JournalFile, NodeError};
 pub use diagnose::diagnose;
-pub use error::{HasOwnTools, NotConfirmed, RecoveryError};
+pub use error::{HasOwnTools, NotConfirmed, RecoveryError, failed};
 pub use inspect::survey::peers_with_quorum;
 pub use node::Node;
 pub use operations::fence::stand_down;

@@ -20,6 +20,7 @@ mod error;
 pub mod etcd_log;
 mod leftovers;
 pub mod new_cluster;
+pub mod newest;
 mod objects;
 mod old_data_dir;
 pub mod options;

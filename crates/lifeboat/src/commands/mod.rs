@@ -25,12 +25,12 @@ pub(crate) mod offsite;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod operator;
 pub(crate) mod prune_backups;
-#[cfg(feature = "kubernetes")]
-pub(crate) mod put_back;
 pub(crate) mod raw;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod request_backup;
 pub(crate) mod restore;
+#[cfg(feature = "kubernetes")]
+pub(crate) mod restore_objects;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod runbook;
 pub(crate) mod send_backup;

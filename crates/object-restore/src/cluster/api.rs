@@ -1,11 +1,11 @@
-//! Objects of any kind at the API server, with the rights of the person who runs the command.
+//! Reads and writes objects of any kind through the API server, with the user's permissions.
 
+use crate::plan::Id;
 use kube::Client;
 use kube::api::{
     DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions,
 };
 use kube::core::Request;
-use object_restore::plan::Id;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -28,7 +28,8 @@ struct Served {
     is_namespaced: bool,
 }
 
-pub(super) struct Api {
+/// A client that discovers and caches the kinds that the API server serves.
+pub struct Api {
     client: Client,
     /// The kinds of each version that was asked for.
     versions: BTreeMap<String, BTreeMap<String, Served>>,
@@ -69,7 +70,8 @@ fn not_served(object: &Value) -> kube::Error {
 }
 
 impl Api {
-    pub(super) fn new(client: Client) -> Self {
+    #[must_use]
+    pub fn new(client: Client) -> Self {
         Api {
             client,
             versions: BTreeMap::new(),
@@ -201,7 +203,7 @@ impl Api {
 
     async fn send(
         &self,
-        mut request: hyper::Request<Vec<u8>>,
+        mut request: http::Request<Vec<u8>>,
         how: How,
     ) -> Result<Value, kube::Error> {
         if how == How::TryStrictly {

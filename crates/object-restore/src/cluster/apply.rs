@@ -1,13 +1,12 @@
-//! Carries a plan out. What fails is tried once more at the end: then what it needs exists.
+//! Applies a restore plan. Objects that fail are retried at the end, when their dependencies exist.
 
 use super::api::{Api, FIELD_MANAGER};
-use super::receipt::Receipt;
+use super::event::{Change, Event, Sink};
+use super::undo_file::{Header, UndoFile, cluster_id};
 use super::write::{TRIES, Written, create, overwrite, status_of};
-use crate::cli::ask::report_step;
+use crate::plan::{Action, Done, Id, Item, Overwriting, Plan, account_patch, with_old_writers};
 use cluster_client::api_error_message;
-use object_restore::plan::{
-    Action, Done, Id, Item, Overwriting, Plan, account_patch, with_old_writers,
-};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,12 +14,14 @@ use std::time::Duration;
 const CRD_WITHIN: Duration = Duration::from_secs(30);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
+/// The result of [`apply`].
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
-    pub(super) created: usize,
-    pub(super) changed: usize,
+pub struct Outcome {
+    pub created: usize,
+    pub changed: usize,
     /// What could not be done, and why.
-    pub(super) failed: Vec<(Id, String)>,
+    pub failed: Vec<(Id, String)>,
+    pub has_undo_file: bool,
 }
 
 /// An object that only names one that exists.
@@ -108,12 +109,15 @@ async fn wait_for_crd(api: &mut Api, crd: &Value) {
     api.forget_kinds();
 }
 
-/// Makes all objects of a plan, in its order, and notes in the receipt what it did to each.
-pub(super) async fn apply(
-    api: &mut Api,
-    plan: &Plan,
-    mut receipt: Option<&mut Receipt>,
-) -> Outcome {
+/// Writes the objects of a plan in order, and records each change in an undo file.
+/// `address` is the URL of the API server.
+pub async fn apply(api: &mut Api, plan: &Plan, address: &str, sink: Sink<'_>) -> Outcome {
+    let header = Header {
+        cluster: cluster_id(api, address).await,
+        address: address.into(),
+        at: Timestamp::now(),
+    };
+    let mut undo_file = UndoFile::begin(header, sink);
     let (items, how) = (&plan.items, &plan.overwriting);
     let mut outcome = Outcome::default();
     let mut made: BTreeMap<Id, Value> = BTreeMap::new();
@@ -125,7 +129,8 @@ pub(super) async fn apply(
             item,
             &mut outcome,
             &mut made,
-            receipt.as_deref_mut(),
+            &mut undo_file,
+            sink,
         )
         .await
         {
@@ -139,7 +144,8 @@ pub(super) async fn apply(
             item,
             &mut outcome,
             &mut made,
-            receipt.as_deref_mut(),
+            &mut undo_file,
+            sink,
         )
         .await;
         if taken.is_err() {
@@ -152,7 +158,7 @@ pub(super) async fn apply(
     for item in items {
         if let Some(object) = made.get(&item.id).cloned() {
             match remember(api, item, &object, &made).await {
-                Ok(Some(newest)) => note_done(receipt.as_deref_mut(), None, &newest),
+                Ok(Some(newest)) => undo_file.add(Done::of(None, &newest)),
                 Ok(None) => {}
                 Err(error) => {
                     let problem = api_error_message(&error);
@@ -167,13 +173,8 @@ pub(super) async fn apply(
             }
         }
     }
+    outcome.has_undo_file = undo_file.is_saved();
     outcome
-}
-
-fn note_done(receipt: Option<&mut Receipt>, before: Option<&Value>, after: &Value) {
-    if let Some(receipt) = receipt {
-        receipt.add(Done::of(before, after));
-    }
 }
 
 async fn take(
@@ -182,33 +183,34 @@ async fn take(
     item: &Item,
     outcome: &mut Outcome,
     made: &mut BTreeMap<Id, Value>,
-    receipt: Option<&mut Receipt>,
+    undo_file: &mut UndoFile<'_>,
+    sink: Sink<'_>,
 ) -> Result<(), kube::Error> {
     let written = match one(api, overwriting, item).await {
         Ok(Some(written)) => written,
         Ok(None) => return Ok(()),
         Err(error) => {
             let is_answer = matches!(error, kube::Error::Api(_));
-            if let Some(receipt) = receipt.filter(|_| !is_answer) {
-                receipt.add(Done::unknown(&named(item)));
+            if !is_answer {
+                undo_file.add(Done::unknown(&named(item)));
             }
             return Err(error);
         }
     };
-    note_done(receipt, written.before.as_ref(), &written.object);
-    let what = match item.action {
+    undo_file.add(Done::of(written.before.as_ref(), &written.object));
+    let change = match item.action {
         Action::Create => {
             outcome.created += 1;
-            "created"
+            Change::Created
         }
         _ => {
             outcome.changed += 1;
-            "updated"
+            Change::Updated
         }
     };
-    report_step(&format!("{what} {}", item.id));
+    sink(Event::Changed(change, &item.id));
     for note in &written.notes {
-        report_step(&format!("{}: {note}", item.id));
+        sink(Event::Adjusted(&item.id, note));
     }
     if item.id.kind == "CustomResourceDefinition" {
         wait_for_crd(api, &item.object).await;

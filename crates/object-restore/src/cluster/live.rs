@@ -1,12 +1,10 @@
-//! What exists now.
+//! Reads the live objects that a restore plan depends on.
 
-use super::api::Api;
-use super::beside;
-use super::shown::counted_kind;
+use super::api::{Api, is_missing};
+use super::error::Error;
+use super::event::{Event, Sink};
 use super::write::status_of;
-use anyhow::bail;
-use cluster_client::api_error_message;
-use object_restore::plan::Id;
+use crate::plan::Id;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,16 +14,11 @@ const NAMESPACE_WITHIN: Duration = Duration::from_secs(60);
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Which of these objects exist, and all PersistentVolumes. Objects that the person may not read are removed, and named.
-pub(super) async fn live_of(
+pub(super) async fn read_live(
     api: &mut Api,
     past: &mut Vec<Value>,
-) -> anyhow::Result<(BTreeMap<Id, Value>, Vec<String>)> {
-    let failed = |error: kube::Error| {
-        anyhow::anyhow!(
-            "cannot read live objects from the cluster: {}",
-            api_error_message(&error)
-        )
-    };
+    sink: Sink<'_>,
+) -> Result<(BTreeMap<Id, Value>, Vec<String>), Error> {
     let mut live = BTreeMap::new();
     let mut namespaces = BTreeMap::new();
     let mut forbidden: BTreeMap<String, BTreeSet<Id>> = BTreeMap::new();
@@ -50,7 +43,7 @@ pub(super) async fn live_of(
                 ids.insert(id);
             }
             found => {
-                live.extend(found.map_err(failed)?.map(|found| (id, found)));
+                live.extend(found.map_err(Error::read_live)?.map(|found| (id, found)));
             }
         }
     }
@@ -67,13 +60,13 @@ pub(super) async fn live_of(
     let volumes = match volumes {
         // Many people may change a ConfigMap, and not look at the disks of the cluster.
         Err(error) if status_of(&error) == 403 && !past.iter().any(needs_volumes) => Vec::new(),
-        volumes => volumes.map_err(failed)?,
+        volumes => volumes.map_err(Error::read_live)?,
     };
     for volume in volumes {
         live.insert(Id::of(&volume), volume);
     }
-    let neighbours = beside::add_neighbours(api, past, &namespaces, &mut live).await;
-    neighbours.map_err(failed)?;
+    let neighbors = add_neighbors(api, past, &namespaces, &mut live, sink).await;
+    neighbors.map_err(Error::read_live)?;
     Ok((live, forbidden))
 }
 
@@ -91,22 +84,17 @@ fn named(name: &str) -> Value {
 }
 
 /// Whether there is such a namespace, as far as the API server says it.
-pub(super) async fn has_namespace(api: &mut Api, name: &str) -> bool {
+pub async fn has_namespace(api: &mut Api, name: &str) -> bool {
     !matches!(api.get(&named(name)).await, Ok(None))
 }
 
 /// The namespace, when it is not being deleted any more.
-async fn namespace(api: &mut Api, name: &str) -> anyhow::Result<Option<Value>> {
+async fn namespace(api: &mut Api, name: &str) -> Result<Option<Value>, Error> {
     let wanted = named(name);
     let deadline = tokio::time::Instant::now() + NAMESPACE_WITHIN;
     loop {
         let found = api.get(&wanted).await;
-        let found = found.map_err(|error| {
-            anyhow::anyhow!(
-                "cannot read namespace {name}: {}",
-                api_error_message(&error)
-            )
-        })?;
+        let found = found.map_err(|error| Error::ReadNamespace(name.into(), Box::new(error)))?;
         let Some(terminating) = found
             .as_ref()
             .filter(|found| found.pointer("/metadata/deletionTimestamp").is_some())
@@ -123,12 +111,104 @@ async fn namespace(api: &mut Api, name: &str) -> anyhow::Result<Option<Value>> {
                 .filter(|condition| condition["status"] == "True")
                 .filter_map(|condition| condition["message"].as_str())
                 .collect();
-            bail!(
-                "namespace {name} is still terminating: {}. Wait for the deletion to finish \
-                 and try again",
-                reasons.join("; ")
-            );
+            return Err(Error::Terminating {
+                namespace: name.into(),
+                reasons: reasons.join("; "),
+            });
         }
         tokio::time::sleep(ASK_AGAIN_AFTER).await;
+    }
+}
+
+/// What decides how many pods a workload has.
+const SCALERS: [(&str, &str); 2] = [
+    ("autoscaling/v2", "HorizontalPodAutoscaler"),
+    ("keda.sh/v1alpha1", "ScaledObject"),
+];
+
+/// Adds the claims and scalers of the namespaces that exist and get workloads.
+async fn add_neighbors(
+    api: &mut Api,
+    past: &[Value],
+    namespaces: &BTreeMap<String, bool>,
+    live: &mut BTreeMap<Id, Value>,
+    sink: Sink<'_>,
+) -> Result<(), kube::Error> {
+    let get_workloads: BTreeSet<_> = past
+        .iter()
+        .filter(|object| {
+            let has_pods = ["/spec/template", "/spec/jobTemplate", "/spec/containers"];
+            has_pods.iter().any(|at| object.pointer(at).is_some())
+        })
+        .map(|object| Id::of(object).namespace)
+        .collect();
+    for namespace in get_workloads {
+        if namespaces.get(&namespace) != Some(&true) {
+            continue;
+        }
+        let claims = api.list_in(&namespace, "v1", "PersistentVolumeClaim");
+        let mut found = claims.await?;
+        for (version, kind) in SCALERS {
+            match api.list_in(&namespace, version, kind).await {
+                Ok(scalers) => found.extend(scalers),
+                // Many people may change workloads, and not these.
+                Err(error) => sink(Event::ScalersUnknown {
+                    kind,
+                    namespace: &namespace,
+                    error: &error,
+                }),
+            }
+        }
+        live.extend(found.into_iter().map(|object| (Id::of(&object), object)));
+    }
+    Ok(())
+}
+
+/// The applications of Argo CD that the person may read.
+pub async fn argo_applications(api: &mut Api, sink: Sink<'_>) -> Vec<Value> {
+    let (version, kind) = ("argoproj.io/v1alpha1", "Application");
+    let all = api.list("/apis/argoproj.io/v1alpha1/applications", version, kind);
+    match all.await {
+        Ok(all) => all,
+        Err(error) => {
+            if !is_missing(&error) {
+                sink(Event::ApplicationsUnknown(&error));
+            }
+            Vec::new()
+        }
+    }
+}
+
+/// Such as `1 Event`, `2 Ingresses` or `3 NetworkPolicies`.
+#[must_use]
+pub fn counted_kind(count: usize, kind: &str) -> String {
+    let ends_with = |endings: &[&str]| endings.iter().any(|ending| kind.ends_with(ending));
+    let (stem, ending) = match kind.strip_suffix('y') {
+        _ if count == 1 => (kind, ""),
+        Some(stem) if !ends_with(&["ay", "ey", "oy"]) => (stem, "ies"),
+        _ if ends_with(&["ss", "us", "is", "x", "ch", "sh"]) => (kind, "es"),
+        // Already plural, such as Endpoints.
+        _ if kind.ends_with('s') => (kind, ""),
+        _ => (kind, "s"),
+    };
+    format!("{count} {stem}{ending}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_are_pluralized() {
+        for (count, kind, text) in [
+            (1, "Event", "1 Event"),
+            (30, "Event", "30 Events"),
+            (2, "Ingress", "2 Ingresses"),
+            (2, "NetworkPolicy", "2 NetworkPolicies"),
+            (2, "Gateway", "2 Gateways"),
+            (2, "Endpoints", "2 Endpoints"),
+        ] {
+            assert_eq!(counted_kind(count, kind), text);
+        }
     }
 }

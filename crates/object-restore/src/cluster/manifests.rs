@@ -1,8 +1,7 @@
-//! The objects of a plan as manifests, for a Git repository.
+//! Turns the objects of a plan into manifests for a Git repository.
 
-use crate::cli::output;
-use crate::commands::objects::print::{for_reader, yaml};
-use object_restore::plan::{Action, Id, Item, Plan, without_old_life};
+use super::event::{Event, Sink};
+use crate::plan::{Action, Id, Item, Plan, without_old_life};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -26,24 +25,32 @@ fn without_given(object: &mut Value) {
     }
 }
 
-fn left_out(id: &Id, why: &str) -> String {
-    let name = format!("{id} {}", id.namespace);
-    format!("# skipped: {}{why}\n", output::one_line(&name))
+/// An object of the plan, ready for export or omitted from it.
+#[derive(Debug)]
+pub enum Manifest {
+    Object(Value),
+    Skipped {
+        id: Id,
+        reason: Option<&'static str>,
+    },
+}
+
+fn skipped(id: &Id, reason: Option<&'static str>) -> Manifest {
+    Manifest::Skipped {
+        id: id.clone(),
+        reason,
+    }
 }
 
 /// `was` are the objects as they were: the plan has changed some, such as the replicas of a database that waits for its data.
-pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
+pub fn manifests(was: Vec<Value>, plan: &Plan, sink: Sink<'_>) -> Vec<Manifest> {
     let was = was.into_iter().map(|object| (Id::of(&object), object));
     let mut was: BTreeMap<_, _> = was.collect();
-    let mut text = String::new();
+    let mut all = Vec::new();
     let is_claim =
         |item: &Item| item.id.kind == "PersistentVolumeClaim" && item.action == Action::Create;
     if plan.items.iter().any(is_claim) {
-        output::note(
-            "warning: applying these PVC manifests will create empty volumes, without the \
-             original data. To recover the data, first run `kubectl lifeboat restore` with --yes \
-             instead of --output",
-        );
+        sink(Event::ManifestsWithoutData);
     }
     for item in &plan.items {
         if !matches!(item.action, Action::Create | Action::Overwrite) {
@@ -56,23 +63,26 @@ pub(super) fn of(was: Vec<Value>, plan: &Plan) -> anyhow::Result<String> {
         let owners = object.pointer("/metadata/ownerReferences");
         let mut owners = owners.and_then(Value::as_array).into_iter().flatten();
         if owners.any(|owner| owner["controller"] == true) {
-            text += &left_out(&item.id, ": managed by a controller");
+            all.push(skipped(&item.id, Some("managed by a controller")));
             continue;
         }
         // Whoever can read a repository would know a Secret, also years later. And a volume belongs to one claim of one cluster.
         if item.id.group.is_empty()
             && ["Secret", "PersistentVolume"].contains(&item.id.kind.as_str())
         {
-            text += &left_out(&item.id, "");
+            all.push(skipped(&item.id, None));
             continue;
         }
         if item.id.kind == "ServiceAccount" && item.id.name == "default" {
-            text += &left_out(&item.id, ": created automatically in every namespace");
+            all.push(skipped(
+                &item.id,
+                Some("created automatically in every namespace"),
+            ));
             continue;
         }
         without_old_life(&mut object);
         without_given(&mut object);
-        text += &format!("---\n{}", yaml(&object)?);
+        all.push(Manifest::Object(object));
     }
-    Ok(for_reader(text))
+    all
 }

@@ -1,9 +1,9 @@
-//! Disks that go with a namespace which is still being deleted. They are kept first, because a person has only moments for it.
+//! Retains the volumes of a namespace that is still terminating, before their disks are deleted.
 
 use super::api::Api;
-use crate::cli::output;
-use cluster_client::api_error_message;
-use object_restore::plan::{Action, Id, Wishes, plan};
+use super::error::Error;
+use super::event::{Event, Sink};
+use crate::plan::{Action, Id, Wishes, plan};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
@@ -58,42 +58,55 @@ async fn endangered(api: &mut Api, past: &[Value]) -> Result<Vec<(Value, Value)>
 }
 
 /// Keeps these disks, or says how, if the person has only asked for the plan.
-pub(super) async fn keep_disks(
+pub(super) async fn retain_volumes(
     api: &mut Api,
     past: &[Value],
-    is_allowed: bool,
-) -> anyhow::Result<()> {
-    let failed = |error: kube::Error| {
-        anyhow::anyhow!(
-            "cannot determine which volumes are about to be deleted: {}",
-            api_error_message(&error)
-        )
-    };
-    for (volume, patch) in endangered(api, past).await.map_err(failed)? {
+    may_patch: bool,
+    sink: Sink<'_>,
+) -> Result<(), Error> {
+    let patches = endangered(api, past).await;
+    for (volume, patch) in patches.map_err(|error| Error::FindVolumes(Box::new(error)))? {
         let name = Id::of(&volume).name;
         let command = ShellCommand::new("kubectl patch pv")
             .arg(&name)
             .flag("--type=merge")
             .option("-p", &patch);
-        let name = output::one_line(&name);
-        if !is_allowed {
-            output::note(&format!(
-                "warning: PersistentVolume {name} and its underlying disk are about to be \
-                 deleted. To keep the data, rerun with --yes, or run this now: {command}"
-            ));
+        let (name, command) = (name.as_str(), &command);
+        if !may_patch {
+            sink(Event::VolumeAtRisk { name, command });
             continue;
         }
         match api.patch(&volume, &patch).await {
-            Ok(_) => output::note(&format!(
-                "patched PersistentVolume {name} to prevent its data from being deleted along \
-                 with the namespace"
-            )),
-            Err(error) => output::error(&format!(
-                "cannot patch PersistentVolume {name} to retain its data: {}. The \
-                 underlying disk is about to be deleted. To keep it, run this now: {command}",
-                api_error_message(&error)
-            )),
+            Ok(_) => sink(Event::VolumeRetained { name }),
+            Err(error) => sink(Event::VolumeNotRetained {
+                name,
+                command,
+                error: &error,
+            }),
         }
     }
     Ok(())
+}
+
+/// Retains the volumes of `namespace` if it is terminating. Call this before reading the history,
+/// which can take minutes. Without `may_patch`, it only reports the volumes.
+///
+/// # Errors
+/// The namespace or its volumes cannot be read.
+pub async fn retain_volumes_in(
+    api: &mut Api,
+    namespace: &str,
+    may_patch: bool,
+    sink: Sink<'_>,
+) -> Result<(), Error> {
+    match api.list_in(namespace, "v1", CLAIM).await {
+        Ok(claims) => retain_volumes(api, &claims, may_patch, sink).await,
+        Err(error) => {
+            sink(Event::VolumesUnknown {
+                namespace,
+                error: &error,
+            });
+            Ok(())
+        }
+    }
 }

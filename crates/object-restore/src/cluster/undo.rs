@@ -1,24 +1,19 @@
-//! `kubectl lifeboat put-back --undo`: takes a run back by its receipt, and only what the run did.
+//! Plans and carries out the undo of a restore, reverting only what its undo file records.
 
 use super::api::{Api, How};
-use super::args::Args;
 use super::changes::Changes;
-use super::past::Past;
-use super::receipt::{self, Begun, Undoing};
+use super::error::Error;
+use super::event::{Change, Event, Sink};
+use super::history::{History, PointInTime};
+use super::undo_file::{self, Undoing, cluster_id};
 use super::write::{TRIES, Written, give_fields_back, status_of};
-use crate::cli::ask::report_step;
-use crate::cli::{exit_code, output};
-use crate::commands::objects::from_nodes::NodesArgs;
-use crate::commands::objects::in_cluster::get_command;
-use crate::commands::objects::print::local;
-use crate::commands::objects::which::{WhenArgs, WhichArgs};
+use crate::plan::{Action, Done, Id, Plan, needs, undone};
 use cluster_client::api_error_message;
-use kube::Client;
+use jiff::Timestamp;
 use kubernetes_objects::difference;
-use object_restore::plan::{Action, Done, Id, Plan, needs, undone};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const KEEPS_PODS: &str = "replica count left unchanged; adjust it with kubectl scale";
 
@@ -29,16 +24,52 @@ struct Changed {
     after: Value,
 }
 
-/// What goes back.
+/// What an undo will do.
 #[derive(Default)]
-struct Back {
-    /// What the run has made. The last one comes first: it can need the others.
-    delete: Vec<Done>,
-    change: Vec<Changed>,
+pub struct UndoPlan {
+    /// When the restore was performed.
+    pub restored_at: Timestamp,
+    /// What the restore created. The last one comes first: it can need the others.
+    pub delete: Vec<Done>,
+    /// The fields that are reverted in each object.
+    pub changes: Vec<Changes>,
     /// What stays, and why.
-    stays: Vec<(Id, String)>,
-    /// What cannot be taken back, and why.
-    refused: Vec<(Id, String)>,
+    pub stays: Vec<(Id, String)>,
+    /// What cannot be undone, and why.
+    pub refused: Vec<(Id, String)>,
+    change: Vec<Changed>,
+    undo_file: PathBuf,
+}
+
+impl UndoPlan {
+    /// The number of objects to revert.
+    #[must_use]
+    pub fn reverts(&self) -> usize {
+        self.change.len()
+    }
+}
+
+/// The result of [`undo`].
+#[derive(Debug)]
+pub struct UndoOutcome {
+    pub deleted: usize,
+    pub reverted: usize,
+    /// What was not undone, and why.
+    pub failed: Vec<(Id, String)>,
+    undoing: Undoing,
+}
+
+impl UndoOutcome {
+    /// Marks the undo file as undone, unless some objects failed.
+    ///
+    /// # Errors
+    /// The undo file cannot be written.
+    pub fn finish(self) -> Result<(), Error> {
+        if self.failed.is_empty() {
+            self.undoing.end()?;
+        }
+        Ok(())
+    }
 }
 
 /// One entry for each object, with its state before the run and after it.
@@ -125,23 +156,25 @@ async fn used_by_others(api: &mut Api, deleted: &[Done]) -> BTreeMap<Id, Id> {
 }
 
 /// Decides what happens to each object of the run.
-async fn look(
-    args: &Args,
-    client: &Client,
+async fn classify(
+    history: &impl History,
     api: &mut Api,
     done: Vec<Done>,
-) -> anyhow::Result<Back> {
-    let mut back = Back::default();
+    sink: Sink<'_>,
+) -> Result<UndoPlan, Error> {
+    let mut plan = UndoPlan::default();
     let mut live = BTreeMap::new();
     for one in &done {
-        if let Some(found) = api.get(&one.object).await.map_err(failed)? {
+        if let Some(found) = api.get(&one.object).await.map_err(Error::read_live)? {
             live.insert(one.id(), found);
         }
     }
     let made = done.iter().filter(|one| one.before.is_none());
     let namespaces = made.map(|one| one.id().namespace);
     let namespaces = namespaces.filter(|name| !name.is_empty()).collect();
-    let with_claims = owners_of_claims(api, &namespaces).await.map_err(failed)?;
+    let with_claims = owners_of_claims(api, &namespaces)
+        .await
+        .map_err(Error::read_live)?;
     let mut changed = Vec::new();
     // A workload that stays can need all that was made with it.
     let mut staying: BTreeMap<String, Id> = BTreeMap::new();
@@ -149,14 +182,14 @@ async fn look(
         let id = one.id();
         let Some(now) = live.get(&id) else {
             if one.before.is_some() {
-                back.refused.push((id, "no longer exists".into()));
+                plan.refused.push((id, "no longer exists".into()));
             }
             continue;
         };
         let is_made = one.before.is_none() && one.after.is_some();
         let holds = one.holds_more();
         if id.kind == "PersistentVolume" || (is_made && holds.is_some() && !id.is_custom()) {
-            back.stays.push((id, holds.unwrap_or_default().into()));
+            plan.stays.push((id, holds.unwrap_or_default().into()));
             continue;
         }
         if is_made && now.pointer("/metadata/deletionTimestamp").is_some() {
@@ -165,18 +198,18 @@ async fn look(
         let uid = now.pointer("/metadata/uid").and_then(Value::as_str);
         let has_claims = uid.is_some_and(|uid| with_claims.contains(uid));
         match (one.check(now), holds) {
-            (Err(reason), _) => back.refused.push((id.clone(), reason)),
+            (Err(reason), _) => plan.refused.push((id.clone(), reason)),
             _ if !is_made => {
                 changed.push(one);
                 continue;
             }
-            (_, Some(reason)) => back.stays.push((id.clone(), reason.into())),
+            (_, Some(reason)) => plan.stays.push((id.clone(), reason.into())),
             _ if has_claims => {
                 let reason = "deleting it would delete the volumes it owns";
-                back.stays.push((id.clone(), reason.into()));
+                plan.stays.push((id.clone(), reason.into()));
             }
             _ => {
-                back.delete.push(one);
+                plan.delete.push(one);
                 continue;
             }
         }
@@ -184,19 +217,19 @@ async fn look(
             staying.insert(id.namespace.clone(), id);
         }
     }
-    let used = used_by_others(api, &back.delete).await;
-    for one in std::mem::take(&mut back.delete) {
+    let used = used_by_others(api, &plan.delete).await;
+    for one in std::mem::take(&mut plan.delete) {
         let id = one.id();
         if let Some(user) = used.get(&id) {
-            back.stays.push((id, format!("in use by {user}")));
+            plan.stays.push((id, format!("in use by {user}")));
             continue;
         }
         match staying.get(&id.namespace) {
-            Some(other) => back.stays.push((
+            Some(other) => plan.stays.push((
                 id,
                 format!("may be needed by {other}, which is not being deleted"),
             )),
-            None => back.delete.push(one),
+            None => plan.delete.push(one),
         }
     }
     let states = |version: &dyn Fn(&Done) -> Option<i64>| -> BTreeMap<Id, i64> {
@@ -204,17 +237,17 @@ async fn look(
         all.filter_map(|one| Some((one.id(), version(one)?)))
             .collect()
     };
-    let mut before = logged(args, client, states(&|one| one.before)).await?;
-    let mut after = logged(args, client, states(&|one| one.after)).await?;
+    let mut before = logged(history, states(&|one| one.before), sink).await?;
+    let mut after = logged(history, states(&|one| one.after), sink).await?;
     for done in changed {
         let id = done.id();
         match (before.remove(&id), after.remove(&id)) {
-            (Some(before), Some(after)) => back.change.push(Changed {
+            (Some(before), Some(after)) => plan.change.push(Changed {
                 done,
                 before,
                 after,
             }),
-            _ => back.refused.push((
+            _ => plan.refused.push((
                 id,
                 "the object's previous state was not found in the change log. If a control-plane \
                  node is down, try again when it is back up, because its change log may contain \
@@ -223,19 +256,19 @@ async fn look(
             )),
         }
     }
-    Ok(back)
+    Ok(plan)
 }
 
 /// Objects as they were with a `resourceVersion`, by the change log.
 async fn logged(
-    args: &Args,
-    client: &Client,
+    history: &impl History,
     mut open: BTreeMap<Id, i64>,
-) -> anyhow::Result<BTreeMap<Id, Value>> {
+    sink: Sink<'_>,
+) -> Result<BTreeMap<Id, Value>, Error> {
     let mut found = BTreeMap::new();
     // Mostly one question: at the newest of these versions, none of the others was changed.
     while let Some(revision) = open.values().max().copied() {
-        for object in states(args, client, &open, revision).await? {
+        for object in states(history, &open, revision, sink).await? {
             let id = Id::of(&object);
             let version = object.pointer("/metadata/resourceVersion");
             let version = version.and_then(Value::as_str);
@@ -251,12 +284,15 @@ async fn logged(
 }
 
 /// The objects that the plan changes, and that could not be changed back, because the change log leaves them out or ends before.
-pub(super) async fn without_way_back(
-    args: &Args,
-    client: &Client,
+///
+/// # Errors
+/// The history cannot be read.
+pub async fn irreversible(
+    history: &impl History,
     plan: &Plan,
     live: &BTreeMap<Id, Value>,
-) -> anyhow::Result<Vec<Id>> {
+    sink: Sink<'_>,
+) -> Result<Vec<Id>, Error> {
     let changed = plan
         .items
         .iter()
@@ -266,54 +302,56 @@ pub(super) async fn without_way_back(
         Some((item.id.clone(), version.as_str()?.parse().ok()?))
     });
     let versions: BTreeMap<_, _> = versions.collect();
-    let known = logged(args, client, versions.clone()).await?;
+    let known = logged(history, versions.clone(), sink).await?;
     let missing = versions.into_keys().filter(|id| !known.contains_key(id));
     Ok(missing.collect())
 }
 
 async fn states(
-    args: &Args,
-    client: &Client,
+    history: &impl History,
     wanted: &BTreeMap<Id, i64>,
     revision: i64,
-) -> anyhow::Result<Vec<Value>> {
+    sink: Sink<'_>,
+) -> Result<Vec<Value>, Error> {
     let mut names: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for id in wanted.keys() {
         let names = names.entry(&id.namespace).or_default();
         names.push(id.to_string());
     }
-    let when = WhenArgs {
-        at: None,
-        at_revision: Some(revision),
-    };
-    let mut answers = Vec::new();
+    let (mut objects, mut problems) = (Vec::new(), Vec::new());
     for (namespace, what) in names {
-        let which = WhichArgs {
-            what,
-            namespace: Some(namespace.to_string()).filter(|name| !name.is_empty()),
-            all_namespaces: false,
-            selector: None,
-        };
-        let command = get_command(&which, &when, "default")?;
-        answers.push(Past::of(args.nodes.ask(client, &command).await?));
+        let namespace = Some(namespace).filter(|name| !name.is_empty());
+        let found = history
+            .get(&what, namespace, PointInTime::Revision(revision))
+            .await?;
+        objects.extend(found.objects);
+        problems.extend(found.problems);
     }
-    let past = Past::joined(answers);
-    for problem in &past.problems {
-        output::note(problem);
+    for problem in &problems {
+        sink(Event::HistoryIncomplete(problem));
     }
-    Ok(past.objects)
+    Ok(objects)
 }
 
-pub(super) async fn undo(args: &Args, named: Option<&Path>) -> anyhow::Result<u8> {
-    let (client, _) = args.nodes.connect().await?;
-    let mut api = Api::new(client.clone());
-    let cluster = cluster_of(&mut api, &args.nodes).await?;
-    let (path, begun, done) = receipt::find(named, &cluster)?;
-    let mut back = look(args, &client, &mut api, joined(done)).await?;
-    let mut changes = Vec::new();
-    for one in std::mem::take(&mut back.change) {
+/// Plans the undo of the restore that `undo_file` records, by default the last one in this cluster.
+/// `address` is the URL of the API server.
+///
+/// # Errors
+/// There is no usable undo file, or the live objects or the history cannot be read.
+pub async fn plan_undo(
+    api: &mut Api,
+    history: &impl History,
+    undo_file: Option<&Path>,
+    address: &str,
+    sink: Sink<'_>,
+) -> Result<UndoPlan, Error> {
+    let cluster = cluster_id(api, address).await;
+    let (path, header, done) = undo_file::find(undo_file, &cluster)?;
+    let mut plan = classify(history, api, joined(done), sink).await?;
+    (plan.undo_file, plan.restored_at) = (path, header.at);
+    for one in std::mem::take(&mut plan.change) {
         let id = one.done.id();
-        if let Some(live) = api.get(&one.done.object).await.map_err(failed)? {
+        if let Some(live) = api.get(&one.done.object).await.map_err(Error::read_live)? {
             let goes = undone(&one.before, &one.after, &live);
             let replicas = |of: &Value| of.pointer("/spec/replicas").cloned();
             let reason = if goes != live {
@@ -327,127 +365,56 @@ pub(super) async fn undo(args: &Args, named: Option<&Path>) -> anyhow::Result<u8
                 None
             };
             if let Some(reason) = reason {
-                back.refused.push((id, reason.into()));
+                plan.refused.push((id, reason.into()));
                 continue;
             }
-            changes.push(Changes {
+            plan.changes.push(Changes {
                 id,
                 fields: difference(&live, &goes),
                 kept: Vec::new(),
             });
         }
-        back.change.push(one);
+        plan.change.push(one);
     }
-    output::print(&format!("{}\n", args.nodes.cluster.described().await));
-    output::print(&shown(&begun, &back, &changes));
-    match back.delete.len() + back.change.len() {
-        0 => output::note("nothing to undo"),
-        _ => output::note(&format!(
-            "{} to delete, {} to revert",
-            back.delete.len(),
-            back.change.len()
-        )),
-    }
-    if !args.yes {
-        output::note("No changes were made. Run again with --yes to apply this plan.");
-        return Ok(exit_code::DONE);
-    }
-    let mut undoing = Undoing::begin(&path)?;
-    let (mut counts, mut problems) = ([0, 0], back.refused);
-    let changes = back.change.iter().map(|one| (&one.done, Some(one)));
-    let deletions = back.delete.iter().map(|one| (one, None));
+    Ok(plan)
+}
+
+/// Carries out an undo plan. Call [`UndoOutcome::finish`] afterward.
+///
+/// # Errors
+/// The undo file cannot be written.
+pub async fn undo(api: &mut Api, plan: UndoPlan, sink: Sink<'_>) -> Result<UndoOutcome, Error> {
+    let mut undoing = Undoing::begin(&plan.undo_file)?;
+    let (mut counts, mut problems) = ([0, 0], plan.refused);
+    let changes = plan.change.iter().map(|one| (&one.done, Some(one)));
+    let deletions = plan.delete.iter().map(|one| (one, None));
     for (done, change) in changes.chain(deletions) {
         let what = match change {
-            Some(change) => change_back(&mut api, change).await,
-            None => delete(&mut api, done).await,
+            Some(change) => change_back(api, change).await,
+            None => delete(api, done).await,
         };
         match what {
             Ok(Ok(())) => {
                 let [deleted, changed] = &mut counts;
                 let (count, did) = match change {
-                    Some(_) => (changed, "reverted"),
-                    None => (deleted, "deleted"),
+                    Some(_) => (changed, Change::Reverted),
+                    None => (deleted, Change::Deleted),
                 };
                 *count += 1;
-                report_step(&format!("{did} {}", done.id()));
+                sink(Event::Changed(did, &done.id()));
                 undoing.is_back(done)?;
             }
             Ok(Err(reason)) => problems.push((done.id(), reason)),
             Err(error) => problems.push((done.id(), api_error_message(&error))),
         }
     }
-    output::print(&format!("{} deleted, {} reverted\n", counts[0], counts[1]));
-    for (id, problem) in &problems {
-        output::error(&format!("{}: {problem}", place(id)));
-    }
-    if problems.is_empty() {
-        undoing.end()?;
-    }
-    Ok(match problems.is_empty() {
-        true => exit_code::DONE,
-        false => exit_code::FAILED,
+    let [deleted, reverted] = counts;
+    Ok(UndoOutcome {
+        deleted,
+        reverted,
+        failed: problems,
+        undoing,
     })
-}
-
-fn failed(error: kube::Error) -> anyhow::Error {
-    anyhow::anyhow!(
-        "cannot read live objects from the cluster: {}",
-        api_error_message(&error)
-    )
-}
-
-pub(super) async fn address_of(nodes: &NodesArgs) -> anyhow::Result<String> {
-    let (config, _) = nodes.cluster.config_and_client().await?;
-    Ok(config.cluster_url.to_string())
-}
-
-/// What tells clusters apart: the uid of `kube-system`, or the address for people who may not read it.
-pub(super) async fn cluster_of(api: &mut Api, nodes: &NodesArgs) -> anyhow::Result<String> {
-    let system =
-        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system"}});
-    let system = api.get(&system).await.unwrap_or_default();
-    let uid =
-        system.and_then(|system| Some(system.pointer("/metadata/uid")?.as_str()?.to_string()));
-    match uid {
-        Some(uid) => Ok(uid),
-        None => address_of(nodes).await,
-    }
-}
-
-pub(super) fn place(id: &Id) -> String {
-    output::one_line(&match id.namespace.as_str() {
-        "" => id.to_string(),
-        namespace => format!("{id} in {namespace}"),
-    })
-}
-
-fn shown(begun: &Begun, back: &Back, changes: &[Changes]) -> String {
-    let row = |what: &str, id: &Id, note: &str| {
-        let namespace = match id.namespace.as_str() {
-            "" => "-",
-            namespace => namespace,
-        };
-        [
-            what.to_string(),
-            output::one_line(namespace),
-            output::one_line(&id.to_string()),
-            output::one_line(note),
-        ]
-    };
-    let mut rows: Vec<_> = changes
-        .iter()
-        .map(|one| row("revert", &one.id, &one.summary()))
-        .collect();
-    rows.extend(back.delete.iter().map(|one| row("delete", &one.id(), "")));
-    for (what, all) in [("keep", &back.stays), ("cannot undo", &back.refused)] {
-        rows.extend(all.iter().map(|(id, reason)| row(what, id, reason)));
-    }
-    let mut text = format!(
-        "Plan to undo the restore performed at {}:\n",
-        local(begun.at)
-    );
-    text += &output::table(["ACTION", "NAMESPACE", "OBJECT", "NOTE"], rows);
-    text + &changes.iter().map(Changes::shown).collect::<String>()
 }
 
 /// Why it was not deleted. Controllers can write to it between our look and the deletion.

@@ -1,30 +1,33 @@
-//! The receipt of a run: what it did to each object, on the machine of the person who ran it. `--undo` goes back by it.
+//! Writes and reads undo files, which record on the user's machine what a restore did to each object.
 //!
 //! It has no content of objects, which can be secret: that comes from the change log.
 
-use crate::cli::output;
-use anyhow::{Context, bail, ensure};
+use super::api::Api;
+use super::error::UndoFileError;
+use super::event::{Event, Sink};
+use crate::plan::Done;
 use disk::regular_file::read_small;
 use jiff::{SignedDuration, Timestamp};
-use object_restore::plan::Done;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+type Result<T> = std::result::Result<T, UndoFileError>;
+
 const ENDING: &str = "jsonl";
 /// A run with a hundred thousand objects.
 const MAX_BYTES: u64 = 256 << 20;
-/// The change log reaches back a week. Without it, a receipt is of no use.
+/// The change log reaches back a week. Without it, an undo file is of no use.
 const KEPT: SignedDuration = SignedDuration::from_hours(8 * 24);
 
 /// A line of the file.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Line {
-    Begun(Begun),
+    Begun(Header),
     Done(Done),
     /// An object that `--undo` has taken back.
     Back(Value),
@@ -33,7 +36,7 @@ enum Line {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Begun {
+pub(super) struct Header {
     /// The uid of `kube-system`, or the address for people who may not read it.
     pub(super) cluster: String,
     /// Who undoes it may have fewer rights.
@@ -42,30 +45,34 @@ pub(super) struct Begun {
     pub(super) at: Timestamp,
 }
 
-impl Begun {
+impl Header {
     fn is_of(&self, cluster: &str) -> bool {
         [&self.cluster, &self.address].contains(&&cluster.to_string())
     }
 }
 
 /// The file while it is written.
-pub(super) struct Receipt {
+pub(super) struct UndoFile<'s> {
     file: Option<File>,
+    sink: Sink<'s>,
 }
 
-impl Receipt {
+impl<'s> UndoFile<'s> {
     /// Begins one. Who brings a lost namespace back does not wait for a full disk at home: then there is only a warning.
-    pub(super) fn begin(begun: Begun) -> Self {
-        let at = begun.at;
+    pub(super) fn begin(header: Header, sink: Sink<'s>) -> Self {
+        let at = header.at;
         let file = dir().and_then(|dir| {
-            remove_old(&dir, at);
+            remove_old(&dir, at, sink);
             create(&dir, at)
         });
-        let mut receipt = Receipt {
-            file: file.map_err(|problem| warn(&problem)).ok(),
+        let mut undo_file = UndoFile {
+            file: file
+                .map_err(|problem| sink(Event::UndoFileNotSaved(&problem)))
+                .ok(),
+            sink,
         };
-        receipt.write(&Line::Begun(begun));
-        receipt
+        undo_file.write(&Line::Begun(header));
+        undo_file
     }
 
     pub(super) fn add(&mut self, done: Done) {
@@ -78,57 +85,70 @@ impl Receipt {
         let Some(file) = &mut self.file else { return };
         let text = serde_json::to_string(line).unwrap_or_default() + "\n";
         if let Err(error) = file.write_all(text.as_bytes()) {
-            warn(&error.into());
+            (self.sink)(Event::UndoFileNotSaved(&error.into()));
             self.file = None;
         }
     }
 
-    pub(super) fn is_kept(&self) -> bool {
+    pub(super) fn is_saved(&self) -> bool {
         self.file.is_some()
     }
 }
 
-fn warn(problem: &anyhow::Error) {
-    output::note(&format!(
-        "warning: cannot save the undo file, so this restore cannot be reverted with --undo: {}",
-        output::with_causes(problem)
-    ));
+/// Identifies the cluster by the UID of `kube-system`, or by `address` if the user may not read it.
+pub(super) async fn cluster_id(api: &mut Api, address: &str) -> String {
+    let system =
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system"}});
+    let system = api.get(&system).await.unwrap_or_default();
+    let uid =
+        system.and_then(|system| Some(system.pointer("/metadata/uid")?.as_str()?.to_string()));
+    uid.unwrap_or_else(|| address.into())
+}
+
+/// Wraps an I/O error as "cannot ACTION PATH".
+fn cannot(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> UndoFileError {
+    let path = path.to_path_buf();
+    move |source| UndoFileError::File {
+        action,
+        path,
+        source,
+    }
 }
 
 /// As the XDG Base Directory Specification says.
-fn dir() -> anyhow::Result<PathBuf> {
+fn dir() -> Result<PathBuf> {
     let set = |name: &str| std::env::var_os(name).map(PathBuf::from);
     let state = set("XDG_STATE_HOME").filter(|dir| dir.is_absolute());
     let state = state.or_else(|| Some(set("HOME")?.join(".local/state")));
-    let state = state.context("HOME is not set")?;
+    let state = state.ok_or(UndoFileError::NoHome)?;
     Ok(state.join("etcd-lifeboat/put-back"))
 }
 
-fn create(dir: &Path, at: Timestamp) -> anyhow::Result<File> {
+fn create(dir: &Path, at: Timestamp) -> Result<File> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.with_context(|| format!("cannot create {}", dir.display()))?;
+    made.map_err(cannot("create", dir))?;
     let name = at.strftime("%Y-%m-%d_%H%M%S.%3f");
     let path = dir.join(format!("{name}.{ENDING}"));
     let mut options = OpenOptions::new();
     let file = options.append(true).create_new(true).mode(0o600);
     let file = file.open(&path);
-    file.with_context(|| format!("cannot create {}", path.display()))
+    file.map_err(cannot("create", &path))
 }
 
-fn remove_old(dir: &Path, now: Timestamp) {
+fn remove_old(dir: &Path, now: Timestamp, sink: Sink<'_>) {
     for path in all(dir).unwrap_or_default() {
-        let is_old = read(&path).is_ok_and(|(begun, ..)| now.duration_since(begun.at) > KEPT);
+        let is_old = read(&path).is_ok_and(|(header, ..)| now.duration_since(header.at) > KEPT);
         if is_old && let Err(error) = std::fs::remove_file(&path) {
-            output::note(&format!("cannot remove {}: {error}", path.display()));
+            sink(Event::UndoFileNotRemoved(&path, &error));
         }
     }
 }
 
-/// All receipts, the newest first.
-fn all(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+/// All undo files, the newest first.
+fn all(dir: &Path) -> Result<Vec<PathBuf>> {
     let entries = match dir.read_dir() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.with_context(|| format!("cannot read {}", dir.display()))?,
+        entries => entries.map_err(cannot("read", dir))?,
     };
     let mut all = Vec::new();
     for entry in entries {
@@ -143,16 +163,16 @@ fn all(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// What a run did, in its order, as far as it was not taken back, and when all of it was.
-type Content = (Begun, Vec<Done>, Option<Timestamp>);
+type Content = (Header, Vec<Done>, Option<Timestamp>);
 
-fn read(path: &Path) -> anyhow::Result<Content> {
+fn read(path: &Path) -> Result<Content> {
     let content = read_small(path, MAX_BYTES);
-    let content = content.with_context(|| format!("cannot read {}", path.display()))?;
+    let content = content.map_err(cannot("read", path))?;
     let lines = content.split(|byte| *byte == b'\n');
     // A run that was killed can have left half a line.
     let mut lines = lines.filter_map(|line| serde_json::from_slice::<Line>(line).ok());
-    let Some(Line::Begun(begun)) = lines.next() else {
-        bail!("{} is not a valid undo file", path.display());
+    let Some(Line::Begun(header)) = lines.next() else {
+        return Err(UndoFileError::Invalid(path.into()));
     };
     let (mut all, mut undone) = (Vec::new(), None);
     for line in lines {
@@ -163,45 +183,34 @@ fn read(path: &Path) -> anyhow::Result<Content> {
             Line::Begun(_) => {}
         }
     }
-    Ok((begun, all, undone))
+    Ok((header, all, undone))
 }
 
-/// The receipt that a person names, or the newest one of this cluster.
-pub(super) fn find(
-    named: Option<&Path>,
-    cluster: &str,
-) -> anyhow::Result<(PathBuf, Begun, Vec<Done>)> {
+/// The undo file that a person names, or the newest one of this cluster.
+pub(super) fn find(named: Option<&Path>, cluster: &str) -> Result<(PathBuf, Header, Vec<Done>)> {
     let found = match named {
         Some(path) => Some((path.to_path_buf(), read(path)?)),
         None => newest_of(&dir()?, cluster)?,
     };
-    let (path, (begun, done, undone)) = found
-        .context("nothing to undo: no undo file for this cluster was found on this machine")?;
-    let shown = path.display();
-    ensure!(
-        begun.is_of(cluster),
-        "undo file {shown} belongs to a different cluster; select that cluster with --context"
-    );
-    if let Some(at) = undone {
-        let at = crate::commands::objects::print::local(at);
-        match named {
-            Some(_) => bail!("this restore was already undone at {at}"),
-            None => bail!(
-                "the last restore was already undone at {at}. To undo an earlier restore, \
-                 specify its undo file with --undo=FILE (look in the same directory as {shown})"
-            ),
-        }
+    let (path, (header, done, undone)) = found.ok_or(UndoFileError::NotFound)?;
+    if !header.is_of(cluster) {
+        return Err(UndoFileError::OtherCluster(path));
     }
-    Ok((path, begun, done))
+    if let Some(at) = undone {
+        return Err(match named {
+            Some(_) => UndoFileError::AlreadyUndone(at),
+            None => UndoFileError::LastAlreadyUndone(at, path),
+        });
+    }
+    Ok((path, header, done))
 }
 
 /// One that cannot be read could be the newest of this cluster. An older one in its place would undo something else.
-fn newest_of(dir: &Path, cluster: &str) -> anyhow::Result<Option<(PathBuf, Content)>> {
+fn newest_of(dir: &Path, cluster: &str) -> Result<Option<(PathBuf, Content)>> {
     for path in all(dir)? {
-        let content = read(&path)
-            .context("cannot identify the last restore (specify an undo file with --undo=FILE)")?;
-        let (begun, done, undone) = &content;
-        if begun.is_of(cluster) && (undone.is_some() || !done.is_empty()) {
+        let content = read(&path).map_err(|error| UndoFileError::LastUnknown(Box::new(error)))?;
+        let (header, done, undone) = &content;
+        if header.is_of(cluster) && (undone.is_some() || !done.is_empty()) {
             return Ok(Some((path, content)));
         }
     }
@@ -209,57 +218,58 @@ fn newest_of(dir: &Path, cluster: &str) -> anyhow::Result<Option<(PathBuf, Conte
 }
 
 /// Notes what was taken back, so that the next `--undo` neither repeats it nor goes on with an older run.
+#[derive(Debug)]
 pub(super) struct Undoing {
     file: File,
     path: PathBuf,
 }
 
 impl Undoing {
-    pub(super) fn begin(path: &Path) -> anyhow::Result<Self> {
+    pub(super) fn begin(path: &Path) -> Result<Self> {
         let file = OpenOptions::new().append(true).open(path);
-        let mut file = file.with_context(|| format!("cannot write to {}", path.display()))?;
+        let mut file = file.map_err(cannot("write to", path))?;
         // After half a line of a run that was killed.
         file.write_all(b"\n")?;
         let path = path.to_path_buf();
         Ok(Undoing { file, path })
     }
 
-    pub(super) fn is_back(&mut self, done: &Done) -> anyhow::Result<()> {
+    pub(super) fn is_back(&mut self, done: &Done) -> Result<()> {
         self.write(&Line::Back(done.object.clone()))
     }
 
-    pub(super) fn end(mut self) -> anyhow::Result<()> {
+    pub(super) fn end(mut self) -> Result<()> {
         self.write(&Line::Undone(Timestamp::now()))
     }
 
-    fn write(&mut self, line: &Line) -> anyhow::Result<()> {
-        let text = serde_json::to_string(line)? + "\n";
+    fn write(&mut self, line: &Line) -> Result<()> {
+        let text = serde_json::to_string(line).map_err(std::io::Error::from)? + "\n";
         self.file
             .write_all(text.as_bytes())
-            .with_context(|| format!("cannot record undo progress in {}", self.path.display()))
+            .map_err(cannot("record undo progress in", &self.path))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
-    fn a_receipt_is_read_also_after_a_run_that_was_killed() {
+    fn an_undo_file_is_read_also_after_a_run_that_was_killed() {
         let dir = tempfile::tempdir().unwrap();
         let at: Timestamp = "2026-12-20T10:00:00.123Z".parse().unwrap();
-        let begun = Begun {
+        let header = Header {
             cluster: "a".into(),
             address: "https://a".into(),
             at,
         };
-        let mut receipt = Receipt {
+        let mut undo_file = UndoFile {
             file: Some(create(dir.path(), at).unwrap()),
+            sink: &|_| {},
         };
-        receipt.write(&Line::Begun(begun));
+        undo_file.write(&Line::Begun(header));
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "web"}});
-        receipt.add(Done::of(None, &object));
+        undo_file.add(Done::of(None, &object));
         let paths = all(dir.path()).unwrap();
         std::fs::OpenOptions::new()
             .append(true)
@@ -267,8 +277,8 @@ mod tests {
             .unwrap()
             .write_all(b"{\"done\":{\"obj")
             .unwrap();
-        let (begun, done, undone) = read(&paths[0]).unwrap();
-        assert_eq!((begun.at, done.len(), undone), (at, 1, None));
+        let (header, done, undone) = read(&paths[0]).unwrap();
+        assert_eq!((header.at, done.len(), undone), (at, 1, None));
         assert!(find(Some(&paths[0]), "b").is_err());
         assert!(find(Some(&paths[0]), "https://a").is_ok());
         let (path, ..) = find(Some(&paths[0]), "a").unwrap();
@@ -278,7 +288,11 @@ mod tests {
         undoing.end().unwrap();
         let again = find(Some(&paths[0]), "a").unwrap_err().to_string();
         assert!(again.contains("already undone"), "{again}");
-        remove_old(dir.path(), at + KEPT + SignedDuration::from_secs(1));
+        remove_old(
+            dir.path(),
+            at + KEPT + SignedDuration::from_secs(1),
+            &|_| {},
+        );
         assert!(all(dir.path()).unwrap().is_empty());
     }
 }

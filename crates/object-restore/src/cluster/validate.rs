@@ -1,11 +1,11 @@
-//! Lets the API server check a plan, without changing anything.
+//! Validates a restore plan with server-side dry runs.
 
 use super::api::Api;
 use super::changes::Changes;
 use super::write;
+use crate::plan::{Action, Id, Plan, needs};
 use cluster_client::api_error_message;
 use kubernetes_objects::{FieldChange, difference};
-use object_restore::plan::{Action, Id, Plan, needs};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::{ShellCommand, quote};
@@ -24,7 +24,7 @@ fn missed_run(changes: &Changes) -> Option<String> {
 }
 
 /// Lets the API server check the plan. Returns how many objects it cannot check, because their namespace does not exist yet, and what becomes of those that exist.
-pub(super) async fn check(
+pub(super) async fn validate(
     api: &mut Api,
     plan: &mut Plan,
     live: &BTreeMap<Id, Value>,

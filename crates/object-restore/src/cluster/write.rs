@@ -1,8 +1,8 @@
-//! Creates an object, or gives one that exists its old content. A dry run lets the API server check it.
+//! Creates or overwrites one object, optionally as a server-side dry run.
 
 use super::api::{Api, FIELD_MANAGER, How};
+use crate::plan::{Item, Merged, Overwriting, given_back, without_taken};
 use cluster_client::api_error_message;
-use object_restore::plan::{Item, Merged, Overwriting, given_back, without_taken};
 use serde_json::{Value, json};
 
 /// Controllers can write to an object between our reading and writing.

@@ -89,27 +89,10 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 }
 
 impl ClusterArgs {
-    /// The cluster of a kubeconfig, whatever `KUBECONFIG` says.
-    pub(crate) fn of_file(kubeconfig: PathBuf) -> Self {
-        ClusterArgs {
-            kubeconfig: Some(kubeconfig.to_string_lossy().into_owned()),
-            ..ClusterArgs::default()
-        }
-    }
-
     pub(crate) async fn client(&self) -> anyhow::Result<Client> {
         let client = self.connection()?.client().await?;
         let timeout = self.request_timeout.filter(|timeout| !timeout.is_zero());
         Ok(cluster_client::with_time_limits(client, timeout))
-    }
-
-    /// A client with the same credentials for one particular API server of the cluster.
-    pub(crate) async fn client_at(&self, url: &str) -> anyhow::Result<Client> {
-        let connection = self.connection()?.direct_to(url.parse()?);
-        Ok(cluster_client::with_time_limits(
-            connection.client().await?,
-            None,
-        ))
     }
 
     /// The client, and its server and namespace. The `Config` contains no credentials.

@@ -1,4 +1,4 @@
-//! The flags of `put-back`.
+//! The flags of `kubectl lifeboat restore`.
 
 use crate::commands::objects::from_nodes::NodesArgs;
 use crate::commands::objects::which::{BEFORE_DELETION, WhichArgs};

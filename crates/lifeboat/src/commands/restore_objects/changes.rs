@@ -1,8 +1,7 @@
 //! Shows what becomes of each field of objects that exist, with both values.
 
 use crate::cli::output::one_line;
-use kubernetes_objects::FieldChange;
-use object_restore::plan::{Id, Kept};
+use object_restore::cluster::Changes;
 use serde_json::Value;
 
 /// More lines of a value, or longer ones, are cut.
@@ -10,16 +9,6 @@ const MAX_LINES: usize = 12;
 const MAX_CHARS: usize = 160;
 /// One that stays is only for recognition.
 const MAX_KEPT_CHARS: usize = 40;
-/// It repeats the other fields.
-const LAST_APPLIED: &str = "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]";
-
-/// What a plan does to an object that exists.
-pub(super) struct Changes {
-    pub(super) id: Id,
-    pub(super) fields: Vec<FieldChange>,
-    /// What stays, because a program decides about it.
-    pub(super) kept: Vec<Kept>,
-}
 
 fn plain(value: &Value) -> String {
     value.as_str().map_or(value.to_string(), str::to_string)
@@ -63,69 +52,44 @@ fn both(from: Option<&Value>, to: Option<&Value>) -> String {
     text
 }
 
-impl Changes {
-    /// The fields for one row of a table.
-    pub(super) fn summary(&self) -> String {
-        const NAMED: usize = 3;
-        let fields = self.shown_fields();
-        let names: Vec<_> = fields
-            .iter()
-            .take(NAMED)
-            .map(|change| change.field.as_str())
-            .collect();
-        let more = match fields.len().saturating_sub(NAMED) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
+fn is_secret(changes: &Changes, field: &str) -> bool {
+    let is_secret = changes.id.kind == "Secret" && changes.id.group.is_empty();
+    is_secret && (field.starts_with("data") || field.starts_with("metadata.annotations"))
+}
+
+pub(super) fn diff(changes: &Changes) -> String {
+    let namespace = match changes.id.namespace.as_str() {
+        "" => String::new(),
+        namespace => format!(" in {}", one_line(namespace)),
+    };
+    let mut text = format!("\n{}{namespace}:\n", one_line(&changes.id.to_string()));
+    for change in changes.shown_fields() {
+        text += &format!("  {}\n", one_line(&change.field));
+        text += &match is_secret(changes, &change.field) {
+            true => "    (secret value hidden)\n".into(),
+            false => both(change.from.as_ref(), change.to.as_ref()),
         };
-        format!("updates {}{more}", names.join(", "))
     }
-
-    fn shown_fields(&self) -> Vec<&FieldChange> {
-        let is_other = |change: &&FieldChange| change.field != LAST_APPLIED;
-        let others: Vec<_> = self.fields.iter().filter(is_other).collect();
-        match others.is_empty() {
-            true => self.fields.iter().collect(),
-            false => others,
-        }
-    }
-
-    fn is_secret(&self, field: &str) -> bool {
-        let is_secret = self.id.kind == "Secret" && self.id.group.is_empty();
-        is_secret && (field.starts_with("data") || field.starts_with("metadata.annotations"))
-    }
-
-    pub(super) fn shown(&self) -> String {
-        let namespace = match self.id.namespace.as_str() {
-            "" => String::new(),
-            namespace => format!(" in {}", one_line(namespace)),
+    for kept in &changes.kept {
+        let value = match &kept.value {
+            _ if is_secret(changes, &kept.field) => String::new(),
+            Some(value @ (Value::Object(_) | Value::Array(_))) => {
+                format!(" as {}", cut(&value.to_string(), MAX_KEPT_CHARS))
+            }
+            Some(value) => format!(" as {}", cut(&plain(value), MAX_KEPT_CHARS)),
+            None => " unset".into(),
         };
-        let mut text = format!("\n{}{namespace}:\n", one_line(&self.id.to_string()));
-        for change in self.shown_fields() {
-            text += &format!("  {}\n", one_line(&change.field));
-            text += &match self.is_secret(&change.field) {
-                true => "    (secret value hidden)\n".into(),
-                false => both(change.from.as_ref(), change.to.as_ref()),
-            };
-        }
-        for kept in &self.kept {
-            let value = match &kept.value {
-                _ if self.is_secret(&kept.field) => String::new(),
-                Some(value @ (Value::Object(_) | Value::Array(_))) => {
-                    format!(" as {}", cut(&value.to_string(), MAX_KEPT_CHARS))
-                }
-                Some(value) => format!(" as {}", cut(&plain(value), MAX_KEPT_CHARS)),
-                None => " unset".into(),
-            };
-            let (field, by) = (one_line(&kept.field), one_line(&kept.by));
-            text += &format!("  {field}: left{value} (managed by {by})\n");
-        }
-        text
+        let (field, by) = (one_line(&kept.field), one_line(&kept.by));
+        text += &format!("  {field}: left{value} (managed by {by})\n");
     }
+    text
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kubernetes_objects::FieldChange;
+    use object_restore::plan::{Id, Kept};
     use serde_json::json;
 
     fn changes(kind: &str, field: &str, from: &str, to: &str) -> Changes {
@@ -144,10 +108,15 @@ mod tests {
 
     #[test]
     fn a_plan_shows_both_values_and_of_a_long_text_only_what_differs() {
-        let text = changes("ConfigMap", "data.a", "same\nlive\nend", "same\nold\nend").shown();
+        let text = diff(&changes(
+            "ConfigMap",
+            "data.a",
+            "same\nlive\nend",
+            "same\nold\nend",
+        ));
         let expected = "\nconfigmap/a in shop:\n  data.a\n    - live\n    + old\n";
         assert_eq!(text, expected);
-        let added = changes("ConfigMap", "data.a", "a", "a\na").shown();
+        let added = diff(&changes("ConfigMap", "data.a", "a", "a\na"));
         assert!(added.ends_with("data.a\n    + a\n"), "{added}");
     }
 
@@ -159,7 +128,7 @@ mod tests {
             value: Some("dG9rZW4=".into()),
             by: "operator".into(),
         });
-        let text = changes.shown();
+        let text = diff(&changes);
         assert!(text.contains("data.password") && text.contains("operator"));
         for value in ["bGl2ZQ==", "b2xk", "dG9rZW4="] {
             assert!(!text.contains(value), "{text}");

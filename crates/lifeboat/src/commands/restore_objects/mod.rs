@@ -1,54 +1,48 @@
-//! `kubectl lifeboat put-back`: brings deleted objects back, with the rights of the person who runs it.
+//! `kubectl lifeboat restore`: restores objects, or undoes a restore, with the user's permissions.
 
-mod api;
-mod apply;
 mod args;
-mod beside;
 mod changes;
-mod check;
-mod live;
-mod manifests;
+mod node_history;
 mod past;
-mod receipt;
-mod rescue;
-mod room;
-mod shown;
-mod undo;
+mod render;
 mod wanted;
-mod write;
 
 use crate::cli::exit_code;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
 use crate::commands::objects::in_cluster::get_command;
 use crate::commands::objects::which::{BEFORE_DELETION, WhenArgs};
-use api::Api;
-use apply::apply;
 pub(crate) use args::Args;
 use args::Overwrite;
-use changes::Changes;
-use check::check;
-use cluster_client::api_error_message;
-use jiff::Timestamp;
-use kube::Client;
-use live::live_of;
-use object_restore::plan::{Action, Id, Wishes, managers, plan};
+use node_history::NodeHistory;
+use object_restore::cluster::{self, Api, PlanOptions, RestorePlan};
+use object_restore::plan::{Action, Id, Wishes, managers};
 use past::Past;
-use receipt::{Begun, Receipt};
-use shown::{report, shown, summary};
-use wanted::{is_named, missing, named_volumes, one_by_one, widened};
+use render::{print_event, qualified_name};
+use std::path::Path;
+use text::causes::with_causes;
+use wanted::{is_named, missing, named_volumes, namespace_of, one_by_one, widened};
+
+const NOT_APPLIED: &str = "No changes were made. Run again with --yes to apply this plan.";
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     runtime()?.block_on(async {
+        let (config, client) = args.nodes.cluster.config_and_client().await?;
+        let address = config.cluster_url.to_string();
+        let api = &mut Api::new(client.clone());
+        let history = &NodeHistory {
+            nodes: &args.nodes,
+            client,
+        };
         match &args.undo {
-            Some(receipt) => undo::undo(&args, receipt.as_deref()).await,
-            None => put_back(&args).await,
+            Some(file) => undo(&args, api, history, &address, file.as_deref()).await,
+            None => restore(&args, api, history, &address, &config.default_namespace).await,
         }
     })
 }
 
 /// The objects that a person means, as the nodes know them.
-async fn read(args: &Args, client: &Client, namespace: &str) -> anyhow::Result<Past> {
+async fn read(args: &Args, history: &NodeHistory<'_>, namespace: &str) -> anyhow::Result<Past> {
     let when = WhenArgs {
         at: args.at_revision.is_none().then(|| args.at.clone()),
         at_revision: args.at_revision,
@@ -61,12 +55,13 @@ async fn read(args: &Args, client: &Client, namespace: &str) -> anyhow::Result<P
     let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
     for which in &questions {
         let command = get_command(&widened(which)?, &when, namespace)?;
-        match args.nodes.ask(client, &command).await {
+        match args.nodes.ask(&history.client, &command).await {
             Ok(lines) => {
                 let mut answer = Past::of(lines);
                 // At the moment of this answer: later, they can be gone.
                 if is_named(which) {
-                    beside::add_claims(&args.nodes, client, &mut answer).await?;
+                    cluster::add_claims(history, &mut answer.objects, answer.revision, answer.at)
+                        .await?;
                 }
                 answers.push(answer);
             }
@@ -82,24 +77,22 @@ async fn read(args: &Args, client: &Client, namespace: &str) -> anyhow::Result<P
     Ok(past)
 }
 
-async fn put_back(args: &Args) -> anyhow::Result<u8> {
-    let (client, namespace) = args.nodes.connect().await?;
-    let mut api = Api::new(client.clone());
+async fn restore(
+    args: &Args,
+    api: &mut Api,
+    history: &NodeHistory<'_>,
+    address: &str,
+    namespace: &str,
+) -> anyhow::Result<u8> {
     let here = widened(&args.which)?.namespace;
-    let here = here.unwrap_or_else(|| namespace.clone());
+    let here = here.unwrap_or_else(|| namespace.into());
     if !is_named(&args.which) {
         // The nodes can need minutes for an answer, and the disks of a deleted namespace are gone by then.
-        match api.list_in(&here, "v1", "PersistentVolumeClaim").await {
-            Ok(claims) => rescue::keep_disks(&mut api, &claims, args.yes).await?,
-            Err(error) => output::note(&format!(
-                "cannot check for volumes pending deletion in namespace {here}: {}",
-                api_error_message(&error)
-            )),
-        }
+        cluster::retain_volumes_in(api, &here, args.yes, &print_event).await?;
     }
-    let mut past = match read(args, &client, &namespace).await {
+    let mut past = match read(args, history, namespace).await {
         // Nothing is known of a namespace whose name is mistyped.
-        Err(problem) if !live::has_namespace(&mut api, &here).await => anyhow::bail!(
+        Err(problem) if !cluster::has_namespace(api, &here).await => anyhow::bail!(
             "{}\nNamespace {here} does not currently exist. Check the spelling.",
             output::with_causes(&problem)
         ),
@@ -111,10 +104,6 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         past.problems
             .push(format!("{missing} did not exist at the requested time"));
     }
-    rescue::keep_disks(&mut api, &past.objects, args.yes).await?;
-    let (live, unreadable) = live_of(&mut api, &mut past.objects).await?;
-    past.problems.extend(unreadable);
-    beside::add_last_volumes(&args.nodes, &client, &mut past.objects, past.at, &live).await?;
     let wishes = Wishes {
         overwrite: args.overwrite.is_some(),
         whole: args.overwrite == Some(Overwrite::All),
@@ -122,39 +111,55 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
         with_status: args.with_status,
         volumes: named_volumes(&args.which),
     };
-    let was = args.output.map(|_| past.objects.clone());
-    let emptied = beside::emptied_before(&args.nodes, &client, &args.which, &past).await;
-    let mut plan = plan(past.objects, &live, &wishes);
-    let (unchecked, changes) = check(&mut api, &mut plan, &live).await;
-    if let Some(was) = was {
-        output::print(&manifests::of(was, &plan)?);
+    let whole_namespace = namespace_of(&args.which);
+    let options = PlanOptions {
+        wishes,
+        at: past.at,
+        namespace: whole_namespace.as_deref(),
+        retain_volumes: args.yes,
+        keep_originals: args.output.is_some(),
+    };
+    let RestorePlan {
+        plan,
+        live,
+        originals,
+        changes,
+        unvalidated,
+        forbidden,
+        emptied,
+    } = cluster::plan_restore(api, history, past.objects, &options, &print_event).await?;
+    past.problems.extend(forbidden);
+    if let Some(originals) = originals {
+        let manifests = cluster::manifests(originals, &plan, &print_event);
+        output::print(&render::manifests_yaml(&manifests)?);
     } else {
         output::print(&format!("{}\n", args.nodes.cluster.described().await));
-        output::print(&shown(&plan, past.at));
-        let changes: String = changes.iter().map(Changes::shown).collect();
+        output::print(&render::restore_plan(&plan, past.at));
+        let changes: String = changes.iter().map(changes::diff).collect();
         output::print(&changes);
     }
-    if unchecked > 0 {
+    if unvalidated > 0 {
         output::note(&format!(
-            "skipped server-side validation for {unchecked} of these objects: the namespace \
+            "skipped server-side validation for {unvalidated} of these objects: the namespace \
              or resource type does not exist yet"
         ));
     }
     for problem in past.warning.iter().chain(&past.problems) {
         output::note(problem);
     }
-    if let Some(earlier) =
-        beside::earlier_deletion(&args.nodes, &client, &args.which, past.at).await
+    if let Some((namespace, at)) = options.namespace.zip(past.at)
+        && let Some(earlier) = cluster::earlier_deletion(history, namespace, at).await
     {
-        output::note(&earlier);
+        output::note(&earlier.to_string());
     }
     if let Some(emptied) = emptied {
-        output::note(&emptied);
+        output::note(&emptied.to_string());
     }
     if args.overwrite.is_some() && !is_named(&args.which) {
         output::note("objects created after the recovery point will not be deleted");
     }
-    for managed in managers(&plan.items, &beside::applications(&mut api).await) {
+    let applications = cluster::argo_applications(api, &print_event).await;
+    for managed in managers(&plan.items, &applications) {
         output::note(&format!(
             "{} manages {} of these objects and may revert or delete them. {}",
             output::one_line(&managed.manager),
@@ -180,38 +185,33 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
             false => exit_code::FAILED,
         });
     }
-    match undo::without_way_back(args, &client, &plan, &live).await {
+    match cluster::irreversible(history, &plan, &live, &print_event).await {
         Ok(all) => {
             for id in all {
                 output::note(&format!(
                     "warning: you will not be able to undo the restore of {} because the change \
                      log has no record of the object's current state",
-                    undo::place(&id)
+                    qualified_name(&id)
                 ));
             }
         }
         // Servers of an older version do not know this question.
         Err(problem) => output::note(&format!(
             "cannot verify that this restore can be undone: {}",
-            output::with_causes(&problem)
+            with_causes(&problem)
         )),
     }
-    if let Some(problem) = room::too_large(&args.nodes, &client, &plan).await {
-        output::note(&problem);
+    if let Some(warning) = cluster::too_large(history, &plan).await {
+        output::note(&warning.to_string());
     }
-    output::note(&summary(&plan));
+    output::note(&render::summary(&plan));
     if !args.yes {
-        output::note("No changes were made. Run again with --yes to apply this plan.");
+        output::note(NOT_APPLIED);
         return Ok(exit_code::DONE);
     }
-    let mut receipt = Receipt::begin(Begun {
-        cluster: undo::cluster_of(&mut api, &args.nodes).await?,
-        address: undo::address_of(&args.nodes).await?,
-        at: Timestamp::now(),
-    });
-    let outcome = apply(&mut api, &plan, Some(&mut receipt)).await;
-    report(&outcome);
-    if receipt.is_kept() && outcome.created + outcome.changed > 0 {
+    let outcome = cluster::apply(api, &plan, address, &print_event).await;
+    render::print_outcome(&outcome);
+    if outcome.has_undo_file && outcome.created + outcome.changed > 0 {
         output::note("To undo this restore, run: kubectl lifeboat restore --undo");
     }
     Ok(
@@ -220,4 +220,38 @@ async fn put_back(args: &Args) -> anyhow::Result<u8> {
             false => exit_code::FAILED,
         },
     )
+}
+
+async fn undo(
+    args: &Args,
+    api: &mut Api,
+    history: &NodeHistory<'_>,
+    address: &str,
+    file: Option<&Path>,
+) -> anyhow::Result<u8> {
+    let plan = cluster::plan_undo(api, history, file, address, &print_event).await?;
+    output::print(&format!("{}\n", args.nodes.cluster.described().await));
+    output::print(&render::undo_plan(&plan));
+    match (plan.delete.len(), plan.reverts()) {
+        (0, 0) => output::note("nothing to undo"),
+        (deletes, reverts) => output::note(&format!("{deletes} to delete, {reverts} to revert")),
+    }
+    if !args.yes {
+        output::note(NOT_APPLIED);
+        return Ok(exit_code::DONE);
+    }
+    let outcome = cluster::undo(api, plan, &print_event).await?;
+    output::print(&format!(
+        "{} deleted, {} reverted\n",
+        outcome.deleted, outcome.reverted
+    ));
+    for (id, problem) in &outcome.failed {
+        output::error(&format!("{}: {problem}", qualified_name(id)));
+    }
+    let code = match outcome.failed.is_empty() {
+        true => exit_code::DONE,
+        false => exit_code::FAILED,
+    };
+    outcome.finish()?;
+    Ok(code)
 }

@@ -1,15 +1,17 @@
-//! A plan, and what was done, for people.
+//! Renders the plans and results of a restore and an undo.
 
-use super::apply::Outcome;
+use super::changes::diff;
+use crate::cli::ask::report_step;
 use crate::cli::output;
-use crate::commands::objects::print::local;
+use crate::commands::objects::print::{for_reader, local, yaml};
 use jiff::Timestamp;
-use object_restore::plan::{Action, Item, Plan};
+use object_restore::cluster::{Event, Manifest, Outcome, UndoPlan, counted_kind};
+use object_restore::plan::{Action, Id, Item, Plan};
 use std::collections::BTreeMap;
 use text::shell::ShellCommand;
 
 /// The plan for people: what happens, and why the rest stays out.
-pub(super) fn shown(plan: &Plan, at: Option<Timestamp>) -> String {
+pub(super) fn restore_plan(plan: &Plan, at: Option<Timestamp>) -> String {
     let mut text = String::new();
     if let Some(at) = at {
         text += &format!("Restore plan for objects as of {}:\n", local(at));
@@ -68,21 +70,7 @@ pub(super) fn shown(plan: &Plan, at: Option<Timestamp>) -> String {
     text
 }
 
-/// Such as `1 Event`, `2 Ingresses` or `3 NetworkPolicies`.
-pub(super) fn counted_kind(count: usize, kind: &str) -> String {
-    let ends_with = |endings: &[&str]| endings.iter().any(|ending| kind.ends_with(ending));
-    let (stem, ending) = match kind.strip_suffix('y') {
-        _ if count == 1 => (kind, ""),
-        Some(stem) if !ends_with(&["ay", "ey", "oy"]) => (stem, "ies"),
-        _ if ends_with(&["ss", "us", "is", "x", "ch", "sh"]) => (kind, "es"),
-        // Already plural, such as Endpoints.
-        _ if kind.ends_with('s') => (kind, ""),
-        _ => (kind, "s"),
-    };
-    format!("{count} {stem}{ending}")
-}
-
-pub(super) fn report(outcome: &Outcome) {
+pub(super) fn print_outcome(outcome: &Outcome) {
     output::print(&format!(
         "{} created, {} updated\n",
         outcome.created, outcome.changed
@@ -118,21 +106,63 @@ pub(super) fn summary(plan: &Plan) -> String {
     parts.join(", ")
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+pub(super) fn qualified_name(id: &Id) -> String {
+    output::one_line(&match id.namespace.as_str() {
+        "" => id.to_string(),
+        namespace => format!("{id} in {namespace}"),
+    })
+}
 
-    #[test]
-    fn kinds_are_pluralized() {
-        for (count, kind, text) in [
-            (1, "Event", "1 Event"),
-            (30, "Event", "30 Events"),
-            (2, "Ingress", "2 Ingresses"),
-            (2, "NetworkPolicy", "2 NetworkPolicies"),
-            (2, "Gateway", "2 Gateways"),
-            (2, "Endpoints", "2 Endpoints"),
-        ] {
-            assert_eq!(counted_kind(count, kind), text);
-        }
+pub(super) fn undo_plan(plan: &UndoPlan) -> String {
+    let row = |what: &str, id: &Id, note: &str| {
+        let namespace = match id.namespace.as_str() {
+            "" => "-",
+            namespace => namespace,
+        };
+        [
+            what.to_string(),
+            output::one_line(namespace),
+            output::one_line(&id.to_string()),
+            output::one_line(note),
+        ]
+    };
+    let mut rows: Vec<_> = plan
+        .changes
+        .iter()
+        .map(|one| row("revert", &one.id, &one.summary()))
+        .collect();
+    rows.extend(plan.delete.iter().map(|one| row("delete", &one.id(), "")));
+    for (what, all) in [("keep", &plan.stays), ("cannot undo", &plan.refused)] {
+        rows.extend(all.iter().map(|(id, reason)| row(what, id, reason)));
     }
+    let mut text = format!(
+        "Plan to undo the restore performed at {}:\n",
+        local(plan.restored_at)
+    );
+    text += &output::table(["ACTION", "NAMESPACE", "OBJECT", "NOTE"], rows);
+    text + &plan.changes.iter().map(diff).collect::<String>()
+}
+
+pub(super) fn manifests_yaml(manifests: &[Manifest]) -> anyhow::Result<String> {
+    let mut text = String::new();
+    for manifest in manifests {
+        text += &match manifest {
+            Manifest::Object(object) => format!("---\n{}", yaml(object)?),
+            Manifest::Skipped { id, reason } => {
+                let name = output::one_line(&format!("{id} {}", id.namespace));
+                let reason = reason.map_or_else(String::new, |reason| format!(": {reason}"));
+                format!("# skipped: {name}{reason}\n")
+            }
+        };
+    }
+    Ok(for_reader(text))
+}
+
+pub(super) fn print_event(event: Event<'_>) {
+    let print = match event {
+        Event::Changed(..) | Event::Adjusted(..) => report_step,
+        Event::VolumeNotRetained { .. } => output::error,
+        _ => output::note,
+    };
+    print(&event.to_string());
 }

@@ -1,7 +1,7 @@
 //! What a person allows, on a node and through the API server.
 
 #[cfg(feature = "kubernetes")]
-use recovery::space::plan::{Deletion, Stays, deletion};
+use etcd_space::plan::{Deletion, Stays, deletion};
 use std::time::Duration;
 
 #[derive(Debug, Clone, clap::Args)]

@@ -8,19 +8,12 @@ use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use crate::commands::objects::from_nodes::NodesArgs;
-use anyhow::{Context, anyhow, bail, ensure};
-use cluster_client::names::REPOSITORY;
-use cluster_client::pods::exec;
-use cluster_client::pods::exec::Said;
-use kube::Client;
-use std::time::Duration;
+use anyhow::{anyhow, bail};
+use etcd_space::remote::BackupServer;
+use text::causes::with_causes;
 use text::shell::ShellCommand;
 
 const FREE: &str = "kubectl lifeboat space --free";
-/// To read a large backup takes some seconds.
-const LOOKS_WITHIN: Duration = Duration::from_secs(300);
-/// A step tells when it begins, and a backup or a defragmentation of a large etcd takes minutes.
-const SILENT_AT_MOST: Duration = Duration::from_secs(1800);
 
 /// Show etcd's space usage, and recover from a NOSPACE alarm
 ///
@@ -51,79 +44,6 @@ pub(crate) struct Args {
     nodes: NodesArgs,
 }
 
-/// A node whose backup server answers.
-struct Asked<'c> {
-    client: &'c Client,
-    node: String,
-}
-
-impl Asked<'_> {
-    async fn said(&self, command: &[String], silent_at_most: Duration) -> anyhow::Result<Said> {
-        let pod = exec::find(self.client, &self.node).await?;
-        let command: Vec<_> = command.iter().map(String::as_str).collect();
-        let mut process = exec::start(self.client, &pod, REPOSITORY, &command).await?;
-        Ok(exec::watch(&mut process, silent_at_most, &output::note).await?)
-    }
-
-    /// Makes the proven backup from before objects are deleted.
-    async fn back_up(&self) -> anyhow::Result<()> {
-        let command = ["space".to_string(), "--only-back-up".into()];
-        let said = self.said(&command, SILENT_AT_MOST).await?;
-        match said.complaint {
-            _ if said.has_succeeded => Ok(()),
-            Some(complaint) => bail!("{}: {complaint}", self.node),
-            None => bail!("{}: the command failed without an error message", self.node),
-        }
-    }
-
-    async fn look(&self, how: &HowArgs) -> anyhow::Result<Report> {
-        report(self.said(&how.look_command(), LOOKS_WITHIN).await?)
-    }
-
-    async fn free(&self, how: &HowArgs) -> anyhow::Result<Report> {
-        let said = self.said(&how.free_command(), SILENT_AT_MOST).await;
-        let said = said.context(
-            "cannot determine whether the operation completed; rerun the command to resume it",
-        )?;
-        report(said)
-    }
-}
-
-/// What a node has answered. Its exit code also says whether something is to do.
-fn report(said: Said) -> anyhow::Result<Report> {
-    let report = serde_json::from_slice(&said.stdout);
-    match said.complaint {
-        Some(complaint) if report.is_err() => {
-            let is_old = complaint.contains("unrecognized subcommand");
-            ensure!(
-                !is_old,
-                "the backup server is too old to support this command; upgrade it to the same \
-                 version as this plugin"
-            );
-            bail!(complaint)
-        }
-        _ => report.context(
-            "cannot parse the backup server's response (the server may be running a different \
-             version of etcd-lifeboat than this plugin)",
-        ),
-    }
-}
-
-/// The first node that can say how full etcd is.
-async fn look<'c>(args: &Args, client: &'c Client) -> anyhow::Result<(Asked<'c>, Report)> {
-    let mut problems = Vec::new();
-    for node in args.nodes.nodes(client).await? {
-        let asked = Asked { client, node };
-        match asked.look(&args.how).await {
-            Ok(report) => return Ok((asked, report)),
-            Err(problem) => {
-                problems.push(format!("{}: {}", asked.node, output::with_causes(&problem)));
-            }
-        }
-    }
-    bail!(problems.join("\n"))
-}
-
 fn on_a_node(problem: &anyhow::Error, how: &HowArgs) -> anyhow::Error {
     let command = ShellCommand::new("etcd-lifeboat space")
         .flag_if(how.free, "--free")
@@ -150,11 +70,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         let client = looked
             .await
             .map_err(|problem| on_a_node(&problem, &args.how))?;
-        let (asked, report) = look(&args, &client)
+        let look = args.how.look_command();
+        let first = async {
+            let nodes = args.nodes.nodes(&client).await?;
+            anyhow::Ok(BackupServer::first(&client, nodes, &look, &output::note).await?)
+        };
+        let (server, report): (_, Report) = first
             .await
             .map_err(|problem| on_a_node(&problem, &args.how))?;
         if !args.how.free {
-            return show(&args, &asked, &report);
+            return show(&args, &server, &report);
         }
         let mut floods = Vec::new();
         let consent = Consent {
@@ -162,8 +87,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         };
         if !report.is_well() || !deletions.is_empty() {
             let shown = match deletions.is_empty() {
-                true => told(&asked, &report),
-                false => overview(&report.facts, &asked.node) + &report.caveats_text(),
+                true => told(&server, &report),
+                false => overview(&report.facts, &server.node) + &report.caveats_text(),
             };
             output::note(shown.trim_end());
             let is_refused = !report.refusals.is_empty() && !report.refusals_can_pass;
@@ -173,21 +98,22 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             }
             let asked_as = (cluster.as_str(), consent);
             let known = &report.deletable;
-            let back_up = asked.back_up();
+            let back_up = async { Ok(server.back_up().await?) };
             floods = delete(&client, &deletions, known, asked_as, back_up).await?;
             // The number of objects was for all of it.
             if floods.is_empty() && !report.is_well() {
                 confirm(consent, &cluster, &report)?;
             }
         }
+        let free = args.how.free_command();
         let freed = tokio::select! {
-            freed = asked.free(&args.how) => freed,
+            freed = server.free(&free) => freed,
             _ = tokio::signal::ctrl_c() => {
                 tell_way_back(&floods);
                 bail!(
                     "interrupted, but the operation is still running on node {}. To check its \
                      progress, run: kubectl lifeboat space",
-                    asked.node
+                    server.node
                 );
             }
         };
@@ -195,29 +121,29 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Ok(report) => report,
             Err(problem) => {
                 // It can be known only now that the objects do not fit.
-                let now = asked.look(&args.how).await;
+                let now = server.inspect::<Report>(&look).await;
                 if let Ok(report) = now
                     && !report.delete_first.is_empty()
                 {
                     output::note(&report.text(FREE));
                 }
-                bail!("{}: {}", asked.node, output::with_causes(&problem));
+                bail!("{}: {}", server.node, with_causes(&problem));
             }
         };
-        let code = show(&args, &asked, &report)?;
+        let code = show(&args, &server, &report)?;
         tell_way_back(&floods);
         Ok(code)
     })
 }
 
-fn told(asked: &Asked<'_>, report: &Report) -> String {
-    overview(&report.facts, &asked.node) + &report.text(FREE)
+fn told(server: &BackupServer<'_>, report: &Report) -> String {
+    overview(&report.facts, &server.node) + &report.text(FREE)
 }
 
-fn show(args: &Args, asked: &Asked<'_>, report: &Report) -> anyhow::Result<u8> {
+fn show(args: &Args, server: &BackupServer<'_>, report: &Report) -> anyhow::Result<u8> {
     output::print(&match args.output {
         Format::Json => output::json(report)?,
-        Format::Table => told(asked, report),
+        Format::Table => told(server, report),
     });
     Ok(report.exit_code())
 }

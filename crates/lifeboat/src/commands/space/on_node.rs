@@ -1,10 +1,8 @@
 //! `etcd-lifeboat space`.
 
 #[cfg(feature = "kubernetes")]
-use super::deletion::{Flood, delete, tell_way_back};
+use super::deletion::{delete, tell_way_back};
 use super::flags::HowArgs;
-#[cfg(feature = "kubernetes")]
-use super::local_api_server;
 use super::report::{Report, overview};
 use crate::cli::ask::Consent;
 use crate::cli::exit_code;
@@ -15,14 +13,16 @@ use crate::commands::cluster_restore::terminal::Terminal;
 use crate::commands::objects::line::Top;
 use crate::commands::objects::roots::PrefixArgs;
 use crate::commands::objects::top;
+use etcd_space::SpaceError;
+#[cfg(feature = "kubernetes")]
+use etcd_space::look_when_running;
+use etcd_space::plan::{Done, Facts, Limits, Live, Refusal};
+use etcd_space::{Options, Place, back_up_before_deletion, free, look, newest_of};
+#[cfg(feature = "kubernetes")]
+use etcd_space::{delete_objects::Flood, local_api_server};
 #[cfg(feature = "kubernetes")]
 use host::host_root::HostRoot;
 use policy::metadata::{ON_DEMAND, Trigger};
-use recovery::space::SpaceError;
-#[cfg(feature = "kubernetes")]
-use recovery::space::look_when_running;
-use recovery::space::plan::{Done, Facts, Limits, Live, Refusal};
-use recovery::space::{Options, Place, back_up_before_deletion, free, look, newest_of};
 use repository::directory::{DEFAULT_ROOT, Repository};
 use std::mem::ManuallyDrop;
 use std::path::PathBuf;
@@ -163,7 +163,10 @@ async fn delete_first(
     let deletable = report(place, facts, &Done::default(), limits).deletable;
     let root = HostRoot(args.node.host_root());
     let kubeconfig = args.kubeconfig.as_deref();
-    let (client, described) = local_api_server::connect(kubeconfig, place.platform, &root).await?;
+    let warn = |fallback: local_api_server::Fallback| output::note(&fallback.to_string());
+    let (client, target) =
+        local_api_server::connect(kubeconfig, place.platform, &root, &warn).await?;
+    let described = format!("Target cluster: {target}");
     let back_up = async { Ok(back_up_before_deletion(place, terminal).await?) };
     let asked = (described.as_str(), terminal.consent);
     delete(&client, &deletions, &deletable, asked, back_up).await

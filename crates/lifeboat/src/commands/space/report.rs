@@ -4,11 +4,11 @@ use crate::cli::exit_code;
 use crate::cli::output::{self, one_line};
 use crate::commands::objects::line::Used;
 use crate::commands::objects::print::local;
-use jiff::Timestamp;
-use policy::quota::advice::advice;
-use recovery::space::plan::{
+use etcd_space::plan::{
     Done, Facts, Limits, Refusal, Serving, State, Step, caveats, deletion, refusals, steps,
 };
+use jiff::Timestamp;
+use policy::quota::advice::advice;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use text::shell::ShellCommand;

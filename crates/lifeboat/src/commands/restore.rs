@@ -1,7 +1,5 @@
 //! `etcd-lifeboat restore`.
 
-mod newest;
-
 use crate::cli::exit_code;
 use crate::cli::flags::bump::{BumpArgs, parse_bump};
 use crate::cli::flags::moment::MomentArgs;
@@ -9,6 +7,8 @@ use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::Bar;
 use crate::cli::runtime::runtime;
 use crate::cli::source::{Source, SourceArgs};
+use crate::commands::cluster_restore::terminal::options_table;
+use anyhow::Context;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kubernetes_objects::encryption::EncryptedResources;
@@ -22,6 +22,8 @@ use repository::logbook::file::note_in;
 use restore::new_cluster::initial_cluster::{InitialCluster, peer_urls};
 use restore::new_cluster::revision_bump::{Bump, Target};
 use restore::new_cluster::token::RestoreId;
+use restore::newest;
+use restore::options::ranking::best;
 use restore::{
     Accepted, ChoiceError, Chosen, Identity, LATEST, OldMember, Placing, Plan, Proof, RestoreError,
     RestorePoint, RestoreSettings, Wanted, Witnesses, caveats, is_locked, one_before, plan,
@@ -486,7 +488,20 @@ impl Args {
             skip_hash_check: false,
             allow_corrupt_alarm: self.allow_corrupt_alarm,
         };
-        let newest = newest::find(root, latest.as_deref(), replaced, accepted)?;
+        let options = newest::options(root, latest.as_deref(), replaced, accepted, &Bar::new());
+        let rows = best(&options.all).map(|best| output::table(["NEWEST", ""], options.rows(best)));
+        let text = options_table(&options.all) + &rows.unwrap_or_default();
+        if !text.is_empty() {
+            output::note(text.trim_end());
+        }
+        let newest = newest::select(&options, root, replaced)?.with_context(|| {
+            let root = root.display();
+            format!(
+                "no usable backups found in {root}, and no usable etcd data directory. Use \
+                 --backup-dir to search another directory, or --replaces to recover from a \
+                 stopped member's data directory"
+            )
+        })?;
         let source = self.source.find(&newest.path, root, beside)?;
         self.skip_hash_check = newest.is_database;
         // The table has said what is wrong with it, and it cannot show which revisions were reached.

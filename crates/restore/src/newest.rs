@@ -1,32 +1,35 @@
-//! `restore --newest`: chooses the best recovery option.
+//! Finds the most recent state that `restore --newest` can recover without starting etcd.
 
-use crate::cli::output;
-use crate::cli::progress_bar::Bar;
-use crate::commands::cluster_restore::terminal::options_table;
-use anyhow::Context;
-use restore::options::ranking::{RecoverySource, best};
-use restore::{Accepted, Backups, MemberFiles, OldMember, RecoveryOptions, RestorePoint};
+use crate::error::RestoreError;
+use crate::old_data_dir::OldMember;
+use crate::options::ranking::{RecoverySource, best};
+use crate::options::{Backups, MemberFiles, RecoveryOptions};
+use crate::plan::Accepted;
+use crate::restore_point::RestorePoint;
+use disk::progress::Monitor;
 use std::path::{Path, PathBuf};
 
 /// `restore` never starts another program.
 const NO_REPLAY: &str = "`restore` cannot replay the WAL because that requires starting etcd; use \
     `etcd-lifeboat cluster-restore --newest` instead";
 
-pub(super) struct Newest {
+/// The source of the best recovery option.
+pub struct Newest {
     /// A backup directory, or the database of the replaced member.
-    pub(super) path: PathBuf,
-    pub(super) point: Option<RestorePoint>,
-    pub(super) is_database: bool,
+    pub path: PathBuf,
+    pub point: Option<RestorePoint>,
+    pub is_database: bool,
 }
 
 /// `latest` is the backup whose history counts, and `replaced` are the data and WAL directories of
 /// the member that is replaced.
-pub(super) fn find(
+pub fn options(
     root: &Path,
     latest: Option<&Path>,
     replaced: Option<(&Path, Option<&Path>)>,
     accepted: Accepted,
-) -> anyhow::Result<Newest> {
+    monitor: &dyn Monitor,
+) -> RecoveryOptions {
     let backups = Backups {
         root,
         latest: latest.and_then(|path| path.file_name()?.to_str()),
@@ -38,21 +41,21 @@ pub(super) fn find(
         wal_dir,
         etcd: &etcd,
     });
-    let options = RecoveryOptions::find(&backups, member.as_ref(), accepted, &Bar::new());
-    let chosen = best(&options.all);
-    let rows = chosen.map(|chosen| output::table(["NEWEST", ""], options.rows(chosen)));
-    let text = options_table(&options.all) + &rows.unwrap_or_default();
-    if !text.is_empty() {
-        output::note(text.trim_end());
-    }
-    let chosen = chosen.with_context(|| {
-        let root = root.display();
-        format!(
-            "no usable backups found in {root}, and no usable etcd data directory. Use \
-             --backup-dir to search another directory, or --replaces to recover from a stopped \
-             member's data directory"
-        )
-    })?;
+    RecoveryOptions::find(&backups, member.as_ref(), accepted, monitor)
+}
+
+/// Resolves the best of the `options` to its source. Returns `None` if none is usable.
+///
+/// # Errors
+/// The replaced member's data directory cannot be read.
+pub fn select(
+    options: &RecoveryOptions,
+    root: &Path,
+    replaced: Option<(&Path, Option<&Path>)>,
+) -> Result<Option<Newest>, RestoreError> {
+    let Some(chosen) = best(&options.all) else {
+        return Ok(None);
+    };
     let path = match (chosen.source.backup(), replaced) {
         (None, Some((data_dir, wal_dir))) => OldMember::salvage(data_dir, wal_dir)?.0.database,
         (backup, _) => root.join(backup.unwrap_or_default()),
@@ -67,9 +70,9 @@ pub(super) fn find(
         }
         _ => None,
     };
-    Ok(Newest {
+    Ok(Some(Newest {
         path,
         point,
         is_database: chosen.source.backup().is_none(),
-    })
+    }))
 }

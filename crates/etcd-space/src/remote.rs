@@ -1,0 +1,129 @@
+//! Runs `etcd-lifeboat space` in the pod of a backup server. No pod can start under the NOSPACE
+//! alarm, but running pods keep working.
+
+use cluster_client::names::REPOSITORY;
+use cluster_client::pods::exec::{self, ExecError, Said};
+use kube::Client;
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+use text::causes::with_causes;
+
+/// To read a large backup takes some seconds.
+const LOOKS_WITHIN: Duration = Duration::from_secs(300);
+/// A step tells when it begins, and a backup or a defragmentation of a large etcd takes minutes.
+const SILENT_AT_MOST: Duration = Duration::from_secs(1800);
+
+/// Why a backup server returned no report.
+#[derive(Debug, thiserror::Error)]
+pub enum RemoteError {
+    #[error(transparent)]
+    Exec(#[from] ExecError),
+    #[error("cannot determine whether the operation completed; rerun the command to resume it")]
+    OutcomeUnknown(#[source] ExecError),
+    #[error("{node}: {}", message.as_deref().unwrap_or("the command failed without an error message"))]
+    Backup {
+        node: String,
+        message: Option<String>,
+    },
+    #[error(
+        "the backup server is too old to support this command; upgrade it to the same version as \
+         this plugin"
+    )]
+    TooOld,
+    /// The command's own error message.
+    #[error("{0}")]
+    Command(String),
+    #[error(
+        "cannot parse the backup server's response (the server may be running a different version \
+         of etcd-lifeboat than this plugin)"
+    )]
+    Parse(#[source] serde_json::Error),
+    /// The error of each node.
+    #[error("{}", .0.join("\n"))]
+    NoServer(Vec<String>),
+}
+
+/// The backup server of one node.
+pub struct BackupServer<'c> {
+    pub node: String,
+    client: &'c Client,
+    /// Receives the command's progress messages.
+    progress: &'c dyn Fn(&str),
+}
+
+impl<'c> BackupServer<'c> {
+    /// Returns the first server on which [`Self::inspect`] succeeds, and its report.
+    ///
+    /// # Errors
+    /// It fails on all `nodes`.
+    pub async fn first<R: DeserializeOwned>(
+        client: &'c Client,
+        nodes: Vec<String>,
+        command: &[String],
+        progress: &'c dyn Fn(&str),
+    ) -> Result<(Self, R), RemoteError> {
+        let mut problems = Vec::new();
+        for node in nodes {
+            let server = BackupServer {
+                node,
+                client,
+                progress,
+            };
+            match server.inspect(command).await {
+                Ok(report) => return Ok((server, report)),
+                Err(error) => problems.push(format!("{}: {}", server.node, with_causes(&error))),
+            }
+        }
+        Err(RemoteError::NoServer(problems))
+    }
+
+    async fn run(&self, command: &[String], silent_at_most: Duration) -> Result<Said, ExecError> {
+        let pod = exec::find(self.client, &self.node).await?;
+        let command: Vec<_> = command.iter().map(String::as_str).collect();
+        let mut process = exec::start(self.client, &pod, REPOSITORY, &command).await?;
+        exec::watch(&mut process, silent_at_most, self.progress).await
+    }
+
+    /// Takes the verified backup that precedes a deletion.
+    ///
+    /// # Errors
+    /// The server is unreachable, or the backup fails.
+    pub async fn back_up(&self) -> Result<(), RemoteError> {
+        let command = ["space".to_string(), "--only-back-up".into()];
+        let said = self.run(&command, SILENT_AT_MOST).await?;
+        match said.has_succeeded {
+            true => Ok(()),
+            false => Err(RemoteError::Backup {
+                node: self.node.clone(),
+                message: said.complaint,
+            }),
+        }
+    }
+
+    /// Runs a command that changes nothing, and parses its JSON report.
+    ///
+    /// # Errors
+    /// The server is unreachable or returns no report.
+    pub async fn inspect<R: DeserializeOwned>(&self, command: &[String]) -> Result<R, RemoteError> {
+        parse_report(self.run(command, LOOKS_WITHIN).await?)
+    }
+
+    /// Runs a command that frees space, and parses its JSON report.
+    ///
+    /// # Errors
+    /// The server is unreachable or returns no report.
+    pub async fn free<R: DeserializeOwned>(&self, command: &[String]) -> Result<R, RemoteError> {
+        let said = self.run(command, SILENT_AT_MOST).await;
+        parse_report(said.map_err(RemoteError::OutcomeUnknown)?)
+    }
+}
+
+/// Ignores the exit code if there is a report, because it also signals that space must be freed.
+fn parse_report<R: DeserializeOwned>(said: Said) -> Result<R, RemoteError> {
+    let report = serde_json::from_slice(&said.stdout);
+    report.map_err(|error| match said.complaint {
+        Some(message) if message.contains("unrecognized subcommand") => RemoteError::TooOld,
+        Some(message) => RemoteError::Command(message),
+        None => RemoteError::Parse(error),
+    })
+}

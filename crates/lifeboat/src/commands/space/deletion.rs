@@ -1,0 +1,108 @@
+//! Asks for confirmation of `space --delete` and shows its progress.
+
+use super::report::Deletable;
+use crate::cli::ask::{Consent, report_step};
+use crate::cli::output;
+use anyhow::Context;
+use etcd_space::delete_objects::{self, Event, Flood};
+use etcd_space::plan::Deletion;
+use kube::Client;
+use std::collections::BTreeMap;
+use text::escape::counted;
+use text::shell::ShellCommand;
+
+fn print_event(event: Event) {
+    let print = match event {
+        Event::Counting(_) | Event::Progress { .. } | Event::Deleted { .. } => report_step,
+        Event::NoSuchKind(_) | Event::SkippedNewer(_) | Event::SomeFailed { .. } => output::note,
+    };
+    print(&event.to_string());
+}
+
+/// Counts what can be deleted, lets the person type the number, and deletes it after `back_up` has succeeded. Returns what was there.
+pub(super) async fn delete(
+    client: &Client,
+    wanted: &[Deletion],
+    known: &[Deletable],
+    (cluster, consent): (&str, Consent),
+    back_up: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<Vec<Flood>> {
+    if wanted.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut floods = delete_objects::count(client, wanted, &print_event).await?;
+    output::note(table(&floods, known).trim_end());
+    floods.retain(|flood| flood.objects > 0);
+    let objects: u64 = floods.iter().map(|flood| flood.objects).sum();
+    if objects == 0 {
+        output::note("There is nothing to delete.");
+        return Ok(floods);
+    }
+    consent.ask_for(
+        "the number of objects",
+        &objects.to_string(),
+        &format!(
+            "{cluster}\nThis will take a verified backup and delete {}. Any etcd members that \
+             are nearly full will then be defragmented one at a time. A member stops responding \
+             while it is being defragmented, so its clients may block and their leases may expire.",
+            counted(objects, "object")
+        ),
+    )?;
+    back_up
+        .await
+        .context("cannot take a backup before deleting objects; no changes were made")?;
+    // What was deleted can be enough. If not, the next step says so.
+    for error in delete_objects::delete(client, &floods, &print_event).await {
+        output::error(&error.to_string());
+    }
+    for (who, command) in writers(&floods) {
+        output::note(&format!(
+            "If {who} is creating these objects, stop it as soon as etcd accepts writes, or it \
+             will fill up the database again. For example, run this in another terminal:\n  \
+             {command}"
+        ));
+    }
+    Ok(floods)
+}
+
+fn writers(floods: &[Flood]) -> BTreeMap<&'static str, &'static str> {
+    let writers = floods.iter().filter_map(|flood| flood.deletion.writer);
+    writers.collect()
+}
+
+fn table(floods: &[Flood], known: &[Deletable]) -> String {
+    let rows = floods.iter().map(|flood| {
+        let kind = flood.deletion.kind();
+        let size = known.iter().find(|one| one.kind == kind);
+        [
+            flood.objects.to_string(),
+            size.map_or_else(|| "unknown".into(), |one| output::bytes(one.bytes)),
+            flood.held.to_string(),
+            kind,
+        ]
+    });
+    output::table(["TO DELETE", "SIZE", "SKIPPED (FINALIZERS)", "KIND"], rows)
+}
+
+/// Says how to restore the objects.
+pub(super) fn tell_way_back(floods: &[Flood]) {
+    let kinds = floods.iter().filter(|flood| flood.deletion.comes_back);
+    let lines: Vec<_> = kinds
+        .map(|flood| {
+            let command = ShellCommand::new("kubectl lifeboat restore").arg(flood.deletion.kind());
+            format!("\n  {}", command.flag("-A"))
+        })
+        .collect();
+    if !lines.is_empty() {
+        output::note(&format!(
+            "\nTo restore the deleted objects once there is enough space:{}",
+            lines.concat()
+        ));
+    }
+    if floods.iter().any(|flood| !flood.deletion.comes_back) {
+        output::note(
+            "\nEvents cannot be restored, but you can still view the deleted ones. For example, \
+             to list events as of 10 minutes ago:\n  kubectl lifeboat get events -A --at 10m",
+        );
+    }
+}

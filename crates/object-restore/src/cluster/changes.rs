@@ -1,0 +1,45 @@
+//! Describes the field changes that a restore or an undo makes to an existing object.
+
+use crate::plan::{Id, Kept};
+use kubernetes_objects::FieldChange;
+
+/// It repeats the other fields.
+const LAST_APPLIED: &str = "metadata.annotations[kubectl.kubernetes.io/last-applied-configuration]";
+
+/// What a plan does to an object that exists.
+pub struct Changes {
+    pub id: Id,
+    pub fields: Vec<FieldChange>,
+    /// What stays, because a program decides about it.
+    pub kept: Vec<Kept>,
+}
+
+impl Changes {
+    /// The fields for one row of a table.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        const NAMED: usize = 3;
+        let fields = self.shown_fields();
+        let names: Vec<_> = fields
+            .iter()
+            .take(NAMED)
+            .map(|change| change.field.as_str())
+            .collect();
+        let more = match fields.len().saturating_sub(NAMED) {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        format!("updates {}{more}", names.join(", "))
+    }
+
+    /// The changed fields, without one that only repeats the others.
+    #[must_use]
+    pub fn shown_fields(&self) -> Vec<&FieldChange> {
+        let is_other = |change: &&FieldChange| change.field != LAST_APPLIED;
+        let others: Vec<_> = self.fields.iter().filter(is_other).collect();
+        match others.is_empty() {
+            true => self.fields.iter().collect(),
+            false => others,
+        }
+    }
+}

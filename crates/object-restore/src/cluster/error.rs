@@ -1,0 +1,74 @@
+//! Errors that stop a restore or an undo.
+
+use super::history::HistoryError;
+use cluster_client::api_error_message;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use std::io;
+use std::path::PathBuf;
+
+/// Why a restore or an undo cannot continue.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot read live objects from the cluster: {}", api_error_message(.0))]
+    ReadLive(Box<kube::Error>),
+    #[error("cannot read namespace {}: {}", .0, api_error_message(.1))]
+    ReadNamespace(String, Box<kube::Error>),
+    #[error(
+        "namespace {namespace} is still terminating: {reasons}. Wait for the deletion to finish \
+         and try again"
+    )]
+    Terminating { namespace: String, reasons: String },
+    #[error("cannot determine which volumes are about to be deleted: {}", api_error_message(.0))]
+    FindVolumes(Box<kube::Error>),
+    #[error(transparent)]
+    History(#[from] HistoryError),
+    #[error(transparent)]
+    UndoFile(#[from] UndoFileError),
+}
+
+impl Error {
+    pub(super) fn read_live(error: kube::Error) -> Self {
+        Error::ReadLive(Box::new(error))
+    }
+}
+
+/// Why an undo file cannot be written or used.
+#[derive(Debug, thiserror::Error)]
+pub enum UndoFileError {
+    #[error("HOME is not set")]
+    NoHome,
+    #[error("cannot {action} {}", path.display())]
+    File {
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("{} is not a valid undo file", .0.display())]
+    Invalid(PathBuf),
+    #[error("nothing to undo: no undo file for this cluster was found on this machine")]
+    NotFound,
+    #[error(
+        "undo file {} belongs to a different cluster; select that cluster with --context",
+        .0.display()
+    )]
+    OtherCluster(PathBuf),
+    #[error("this restore was already undone at {}", local(*.0))]
+    AlreadyUndone(Timestamp),
+    #[error(
+        "the last restore was already undone at {}. To undo an earlier restore, specify its undo \
+         file with --undo=FILE (look in the same directory as {})",
+        local(*.0),
+        .1.display()
+    )]
+    LastAlreadyUndone(Timestamp, PathBuf),
+    #[error("cannot identify the last restore (specify an undo file with --undo=FILE)")]
+    LastUnknown(#[source] Box<UndoFileError>),
+}
+
+fn local(time: Timestamp) -> String {
+    let time = time.to_zoned(TimeZone::system());
+    time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string()
+}

@@ -1,0 +1,126 @@
+//! Events that a restore or an undo reports while it runs.
+
+use super::error::UndoFileError;
+use crate::plan::Id;
+use cluster_client::api_error_message;
+use std::fmt;
+use std::path::Path;
+use text::causes::with_causes;
+use text::escape::one_line;
+use text::shell::ShellCommand;
+
+/// Receives events as they happen.
+pub type Sink<'s> = &'s dyn Fn(Event<'_>);
+
+/// What was done to an object.
+#[derive(Debug, Clone, Copy)]
+pub enum Change {
+    Created,
+    Updated,
+    Reverted,
+    Deleted,
+}
+
+/// Progress, or a problem that does not stop the work.
+#[derive(Clone, Copy)]
+pub enum Event<'e> {
+    Changed(Change, &'e Id),
+    /// An object was written, but differs from the plan in this way.
+    Adjusted(&'e Id, &'e str),
+    /// A volume is about to be deleted, and `command` would retain it.
+    VolumeAtRisk {
+        name: &'e str,
+        command: &'e ShellCommand,
+    },
+    VolumeRetained {
+        name: &'e str,
+    },
+    VolumeNotRetained {
+        name: &'e str,
+        command: &'e ShellCommand,
+        error: &'e kube::Error,
+    },
+    VolumesUnknown {
+        namespace: &'e str,
+        error: &'e kube::Error,
+    },
+    ScalersUnknown {
+        kind: &'e str,
+        namespace: &'e str,
+        error: &'e kube::Error,
+    },
+    ApplicationsUnknown(&'e kube::Error),
+    HistoryIncomplete(&'e str),
+    ManifestsWithoutData,
+    UndoFileNotSaved(&'e UndoFileError),
+    UndoFileNotRemoved(&'e Path, &'e std::io::Error),
+}
+
+impl fmt::Display for Event<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Event::Changed(Change::Created, id) => write!(f, "created {id}"),
+            Event::Changed(Change::Updated, id) => write!(f, "updated {id}"),
+            Event::Changed(Change::Reverted, id) => write!(f, "reverted {id}"),
+            Event::Changed(Change::Deleted, id) => write!(f, "deleted {id}"),
+            Event::Adjusted(id, note) => write!(f, "{id}: {note}"),
+            Event::VolumeAtRisk { name, command } => write!(
+                f,
+                "warning: PersistentVolume {} and its underlying disk are about to be deleted. To \
+                 keep the data, rerun with --yes, or run this now: {command}",
+                one_line(name)
+            ),
+            Event::VolumeRetained { name } => write!(
+                f,
+                "patched PersistentVolume {} to prevent its data from being deleted along with \
+                 the namespace",
+                one_line(name)
+            ),
+            Event::VolumeNotRetained {
+                name,
+                command,
+                error,
+            } => write!(
+                f,
+                "cannot patch PersistentVolume {} to retain its data: {}. The underlying disk is \
+                 about to be deleted. To keep it, run this now: {command}",
+                one_line(name),
+                api_error_message(error)
+            ),
+            Event::VolumesUnknown { namespace, error } => write!(
+                f,
+                "cannot check for volumes pending deletion in namespace {namespace}: {}",
+                api_error_message(error)
+            ),
+            Event::ScalersUnknown {
+                kind,
+                namespace,
+                error,
+            } => write!(
+                f,
+                "cannot check for {kind} objects that scale workloads in namespace {namespace}: {}",
+                api_error_message(error)
+            ),
+            Event::ApplicationsUnknown(error) => write!(
+                f,
+                "cannot check whether Argo CD manages these objects: {}",
+                api_error_message(error)
+            ),
+            Event::HistoryIncomplete(problem) => f.write_str(problem),
+            Event::ManifestsWithoutData => f.write_str(
+                "warning: applying these PVC manifests will create empty volumes, without the \
+                 original data. To recover the data, first run `kubectl lifeboat restore` with \
+                 --yes instead of --output",
+            ),
+            Event::UndoFileNotSaved(error) => write!(
+                f,
+                "warning: cannot save the undo file, so this restore cannot be reverted with \
+                 --undo: {}",
+                with_causes(error)
+            ),
+            Event::UndoFileNotRemoved(path, error) => {
+                write!(f, "cannot remove {}: {error}", path.display())
+            }
+        }
+    }
+}

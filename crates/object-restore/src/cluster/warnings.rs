@@ -1,0 +1,143 @@
+//! Finds reasons why a restore may be incomplete or may not fit into etcd.
+
+use super::history::History;
+use crate::plan::{Action, Id, Plan};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::fmt;
+use text::escape::{counted, size};
+use text::shell::ShellCommand;
+
+/// Something that the user should know before applying a plan.
+#[derive(Debug)]
+pub enum Warning {
+    /// The namespace was also deleted just after `before`.
+    DeletedBefore {
+        namespace: String,
+        before: Timestamp,
+    },
+    /// Objects of these kinds were deleted shortly before their namespace.
+    EmptiedBefore {
+        namespace: String,
+        deletions: usize,
+        kinds: BTreeSet<String>,
+    },
+    TooLarge {
+        bytes: u64,
+        free_bytes: u64,
+    },
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let restore = ShellCommand::new("kubectl lifeboat restore");
+        match self {
+            Warning::DeletedBefore { namespace, before } => write!(
+                f,
+                "namespace {namespace} was deleted more than once, so this plan may not include \
+                 all of its original objects. To restore it as it was before the earlier \
+                 deletion, run: {}",
+                restore
+                    .arg(format!("namespace/{namespace}"))
+                    .option("--at", before)
+            ),
+            Warning::EmptiedBefore {
+                namespace,
+                deletions,
+                kinds,
+            } => write!(
+                f,
+                "the change log shows {} in this namespace in the hour before the recovery \
+                 point. The deleted objects are not in this plan. To restore them as well, run: {}",
+                counted(deletions, "other deletion"),
+                restore
+                    .arg(Vec::from_iter(kinds.iter().cloned()).join(","))
+                    .option("-n", namespace)
+            ),
+            Warning::TooLarge { bytes, free_bytes } => write!(
+                f,
+                "warning: restoring these objects requires about {}, but etcd has only {} \
+                 available and will reject all writes once it is full. Restore fewer objects, or \
+                 free up space first with `kubectl lifeboat space`",
+                size(*bytes),
+                size(*free_bytes)
+            ),
+        }
+    }
+}
+
+/// What a person should know who brings a namespace back that was made again and deleted again: the first deletion took more.
+pub async fn earlier_deletion(
+    history: &impl History,
+    name: &str,
+    at: Timestamp,
+) -> Option<Warning> {
+    let log = history
+        .log(&[format!("namespace/{name}")], None)
+        .await
+        .ok()?;
+    // The newest change is the first one.
+    let marks = log.entries.iter().filter_map(|event| {
+        event.fields.iter().find_map(|change| {
+            let is_mark = change.field == "metadata.deletionTimestamp";
+            change
+                .to
+                .as_ref()?
+                .as_str()?
+                .parse::<Timestamp>()
+                .ok()
+                .filter(|_| is_mark)
+        })
+    });
+    // That of this deletion is known to the second.
+    let mut earlier = marks.filter(|mark| at.duration_since(*mark) > SignedDuration::from_secs(2));
+    let before = earlier.next()?;
+    let before = before.checked_sub(SignedDuration::from_secs(1)).ok()?;
+    let namespace = name.into();
+    Some(Warning::DeletedBefore { namespace, before })
+}
+
+/// What a person should know whose namespace was emptied before it was deleted: it comes back as it was then.
+pub(super) async fn emptied_before(
+    history: &impl History,
+    name: &str,
+    at: Timestamp,
+    past: &[Value],
+) -> Option<Warning> {
+    const WITHIN: SignedDuration = SignedDuration::from_hours(1);
+    const KINDS: &str =
+        "deployments,statefulsets,daemonsets,services,configmaps,secrets,persistentvolumeclaims";
+    let log = history.log(&[KINDS.into()], Some(name)).await.ok()?;
+    let names: BTreeSet<_> = past.iter().map(|one| Id::of(one).name).collect();
+    let deleted = log.entries.iter().filter(|event| event.what == "deleted");
+    let deleted = deleted.filter_map(|event| {
+        let ago = at.duration_since(event.at?);
+        let (kind, place) = event.name.split_once(' ')?;
+        let object = place.rsplit('/').next()?;
+        let is_near = (SignedDuration::ZERO..WITHIN).contains(&ago);
+        (is_near && !names.contains(object)).then(|| kind.to_string())
+    });
+    let deleted: Vec<_> = deleted.collect();
+    (!deleted.is_empty()).then(|| Warning::EmptiedBefore {
+        namespace: name.into(),
+        deletions: deleted.len(),
+        kinds: deleted.into_iter().collect(),
+    })
+}
+
+/// Warns if the new objects would fill etcd, which then rejects all writes.
+pub async fn too_large(history: &impl History, plan: &Plan) -> Option<Warning> {
+    /// Less than this fits nearly always, and the query takes time.
+    const MIN_BYTES: u64 = 1 << 20;
+    let new = plan
+        .items
+        .iter()
+        .filter(|item| item.action == Action::Create);
+    let bytes: u64 = new.map(|item| item.object.to_string().len() as u64).sum();
+    if bytes < MIN_BYTES {
+        return None;
+    }
+    let free_bytes = history.free_bytes().await?;
+    (bytes > free_bytes).then_some(Warning::TooLarge { bytes, free_bytes })
+}
