@@ -1,0 +1,43 @@
+//! Errors that occur while inspecting a full etcd cluster or freeing space in it.
+
+use crate::plan::Refusal;
+use recovery::RecoveryError;
+
+/// The reason why space was not freed.
+#[derive(Debug, thiserror::Error)]
+pub enum SpaceError {
+    /// The cluster is in a state in which it is not safe to continue.
+    #[error("{}", lines(.0))]
+    Refused(Vec<Refusal>),
+    #[error(transparent)]
+    Failed(Box<RecoveryError>),
+}
+
+impl<E: Into<RecoveryError>> From<E> for SpaceError {
+    fn from(error: E) -> Self {
+        SpaceError::Failed(Box::new(error.into()))
+    }
+}
+
+pub(super) type Result<T, E = SpaceError> = std::result::Result<T, E>;
+
+fn lines(refusals: &[Refusal]) -> String {
+    let lines: Vec<_> = refusals.iter().map(Refusal::to_string).collect();
+    lines.join("\n  also: ")
+}
+
+/// Creates an error with this text.
+macro_rules! problem {
+    ($($text:tt)*) => {
+        recovery::RecoveryError::InTheWay(format!($($text)*))
+    };
+}
+
+/// Returns an error with this text.
+macro_rules! bail {
+    ($($text:tt)*) => {
+        return Err($crate::error::problem!($($text)*).into())
+    };
+}
+
+pub(crate) use {bail, problem};

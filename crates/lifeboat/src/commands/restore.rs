@@ -1,0 +1,574 @@
+//! `etcd-lifeboat restore`.
+
+use crate::cli::exit_code;
+use crate::cli::flags::bump::{BumpArgs, parse_bump};
+use crate::cli::flags::moment::MomentArgs;
+use crate::cli::output::{self, Format};
+use crate::cli::progress_bar::Bar;
+use crate::cli::runtime::runtime;
+use crate::cli::source::{Source, SourceArgs};
+use crate::commands::cluster_restore::terminal::options_table;
+use anyhow::Context;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use kubernetes_objects::encryption::EncryptedResources;
+use platform::etcd_version::EtcdVersion;
+use recovery::Node;
+use recovery::compatibility::quota_to_set;
+use repository::directory::DEFAULT_ROOT;
+use repository::logbook::Event;
+use repository::logbook::event::{Restore, short};
+use repository::logbook::file::note_in;
+use restore::new_cluster::initial_cluster::{InitialCluster, peer_urls};
+use restore::new_cluster::revision_bump::{Bump, Target};
+use restore::new_cluster::token::RestoreId;
+use restore::newest;
+use restore::options::ranking::best;
+use restore::{
+    Accepted, ChoiceError, Chosen, Identity, LATEST, OldMember, Placing, Plan, Proof, RestoreError,
+    RestorePoint, RestoreSettings, Wanted, Witnesses, caveats, is_locked, one_before, plan,
+    raise_snapshot, random_id, restore,
+};
+use serde::Serialize;
+use std::ffi::OsString;
+use std::mem::ManuallyDrop;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+use text::shell::{ShellCommand, quote};
+
+const DEFAULT_NAME: &str = "default";
+const DEFAULT_URL: &str = "http://localhost:2380";
+
+/// Restore a backup or snapshot to a new etcd data directory
+///
+/// This command accepts the same flags as `etcdutl snapshot restore` and does not require etcd.
+/// SNAPSHOT can be a backup name, `latest`, the path to a backup, or a snapshot file created by any
+/// tool. With --skip-hash-check, it can also be a stopped member's db file.
+///
+/// A single-member restore uses a random cluster token, so the restored member cannot connect to
+/// the original cluster. To restore several members, run `restore` on one node first; it prints the
+/// flags to use on the other nodes. All members must be restored from the same snapshot.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  etcd-lifeboat restore latest --data-dir /var/lib/etcd
+  etcd-lifeboat restore snapshot.db --data-dir /var/lib/etcd --bump-revision auto
+  etcd-lifeboat restore 2026-11-22_031500 --data-dir /var/lib/etcd --dry-run
+  etcd-lifeboat restore snapshot.db --data-dir /var/lib/etcd --name m1 \\
+      --initial-cluster m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380,m3=https://10.0.0.3:2380 \\
+      --initial-advertise-peer-urls https://10.0.0.1:2380
+  etcd-lifeboat restore latest --to-snapshot . --bump-revision auto
+  etcd-lifeboat restore latest --at 2026-11-22T03:15:00Z \\
+      --data-dir /var/lib/etcd --bump-revision auto
+  etcd-lifeboat restore latest --at-revision 12345 --to-snapshot before.db
+
+Exit codes: 0 success, 1 failure, 2 usage error.")]
+pub(crate) struct Args {
+    /// Backup name, `latest`, path to a backup, snapshot file or off-site backup URL
+    #[arg(required_unless_present = "newest")]
+    snapshot: Option<OsString>,
+    /// Restore the most recent recoverable state. Uses the backups, the change log and the data
+    /// directory given with --replaces
+    #[arg(long, conflicts_with_all = ["snapshot", "moment", "to_revision", "restore_id"])]
+    newest: bool,
+    /// Path to the new data directory, which must be empty if it exists [default: NAME.etcd]
+    #[arg(long, value_name = "DIR", conflicts_with = "to_snapshot")]
+    data_dir: Option<PathBuf>,
+    /// Path to the new WAL directory, if separate from the data directory; must not already exist
+    #[arg(long, value_name = "DIR", conflicts_with = "to_snapshot")]
+    wal_dir: Option<PathBuf>,
+    /// Member name
+    #[arg(long, default_value = DEFAULT_NAME)]
+    name: String,
+    /// All members of the new cluster, as comma-separated NAME=URL pairs
+    #[arg(long, value_name = "MEMBERS", default_value_t = format!("{DEFAULT_NAME}={DEFAULT_URL}"))]
+    initial_cluster: String,
+    /// Initial cluster token for the new cluster. Members that share a token must be restored from
+    /// the same snapshot, or they will serve inconsistent data
+    #[arg(long, value_name = "TOKEN", conflicts_with = "restore_id")]
+    initial_cluster_token: Option<String>,
+    /// Comma-separated peer URLs that this member advertises to the rest of the cluster
+    #[arg(long, value_name = "URLS", default_value = DEFAULT_URL)]
+    initial_advertise_peer_urls: String,
+    /// Skip the snapshot's SHA-256 integrity check; required for a stopped member's db file
+    #[arg(long)]
+    skip_hash_check: bool,
+    #[command(flatten)]
+    bump: BumpArgs,
+    /// This member's previous data directory (etcd must be stopped). `--bump-revision auto` picks a
+    /// revision higher than any in this directory
+    #[arg(long, value_name = "DIR")]
+    replaces: Option<PathBuf>,
+    /// Previous WAL directory, if it is outside the data directory given with --replaces
+    #[arg(long, value_name = "DIR", requires = "replaces")]
+    replaced_wal_dir: Option<PathBuf>,
+    /// ID shared by all members restored into the same cluster. Use the value that `restore`
+    /// printed on the first node
+    #[arg(long, value_name = "ID")]
+    restore_id: Option<String>,
+    /// etcd version that will run the restored data, such as 3.6 [default: the snapshot's version]
+    #[arg(long, value_name = "VERSION")]
+    etcd_version: Option<String>,
+    /// Restore even if the snapshot has an active CORRUPT alarm. etcd raises this alarm when
+    /// members are inconsistent
+    #[arg(long)]
+    allow_corrupt_alarm: bool,
+    /// Backup directory
+    #[arg(long = "backup-dir", aliases = ["backup-path", "backupPath"], value_name = "DIR", default_value = DEFAULT_ROOT)]
+    backup_path: PathBuf,
+    /// Show what would be restored without changing anything
+    #[arg(long = "dry-run", alias = "plan", conflicts_with = "to_snapshot")]
+    plan: bool,
+    /// Write a snapshot file instead of a data directory. Use this to restore with another tool,
+    /// such as k3s or RKE2. Any revision bump or point-in-time recovery is applied to the snapshot.
+    /// If the path is a directory, a file name that includes the revision is generated
+    #[arg(long, value_name = "FILE|DIR")]
+    to_snapshot: Option<PathBuf>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Format,
+    /// Ignored; accepted for compatibility with etcdutl
+    #[arg(long, value_name = "BYTES", hide = true)]
+    initial_memory_map_size: Option<u64>,
+    #[command(flatten)]
+    moment: MomentArgs,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+/// The result. Scripts depend on its JSON.
+#[derive(Serialize)]
+struct RestoreResult {
+    cluster_id: String,
+    member_id: String,
+    revision: i64,
+    took_ms: u64,
+    snapshot: String,
+    /// The copy off the node that was restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    url: Option<String>,
+    /// The last revision that is restored, if it is later than the snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    to_revision: Option<i64>,
+    data_dir: String,
+    token: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restore_id: Option<String>,
+    etcd_version: String,
+    proof: Proof,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    placed: Option<Placing>,
+    /// Who owns the data directory, and what to do if that is the wrong user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rewritten_bytes: Option<u64>,
+    needed_bytes: u64,
+    free_bytes: u64,
+    /// How the API server encrypted what is in the snapshot, if that is known.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    encryption: Vec<EncryptedResources>,
+}
+
+pub(crate) fn run(mut args: Args) -> anyhow::Result<u8> {
+    let usage = |problem: String| {
+        output::error(&problem);
+        Ok(exit_code::USAGE)
+    };
+    let bump = match parse_bump(&args.bump) {
+        Ok(bump) => bump,
+        Err(problem) => return usage(problem),
+    };
+    let moment = match args.moment.moment() {
+        Ok(moment) => moment,
+        Err(problem) => return usage(problem),
+    };
+    let (source, point) = args.find(moment)?;
+    let chosen = &source.chosen;
+    if args.to_snapshot.is_some() {
+        return to_snapshot(&args, chosen, (moment, point), bump);
+    }
+    let (settings, advertised) = match args.settings(chosen, point, bump) {
+        Ok(settings) => settings,
+        Err(problem) => return usage(problem),
+    };
+    let started = Instant::now();
+    let bar = Bar::new();
+    let now = Timestamp::now();
+    let backup = chosen.path.clone();
+    let other = |error| name_one_before(error, &args.backup_path, &backup);
+    let plan = plan(&settings, &advertised, now).map_err(other)?;
+    for warning in plan.target.iter().flat_map(|target| &target.warnings) {
+        bar.print(&output::one_line(&format!("warning: {warning}")));
+    }
+    let quota = quota_to_set(plan.source().data_bytes, plan.facts.has_no_space);
+    if let Some(warning) = quota {
+        bar.print(&format!("warning: {warning}"));
+    }
+    if let Identity::Token(_) = settings.identity {
+        bar.print(
+            "warning: all members that share this --initial-cluster-token must be restored \
+             from the same snapshot, or the cluster will serve inconsistent data",
+        );
+    }
+    if let Some(warning) = second_cluster(&args.backup_path, &plan) {
+        bar.print(&output::one_line(&warning));
+    }
+    // --newest has already shown them.
+    let caveats = (!args.newest).then(|| caveats(plan.source(), &bar));
+    for caveat in caveats.iter().flatten().flatten() {
+        bar.print(&output::one_line(&format!("note: {caveat}")));
+    }
+    let (proof, restored) = match args.plan {
+        true => {
+            // Damage to the backup also breaks the change log's replay, and is the better explanation.
+            let proof = plan.prove_source(&bar).map_err(other)?;
+            caveats.transpose()?;
+            (proof, None)
+        }
+        false => {
+            let restored = restore(&plan, now, &bar).map_err(other)?;
+            log(&args.backup_path, &plan);
+            (restored.proof, Some(restored))
+        }
+    };
+    bar.finish();
+    // A plan alone has no id yet: the restore has another one.
+    let has_id = plan.members.len() > 1 && (args.restore_id.is_some() || !args.plan);
+    let restore_id = plan.restore_id.as_ref().filter(|_| has_id);
+    let restore_id = restore_id.map(|id| id.as_str().to_string());
+    let result = RestoreResult {
+        cluster_id: format!("{:x}", plan.cluster_id),
+        member_id: format!("{:x}", plan.member_id),
+        revision: plan.revision(),
+        took_ms: started.elapsed().as_millis() as u64,
+        snapshot: plan.source().path.display().to_string(),
+        url: source.url.clone(),
+        to_revision: plan.settings.point.as_ref().map(|point| point.revision),
+        data_dir: plan.settings.data_dir.display().to_string(),
+        token: plan.token.clone(),
+        restore_id,
+        etcd_version: plan.etcd_version.to_string(),
+        proof,
+        placed: restored.as_ref().map(|restored| restored.placed),
+        owner: restored
+            .as_ref()
+            .and_then(|restored| restored.owner.clone()),
+        rewritten_bytes: restored.as_ref().map(|restored| restored.rewritten_bytes),
+        needed_bytes: plan.needed_bytes,
+        free_bytes: plan.free_bytes,
+        encryption: plan
+            .source()
+            .record
+            .as_ref()
+            .map_or_else(Vec::new, |record| record.encryption.clone()),
+    };
+    let text = match args.output {
+        Format::Json => output::json(&result)?,
+        Format::Table => for_people(&plan, &result),
+    };
+    output::print(&text);
+    Ok(exit_code::DONE)
+}
+
+/// A warning if this machine is configured as a member of a cluster that still has a quorum.
+fn second_cluster(backup_path: &Path, plan: &Plan) -> Option<String> {
+    // A name lookup that hangs must not delay the restore.
+    let runtime = ManuallyDrop::new(runtime().ok()?);
+    let node = runtime.block_on(Node::read(backup_path, (None, None), None));
+    let members = plan.facts.membership.as_ref();
+    let members = members.map_or(&[][..], |all| &all.members);
+    let peers = runtime.block_on(recovery::peers_with_quorum(&node.ok()?, members));
+    (!peers.is_empty()).then(|| {
+        format!(
+            "warning: the other members of this node's cluster ({}) still have quorum. Starting \
+             etcd from the restored data would create a second cluster (split brain). To \
+             replace only this member, run `etcd-lifeboat cluster-restore --join` instead",
+            peers.join(", ")
+        )
+    })
+}
+
+/// Who restores at night should not have to look for another backup.
+fn name_one_before(error: RestoreError, root: &Path, backup: &Path) -> anyhow::Error {
+    let is_damage = matches!(
+        error,
+        RestoreError::Damaged { .. } | RestoreError::DamagedBackup { .. }
+    );
+    match one_before(root, backup).filter(|_| is_damage) {
+        Some(before) => anyhow::anyhow!("{error}. Try the previous backup, {before}"),
+        None => error.into(),
+    }
+}
+
+/// Writes into the logbook of this node, if there is one, that a data directory was made.
+fn log(backup_path: &Path, plan: &Plan) {
+    let event = Event::Restore(Restore {
+        operation: "restore".into(),
+        undone: false,
+        from: Some(short(&plan.source().path.to_string_lossy())),
+        revision: Some(plan.revision()),
+        data_dir: Some(short(&plan.settings.data_dir.to_string_lossy())),
+    });
+    if let Some(problem) = note_in(backup_path, event) {
+        output::note(&format!("warning: {problem}"));
+    }
+}
+
+fn for_people(plan: &Plan, result: &RestoreResult) -> String {
+    let revision = match &plan.target {
+        None => format!(
+            "{} (no revision bump; clients that watch etcd may miss changes unless you restore \
+             with --bump-revision auto)",
+            result.revision
+        ),
+        Some(Target { reason, .. }) => format!("{}: {reason}", result.revision),
+    };
+    let placed = match result.placed {
+        None => format!("{} (not created: dry run)", result.data_dir),
+        Some(Placing::Clone) => {
+            format!("{} (copy-on-write clone of the snapshot)", result.data_dir)
+        }
+        Some(Placing::Copy) => result.data_dir.clone(),
+    };
+    let mut rows = vec![
+        [
+            "snapshot".to_string(),
+            format!("{}, {}", result.snapshot, result.proof.description()),
+        ],
+        ["data directory".into(), placed],
+        ["etcd".into(), format!("{} or later", result.etcd_version)],
+        ["revision".into(), revision],
+        [
+            "cluster".into(),
+            format!("{}, token {}", result.cluster_id, result.token),
+        ],
+        ["member".into(), result.member_id.clone()],
+        [
+            "disk space".into(),
+            format!(
+                "{} required, {} free",
+                output::bytes(result.needed_bytes),
+                output::bytes(result.free_bytes)
+            ),
+        ],
+    ];
+    if let Some(owner) = &result.owner {
+        rows.push(["owner".into(), output::one_line(owner)]);
+    }
+    for encrypted in &result.encryption {
+        let encrypted = format!("{encrypted}; the API server needs these keys");
+        rows.push(["encryption".into(), output::one_line(&encrypted)]);
+    }
+    if let Some(id) = &result.restore_id {
+        let flags = ShellCommand::fragment()
+            .option("--restore-id", id)
+            .options(
+                "--bump-to-revision",
+                plan.target.as_ref().map(|target| target.revision),
+            )
+            .options("--at-revision", result.to_revision);
+        let same = match &result.url {
+            Some(url) => format!(
+                "{} on each remaining node with your --offsite-key and these flags:",
+                quote(url)
+            ),
+            None => "the same snapshot on each remaining node with these flags:".into(),
+        };
+        rows.push(["other members".into(), format!("restore {same} {flags}")]);
+    }
+    let title = if result.placed.is_some() {
+        "RESTORED"
+    } else {
+        "PLAN"
+    };
+    output::table([title, ""], rows)
+}
+
+fn to_snapshot(
+    args: &Args,
+    chosen: &Chosen,
+    (moment, point): (Option<Wanted>, Option<RestorePoint>),
+    bump: Bump,
+) -> anyhow::Result<u8> {
+    let Some(out) = &args.to_snapshot else {
+        return Ok(exit_code::USAGE);
+    };
+    if bump == Bump::None && moment.is_none() && !args.newest {
+        output::error(
+            "--to-snapshot requires --bump-revision, --bump-to-revision, --at or \
+             --at-revision; otherwise the new snapshot would be identical to the original",
+        );
+        return Ok(exit_code::USAGE);
+    }
+    let bar = Bar::new();
+    let mut source = restore::Source::open(&chosen.path)?;
+    source.point = point;
+    // An error comes again when the snapshot is written.
+    let caveats = (!args.newest).then(|| caveats(&source, &bar));
+    for caveat in caveats.iter().flatten().flatten() {
+        bar.print(&output::one_line(&format!("note: {caveat}")));
+    }
+    let (made, target) = raise_snapshot(
+        &source,
+        out,
+        bump,
+        &args.witnesses(chosen),
+        args.skip_hash_check,
+        Timestamp::now(),
+        &bar,
+    )?;
+    bar.finish();
+    for warning in target.iter().flat_map(|target| &target.warnings) {
+        output::note(&format!("warning: {warning}"));
+    }
+    // The new snapshot has a SHA-256, and nothing shows any more what it was made of.
+    if matches!(made.proof, Proof::Content | Proof::NotCompared) {
+        let (source, proof) = (source.path.display(), made.proof.description());
+        output::note(&format!("warning: {source}: {proof}"));
+    }
+    let text = match args.output {
+        Format::Json => output::json(&made)?,
+        Format::Table => format!(
+            "{}\nrevision {}: {}\n",
+            made.snapshot.display(),
+            made.revision,
+            target.map_or_else(|| "no revision bump".into(), |target| target.reason)
+        ),
+    };
+    output::print(&text);
+    Ok(exit_code::DONE)
+}
+
+impl Args {
+    fn data_dir(&self) -> PathBuf {
+        let default = || format!("{}.etcd", self.name).into();
+        self.data_dir.clone().unwrap_or_else(default)
+    }
+
+    /// What to restore, and the point in time that it is rolled forward to.
+    fn find(&mut self, moment: Option<Wanted>) -> anyhow::Result<(Source, Option<RestorePoint>)> {
+        // An off-site backup is downloaded to the disk that it is restored on.
+        let data_dir = self.data_dir();
+        let place = self.to_snapshot.as_ref().unwrap_or(&data_dir);
+        let beside = place.parent().filter(|dir| dir.is_dir());
+        let beside = beside.unwrap_or(Path::new(".")).to_path_buf();
+        let Some(snapshot) = &self.snapshot else {
+            return self.find_newest(&beside);
+        };
+        let root = &self.backup_path;
+        let (source, found) = self.source.find_at(snapshot, root, &beside, moment)?;
+        if let Some(latest) = &source.chosen.latest {
+            output::note(&latest.reason);
+        }
+        if let Some(found) = &found {
+            let rows = found.rows(&TimeZone::system());
+            output::note(output::table(["RECOVERY POINT", ""], rows).trim_end());
+        }
+        Ok((source, found.and_then(|found| found.point)))
+    }
+
+    fn find_newest(&mut self, beside: &Path) -> anyhow::Result<(Source, Option<RestorePoint>)> {
+        let root = &self.backup_path;
+        let latest = match self.source.find(LATEST, root, beside) {
+            Ok(latest) => Some(latest.chosen.path),
+            Err(error) if error.is::<ChoiceError>() => None,
+            Err(error) => return Err(error),
+        };
+        let wal_dir = self.replaced_wal_dir.as_deref();
+        let replaced = self.replaces.as_deref().map(|data_dir| (data_dir, wal_dir));
+        if let Some((path, _)) = replaced.filter(|(data_dir, _)| is_locked(data_dir)) {
+            return Err(RestoreError::EtcdRuns { path: path.into() }.into());
+        }
+        if let Some((path, _)) = replaced.filter(|(data_dir, _)| !data_dir.is_dir()) {
+            anyhow::bail!("--replaces {}: no such directory", path.display());
+        }
+        let accepted = Accepted {
+            etcd_version: self.etcd_version.as_deref().map(str::parse).transpose()?,
+            skip_hash_check: false,
+            allow_corrupt_alarm: self.allow_corrupt_alarm,
+        };
+        let options = newest::options(root, latest.as_deref(), replaced, accepted, &Bar::new());
+        let rows = best(&options.all).map(|best| output::table(["NEWEST", ""], options.rows(best)));
+        let text = options_table(&options.all) + &rows.unwrap_or_default();
+        if !text.is_empty() {
+            output::note(text.trim_end());
+        }
+        let newest = newest::select(&options, root, replaced)?.with_context(|| {
+            let root = root.display();
+            format!(
+                "no usable backups found in {root}, and no usable etcd data directory. Use \
+                 --backup-dir to search another directory, or --replaces to recover from a \
+                 stopped member's data directory"
+            )
+        })?;
+        let source = self.source.find(&newest.path, root, beside)?;
+        self.skip_hash_check = newest.is_database;
+        // The table has said what is wrong with it, and it cannot show which revisions were reached.
+        if replaced.is_some_and(|(data_dir, wal_dir)| OldMember::read(data_dir, wal_dir).is_err()) {
+            (self.replaces, self.replaced_wal_dir) = (None, None);
+        }
+        Ok((source, newest.point))
+    }
+
+    fn witnesses(&self, chosen: &Chosen) -> Witnesses {
+        Witnesses {
+            repositories: chosen.repositories.clone(),
+            data_dir: self.replaces.clone(),
+            wal_dir: self.replaced_wal_dir.clone(),
+            known: Vec::new(),
+        }
+    }
+
+    /// What is to be done, and the member's own URLs.
+    fn settings(
+        &self,
+        chosen: &Chosen,
+        point: Option<RestorePoint>,
+        bump: Bump,
+    ) -> Result<(RestoreSettings, Vec<String>), String> {
+        let text = |problem: &dyn ToString| problem.to_string();
+        let cluster = InitialCluster::parse(&self.initial_cluster).map_err(|error| text(&error))?;
+        let advertised = peer_urls(
+            "--initial-advertise-peer-urls",
+            &self.initial_advertise_peer_urls,
+        )
+        .map_err(|error| text(&error))?;
+        let etcd_version: Option<EtcdVersion> = self
+            .etcd_version
+            .as_deref()
+            .map(str::parse)
+            .transpose()
+            .map_err(|error| text(&error))?;
+        let identity = match (&self.initial_cluster_token, &self.restore_id) {
+            (Some(token), _) => Identity::Token(token.clone()),
+            (None, Some(id)) => Identity::Restore {
+                id: RestoreId::parse(id).map_err(|error| text(&error))?,
+                is_given: true,
+            },
+            (None, None) => Identity::Restore {
+                id: random_id().map_err(|error| error.to_string())?,
+                is_given: false,
+            },
+        };
+        let settings = RestoreSettings {
+            source: chosen.path.clone(),
+            point,
+            data_dir: self.data_dir(),
+            wal_dir: self.wal_dir.clone(),
+            name: self.name.clone(),
+            cluster,
+            identity,
+            bump,
+            id: random_id()
+                .map_err(|error| error.to_string())?
+                .as_str()
+                .into(),
+            etcd_version,
+            skip_hash_check: self.skip_hash_check,
+            allow_corrupt_alarm: self.allow_corrupt_alarm,
+            witnesses: self.witnesses(chosen),
+        };
+        Ok((settings, advertised))
+    }
+}

@@ -1,0 +1,137 @@
+//! Shows what becomes of each field of objects that exist, with both values.
+
+use crate::cli::output::one_line;
+use object_restore::cluster::Changes;
+use serde_json::Value;
+
+/// More lines of a value, or longer ones, are cut.
+const MAX_LINES: usize = 12;
+const MAX_CHARS: usize = 160;
+/// One that stays is only for recognition.
+const MAX_KEPT_CHARS: usize = 40;
+
+fn plain(value: &Value) -> String {
+    value.as_str().map_or(value.to_string(), str::to_string)
+}
+
+fn cut(line: &str, chars: usize) -> String {
+    let line = one_line(line);
+    match line.char_indices().nth(chars) {
+        Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
+        None => line,
+    }
+}
+
+/// The lines in which two values differ, each with its sign.
+fn both(from: Option<&Value>, to: Option<&Value>) -> String {
+    let lines = |value: Option<&Value>| -> Vec<String> {
+        let text = value.map(plain);
+        let lines = text.iter().flat_map(|text| match text.is_empty() {
+            true => vec!["\"\"".to_string()],
+            false => text.lines().map(str::to_string).collect(),
+        });
+        lines.collect()
+    };
+    let (from, to) = (lines(from), lines(to));
+    let same = |pairs: &mut dyn Iterator<Item = (&String, &String)>| {
+        pairs.take_while(|(from, to)| from == to).count()
+    };
+    let start = same(&mut from.iter().zip(&to));
+    let rest = from.len().min(to.len()) - start;
+    let end = same(&mut from.iter().rev().zip(to.iter().rev())).min(rest);
+    let mut text = String::new();
+    for (sign, lines) in [("-", &from), ("+", &to)] {
+        let different = lines.get(start..lines.len() - end).unwrap_or_default();
+        for line in different.iter().take(MAX_LINES) {
+            text += &format!("    {sign} {}\n", cut(line, MAX_CHARS));
+        }
+        if different.len() > MAX_LINES {
+            text += &format!("    {sign} … {} more lines\n", different.len() - MAX_LINES);
+        }
+    }
+    text
+}
+
+fn is_secret(changes: &Changes, field: &str) -> bool {
+    let is_secret = changes.id.kind == "Secret" && changes.id.group.is_empty();
+    is_secret && (field.starts_with("data") || field.starts_with("metadata.annotations"))
+}
+
+pub(super) fn diff(changes: &Changes) -> String {
+    let namespace = match changes.id.namespace.as_str() {
+        "" => String::new(),
+        namespace => format!(" in {}", one_line(namespace)),
+    };
+    let mut text = format!("\n{}{namespace}:\n", one_line(&changes.id.to_string()));
+    for change in changes.shown_fields() {
+        text += &format!("  {}\n", one_line(&change.field));
+        text += &match is_secret(changes, &change.field) {
+            true => "    (secret value hidden)\n".into(),
+            false => both(change.from.as_ref(), change.to.as_ref()),
+        };
+    }
+    for kept in &changes.kept {
+        let value = match &kept.value {
+            _ if is_secret(changes, &kept.field) => String::new(),
+            Some(value @ (Value::Object(_) | Value::Array(_))) => {
+                format!(" as {}", cut(&value.to_string(), MAX_KEPT_CHARS))
+            }
+            Some(value) => format!(" as {}", cut(&plain(value), MAX_KEPT_CHARS)),
+            None => " unset".into(),
+        };
+        let (field, by) = (one_line(&kept.field), one_line(&kept.by));
+        text += &format!("  {field}: left{value} (managed by {by})\n");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kubernetes_objects::FieldChange;
+    use object_restore::plan::{Id, Kept};
+    use serde_json::json;
+
+    fn changes(kind: &str, field: &str, from: &str, to: &str) -> Changes {
+        Changes {
+            id: Id::of(
+                &json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "a", "namespace": "shop"}}),
+            ),
+            fields: vec![FieldChange {
+                field: field.into(),
+                from: Some(from.into()),
+                to: Some(to.into()),
+            }],
+            kept: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_plan_shows_both_values_and_of_a_long_text_only_what_differs() {
+        let text = diff(&changes(
+            "ConfigMap",
+            "data.a",
+            "same\nlive\nend",
+            "same\nold\nend",
+        ));
+        let expected = "\nconfigmap/a in shop:\n  data.a\n    - live\n    + old\n";
+        assert_eq!(text, expected);
+        let added = diff(&changes("ConfigMap", "data.a", "a", "a\na"));
+        assert!(added.ends_with("data.a\n    + a\n"), "{added}");
+    }
+
+    #[test]
+    fn the_values_of_a_secret_are_not_shown() {
+        let mut changes = changes("Secret", "data.password", "bGl2ZQ==", "b2xk");
+        changes.kept.push(Kept {
+            field: "data.token".into(),
+            value: Some("dG9rZW4=".into()),
+            by: "operator".into(),
+        });
+        let text = diff(&changes);
+        assert!(text.contains("data.password") && text.contains("operator"));
+        for value in ["bGl2ZQ==", "b2xk", "dG9rZW4="] {
+            assert!(!text.contains(value), "{text}");
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! `kubectl lifeboat restore`: restores objects, or undoes a restore, with the user's permissions.
+
+mod args;
+mod changes;
+mod node_history;
+mod past;
+mod render;
+mod wanted;
+
+use crate::cli::exit_code;
+use crate::cli::output;
+use crate::cli::runtime::runtime;
+use crate::commands::objects::in_cluster::get_command;
+use crate::commands::objects::which::{BEFORE_DELETION, WhenArgs};
+pub(crate) use args::Args;
+use args::Overwrite;
+use node_history::NodeHistory;
+use object_restore::cluster::{self, Api, PlanOptions, RestorePlan};
+use object_restore::plan::{Action, Id, Wishes, managers};
+use past::Past;
+use render::{print_event, qualified_name};
+use std::path::Path;
+use text::causes::with_causes;
+use wanted::{is_named, missing, named_volumes, namespace_of, one_by_one, widened};
+
+const NOT_APPLIED: &str = "No changes were made. Run again with --yes to apply this plan.";
+
+pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
+    runtime()?.block_on(async {
+        let (config, client) = args.nodes.cluster.config_and_client().await?;
+        let address = config.cluster_url.to_string();
+        let api = &mut Api::new(client.clone());
+        let history = &NodeHistory {
+            nodes: &args.nodes,
+            client,
+        };
+        match &args.undo {
+            Some(file) => undo(&args, api, history, &address, file.as_deref()).await,
+            None => restore(&args, api, history, &address, &config.default_namespace).await,
+        }
+    })
+}
+
+/// The objects that a person means, as the nodes know them.
+async fn read(args: &Args, history: &NodeHistory<'_>, namespace: &str) -> anyhow::Result<Past> {
+    let when = WhenArgs {
+        at: args.at_revision.is_none().then(|| args.at.clone()),
+        at_revision: args.at_revision,
+    };
+    // Each object was deleted at a time of its own.
+    let questions = match when.at.as_deref() == Some(BEFORE_DELETION) {
+        true => one_by_one(&args.which),
+        false => vec![args.which.clone()],
+    };
+    let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
+    for which in &questions {
+        let command = get_command(&widened(which)?, &when, namespace)?;
+        match args.nodes.ask(&history.client, &command).await {
+            Ok(lines) => {
+                let mut answer = Past::of(lines);
+                // At the moment of this answer: later, they can be gone.
+                if is_named(which) {
+                    cluster::add_claims(history, &mut answer.objects, answer.revision, answer.at)
+                        .await?;
+                }
+                answers.push(answer);
+            }
+            Err(problem) if questions.len() > 1 => unanswered.push(problem.to_string()),
+            Err(problem) => return Err(problem),
+        }
+    }
+    let mut past = Past::joined(answers);
+    // API servers store some things that are no objects for anybody else.
+    past.objects
+        .retain(|object| !Id::of(object).name.is_empty());
+    past.problems.extend(unanswered);
+    Ok(past)
+}
+
+async fn restore(
+    args: &Args,
+    api: &mut Api,
+    history: &NodeHistory<'_>,
+    address: &str,
+    namespace: &str,
+) -> anyhow::Result<u8> {
+    let here = widened(&args.which)?.namespace;
+    let here = here.unwrap_or_else(|| namespace.into());
+    if !is_named(&args.which) {
+        // The nodes can need minutes for an answer, and the disks of a deleted namespace are gone by then.
+        cluster::retain_volumes_in(api, &here, args.yes, &print_event).await?;
+    }
+    let mut past = match read(args, history, namespace).await {
+        // Nothing is known of a namespace whose name is mistyped.
+        Err(problem) if !cluster::has_namespace(api, &here).await => anyhow::bail!(
+            "{}\nNamespace {here} does not currently exist. Check the spelling.",
+            output::with_causes(&problem)
+        ),
+        read => read?,
+    };
+    let missing = missing(&args.which, &past.objects);
+    if !missing.is_empty() && past.problems.is_empty() {
+        let missing = missing.join(", ");
+        past.problems
+            .push(format!("{missing} did not exist at the requested time"));
+    }
+    let wishes = Wishes {
+        overwrite: args.overwrite.is_some(),
+        whole: args.overwrite == Some(Overwrite::All),
+        include: args.include.clone(),
+        with_status: args.with_status,
+        volumes: named_volumes(&args.which),
+    };
+    let whole_namespace = namespace_of(&args.which);
+    let options = PlanOptions {
+        wishes,
+        at: past.at,
+        namespace: whole_namespace.as_deref(),
+        retain_volumes: args.yes,
+        keep_originals: args.output.is_some(),
+    };
+    let RestorePlan {
+        plan,
+        live,
+        originals,
+        changes,
+        unvalidated,
+        forbidden,
+        emptied,
+    } = cluster::plan_restore(api, history, past.objects, &options, &print_event).await?;
+    past.problems.extend(forbidden);
+    if let Some(originals) = originals {
+        let manifests = cluster::manifests(originals, &plan, &print_event);
+        output::print(&render::manifests_yaml(&manifests)?);
+    } else {
+        output::print(&format!("{}\n", args.nodes.cluster.described().await));
+        output::print(&render::restore_plan(&plan, past.at));
+        let changes: String = changes.iter().map(changes::diff).collect();
+        output::print(&changes);
+    }
+    if unvalidated > 0 {
+        output::note(&format!(
+            "skipped server-side validation for {unvalidated} of these objects: the namespace \
+             or resource type does not exist yet"
+        ));
+    }
+    for problem in past.warning.iter().chain(&past.problems) {
+        output::note(problem);
+    }
+    if let Some((namespace, at)) = options.namespace.zip(past.at)
+        && let Some(earlier) = cluster::earlier_deletion(history, namespace, at).await
+    {
+        output::note(&earlier.to_string());
+    }
+    if let Some(emptied) = emptied {
+        output::note(&emptied.to_string());
+    }
+    if args.overwrite.is_some() && !is_named(&args.which) {
+        output::note("objects created after the recovery point will not be deleted");
+    }
+    let applications = cluster::argo_applications(api, &print_event).await;
+    for managed in managers(&plan.items, &applications) {
+        output::note(&format!(
+            "{} manages {} of these objects and may revert or delete them. {}",
+            output::one_line(&managed.manager),
+            managed.objects,
+            managed.advice
+        ));
+    }
+    let is_empty = |action: &Action| matches!(action, Action::LeaveOut(_));
+    if plan.items.iter().all(|item| is_empty(&item.action)) {
+        let is_for_a_person = plan.items.iter().any(|item| !item.notes.is_empty());
+        output::note(match is_for_a_person {
+            true => "nothing to restore automatically; see the notes for manual steps",
+            false => "nothing to restore",
+        });
+        return Ok(match missing.is_empty() {
+            true => exit_code::DONE,
+            false => exit_code::FAILED,
+        });
+    }
+    if args.output.is_some() {
+        return Ok(match past.problems.is_empty() {
+            true => exit_code::DONE,
+            false => exit_code::FAILED,
+        });
+    }
+    match cluster::irreversible(history, &plan, &live, &print_event).await {
+        Ok(all) => {
+            for id in all {
+                output::note(&format!(
+                    "warning: you will not be able to undo the restore of {} because the change \
+                     log has no record of the object's current state",
+                    qualified_name(&id)
+                ));
+            }
+        }
+        // Servers of an older version do not know this question.
+        Err(problem) => output::note(&format!(
+            "cannot verify that this restore can be undone: {}",
+            with_causes(&problem)
+        )),
+    }
+    if let Some(warning) = cluster::too_large(history, &plan).await {
+        output::note(&warning.to_string());
+    }
+    output::note(&render::summary(&plan));
+    if !args.yes {
+        output::note(NOT_APPLIED);
+        return Ok(exit_code::DONE);
+    }
+    let outcome = cluster::apply(api, &plan, address, &print_event).await;
+    render::print_outcome(&outcome);
+    if outcome.has_undo_file && outcome.created + outcome.changed > 0 {
+        output::note("To undo this restore, run: kubectl lifeboat restore --undo");
+    }
+    Ok(
+        match outcome.failed.is_empty() && past.problems.is_empty() {
+            true => exit_code::DONE,
+            false => exit_code::FAILED,
+        },
+    )
+}
+
+async fn undo(
+    args: &Args,
+    api: &mut Api,
+    history: &NodeHistory<'_>,
+    address: &str,
+    file: Option<&Path>,
+) -> anyhow::Result<u8> {
+    let plan = cluster::plan_undo(api, history, file, address, &print_event).await?;
+    output::print(&format!("{}\n", args.nodes.cluster.described().await));
+    output::print(&render::undo_plan(&plan));
+    match (plan.delete.len(), plan.reverts()) {
+        (0, 0) => output::note("nothing to undo"),
+        (deletes, reverts) => output::note(&format!("{deletes} to delete, {reverts} to revert")),
+    }
+    if !args.yes {
+        output::note(NOT_APPLIED);
+        return Ok(exit_code::DONE);
+    }
+    let outcome = cluster::undo(api, plan, &print_event).await?;
+    output::print(&format!(
+        "{} deleted, {} reverted\n",
+        outcome.deleted, outcome.reverted
+    ));
+    for (id, problem) in &outcome.failed {
+        output::error(&format!("{}: {problem}", qualified_name(id)));
+    }
+    let code = match outcome.failed.is_empty() {
+        true => exit_code::DONE,
+        false => exit_code::FAILED,
+    };
+    outcome.finish()?;
+    Ok(code)
+}

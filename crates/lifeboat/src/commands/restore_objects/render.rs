@@ -1,0 +1,168 @@
+//! Renders the plans and results of a restore and an undo.
+
+use super::changes::diff;
+use crate::cli::ask::report_step;
+use crate::cli::output;
+use crate::commands::objects::print::{for_reader, local, yaml};
+use jiff::Timestamp;
+use object_restore::cluster::{Event, Manifest, Outcome, UndoPlan, counted_kind};
+use object_restore::plan::{Action, Id, Item, Plan};
+use std::collections::BTreeMap;
+use text::shell::ShellCommand;
+
+/// The plan for people: what happens, and why the rest stays out.
+pub(super) fn restore_plan(plan: &Plan, at: Option<Timestamp>) -> String {
+    let mut text = String::new();
+    if let Some(at) = at {
+        text += &format!("Restore plan for objects as of {}:\n", local(at));
+    }
+    let mut reasons: BTreeMap<&str, BTreeMap<&str, usize>> = BTreeMap::new();
+    let mut rows = Vec::new();
+    for item in &plan.items {
+        let what = match &item.action {
+            Action::Create => "create",
+            Action::Overwrite => "overwrite",
+            Action::Patch(_) => "patch",
+            // Its notes say what a person can do.
+            Action::LeaveOut(_) if !item.notes.is_empty() => "skip",
+            Action::LeaveOut(reason) => {
+                let kind = item.id.kind.as_str();
+                // Nobody expects Events to be restored, so they need no explanation.
+                let is_event = kind == "Event" && !item.id.is_custom();
+                let reason = if is_event { "" } else { reason.as_str() };
+                *reasons.entry(reason).or_default().entry(kind).or_default() += 1;
+                continue;
+            }
+        };
+        // Without a time, the next run would take the last deletion, which can be that of an empty successor.
+        let again = "run this command again";
+        let notes = item.notes.join("; ");
+        let notes = match at {
+            Some(at) => {
+                let at = ShellCommand::fragment().option("--at", at);
+                notes.replace(again, &format!("{again} with {at}"))
+            }
+            None => notes,
+        };
+        let notes = output::one_line(&notes);
+        let namespace = match item.id.namespace.as_str() {
+            "" => "-".into(),
+            namespace => output::one_line(namespace),
+        };
+        rows.push([
+            what.to_string(),
+            namespace,
+            output::one_line(&item.id.to_string()),
+            notes,
+        ]);
+    }
+    if !rows.is_empty() {
+        text += &output::table(["ACTION", "NAMESPACE", "OBJECT", "NOTE"], rows);
+    }
+    for (reason, kinds) in reasons {
+        let kinds = kinds.iter().map(|(kind, count)| counted_kind(*count, kind));
+        let kinds = output::one_line(&Vec::from_iter(kinds).join(", "));
+        text += &match reason {
+            "" => format!("{kinds} skipped\n"),
+            reason => format!("{kinds} skipped: {reason}\n"),
+        };
+    }
+    text
+}
+
+pub(super) fn print_outcome(outcome: &Outcome) {
+    output::print(&format!(
+        "{} created, {} updated\n",
+        outcome.created, outcome.changed
+    ));
+    for (id, problem) in &outcome.failed {
+        let namespace = match id.namespace.as_str() {
+            "" => String::new(),
+            namespace => format!(" in {namespace}"),
+        };
+        output::error(&format!("{id}{namespace}: {problem}"));
+    }
+}
+
+/// The plan for tired people.
+pub(super) fn summary(plan: &Plan) -> String {
+    let count = |is: &dyn Fn(&Item) -> bool| plan.items.iter().filter(|item| is(item)).count();
+    let parts = [
+        (count(&|item| item.action == Action::Create), "to create"),
+        (
+            count(&|item| matches!(item.action, Action::Overwrite | Action::Patch(_))),
+            "to update",
+        ),
+        (count(&|item| item.is_empty_volume), "with an empty volume"),
+        (
+            count(&|item| matches!(item.action, Action::LeaveOut(_)) && !item.notes.is_empty()),
+            "requiring manual action (see the notes)",
+        ),
+    ];
+    let parts = parts.iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<_> = parts
+        .map(|(count, what)| format!("{count} {what}"))
+        .collect();
+    parts.join(", ")
+}
+
+pub(super) fn qualified_name(id: &Id) -> String {
+    output::one_line(&match id.namespace.as_str() {
+        "" => id.to_string(),
+        namespace => format!("{id} in {namespace}"),
+    })
+}
+
+pub(super) fn undo_plan(plan: &UndoPlan) -> String {
+    let row = |what: &str, id: &Id, note: &str| {
+        let namespace = match id.namespace.as_str() {
+            "" => "-",
+            namespace => namespace,
+        };
+        [
+            what.to_string(),
+            output::one_line(namespace),
+            output::one_line(&id.to_string()),
+            output::one_line(note),
+        ]
+    };
+    let mut rows: Vec<_> = plan
+        .changes
+        .iter()
+        .map(|one| row("revert", &one.id, &one.summary()))
+        .collect();
+    rows.extend(plan.delete.iter().map(|one| row("delete", &one.id(), "")));
+    for (what, all) in [("keep", &plan.stays), ("cannot undo", &plan.refused)] {
+        rows.extend(all.iter().map(|(id, reason)| row(what, id, reason)));
+    }
+    let mut text = format!(
+        "Plan to undo the restore performed at {}:\n",
+        local(plan.restored_at)
+    );
+    text += &output::table(["ACTION", "NAMESPACE", "OBJECT", "NOTE"], rows);
+    text + &plan.changes.iter().map(diff).collect::<String>()
+}
+
+pub(super) fn manifests_yaml(manifests: &[Manifest]) -> anyhow::Result<String> {
+    let mut text = String::new();
+    for manifest in manifests {
+        text += &match manifest {
+            Manifest::Object(object) => format!("---\n{}", yaml(object)?),
+            Manifest::Skipped { id, reason } => {
+                let name = output::one_line(&format!("{id} {}", id.namespace));
+                let reason = reason.map_or_else(String::new, |reason| format!(": {reason}"));
+                format!("# skipped: {name}{reason}\n")
+            }
+        };
+    }
+    Ok(for_reader(text))
+}
+
+pub(super) fn print_event(event: Event<'_>) {
+    let print = match event {
+        Event::Changed(..) | Event::Adjusted(..) => report_step,
+        Event::VolumeNotRetained { .. } => output::error,
+        _ => output::note,
+    };
+    print(&event.to_string());
+}

@@ -1,0 +1,297 @@
+//! Reads and writes objects of any kind through the API server, with the user's permissions.
+
+use crate::plan::Id;
+use kube::Client;
+use kube::api::{
+    DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions,
+};
+use kube::core::Request;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Who owns the fields that this command writes.
+pub(super) const FIELD_MANAGER: &str = "etcd-lifeboat";
+
+/// Whether the API server writes an object, or only says what it would do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum How {
+    Write,
+    Try,
+    /// It also refuses fields that it does not know. Otherwise it leaves them out without a word.
+    TryStrictly,
+}
+
+/// A kind as the API server serves it.
+#[derive(Debug, Clone)]
+struct Served {
+    plural: String,
+    is_namespaced: bool,
+}
+
+/// A client that discovers and caches the kinds that the API server serves.
+pub struct Api {
+    client: Client,
+    /// The kinds of each version that was asked for.
+    versions: BTreeMap<String, BTreeMap<String, Served>>,
+}
+
+fn text<'v>(object: &'v Value, field: &str) -> &'v str {
+    object
+        .get(field)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+}
+
+pub(super) fn is_missing(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 404)
+}
+
+fn root_of(api_version: &str) -> String {
+    let root = if api_version.contains('/') {
+        "apis"
+    } else {
+        "api"
+    };
+    format!("/{root}/{api_version}")
+}
+
+fn not_served(object: &Value) -> kube::Error {
+    let message = format!(
+        "the API server does not serve kind {} in {}; either its CRD is not installed or this \
+         Kubernetes version does not support it",
+        text(object, "kind"),
+        text(object, "apiVersion")
+    );
+    kube::Error::Api(
+        kube::core::Status::failure(&message, "NotServed")
+            .with_code(404)
+            .boxed(),
+    )
+}
+
+impl Api {
+    #[must_use]
+    pub fn new(client: Client) -> Self {
+        Api {
+            client,
+            versions: BTreeMap::new(),
+        }
+    }
+
+    /// After a CRD was created, there are more kinds.
+    pub(super) fn forget_kinds(&mut self) {
+        self.versions.clear();
+    }
+
+    async fn list_of(&self, path: &str) -> Result<Value, kube::Error> {
+        let request = Request::new(path).list(&ListParams::default());
+        self.client
+            .request(request.map_err(kube::Error::BuildRequest)?)
+            .await
+    }
+
+    async fn kinds(&mut self, api_version: &str) -> Result<&BTreeMap<String, Served>, kube::Error> {
+        if !self.versions.contains_key(api_version) {
+            let answer = match self.list_of(&root_of(api_version)).await {
+                Err(error) if is_missing(&error) => Value::Null,
+                answer => answer?,
+            };
+            let resources = answer.get("resources").and_then(Value::as_array);
+            let kinds = resources.into_iter().flatten().filter_map(|one| {
+                let plural = text(one, "name");
+                let served = Served {
+                    plural: plural.into(),
+                    is_namespaced: one.get("namespaced") == Some(&Value::Bool(true)),
+                };
+                (!plural.contains('/')).then(|| (text(one, "kind").to_string(), served))
+            });
+            self.versions.insert(api_version.into(), kinds.collect());
+        }
+        static NONE: BTreeMap<String, Served> = BTreeMap::new();
+        Ok(self.versions.get(api_version).unwrap_or(&NONE))
+    }
+
+    /// Where the objects of this kind are. A version that is not served any more is replaced by the one that the API server prefers.
+    async fn place(&mut self, object: &mut Value) -> Result<String, kube::Error> {
+        let (mut api_version, kind) = (
+            text(object, "apiVersion").to_string(),
+            text(object, "kind").to_string(),
+        );
+        let mut served = self.kinds(&api_version).await?.get(&kind).cloned();
+        if served.is_none()
+            && let Some((group, _)) = api_version.split_once('/')
+        {
+            let group = self.list_of(&format!("/apis/{group}")).await;
+            let preferred = group
+                .as_ref()
+                .ok()
+                .and_then(|group| group.pointer("/preferredVersion/groupVersion"));
+            if let Some(preferred) = preferred.and_then(Value::as_str) {
+                served = self.kinds(preferred).await?.get(&kind).cloned();
+                api_version = preferred.into();
+            }
+        }
+        let served = served.ok_or_else(|| not_served(object))?;
+        if let Some(version) = object.get_mut("apiVersion") {
+            *version = api_version.as_str().into();
+        }
+        let namespace = object
+            .pointer("/metadata/namespace")
+            .and_then(Value::as_str);
+        let root = root_of(&api_version);
+        Ok(match namespace.filter(|_| served.is_namespaced) {
+            Some(namespace) => format!("{root}/namespaces/{namespace}/{}", served.plural),
+            None => format!("{root}/{}", served.plural),
+        })
+    }
+
+    /// The object as it is now. `None` if it does not exist.
+    pub(super) async fn get(&mut self, object: &Value) -> Result<Option<Value>, kube::Error> {
+        let mut object = object.clone();
+        let place = match self.place(&mut object).await {
+            Err(error) if is_missing(&error) => return Ok(None),
+            place => place?,
+        };
+        let name = Id::of(&object).name;
+        let request = Request::new(place).get(&name, &GetParams::default());
+        let request = request.map_err(kube::Error::BuildRequest)?;
+        match self.client.request::<Value>(request).await {
+            Err(error) if is_missing(&error) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// All objects of a kind in a namespace. None if there is no such kind.
+    pub(super) async fn list_in(
+        &mut self,
+        namespace: &str,
+        api_version: &str,
+        kind: &str,
+    ) -> Result<Vec<Value>, kube::Error> {
+        // Who may list only some kinds is refused also for those that do not exist.
+        let Some(served) = self.kinds(api_version).await?.get(kind).cloned() else {
+            return Ok(Vec::new());
+        };
+        let root = root_of(api_version);
+        let path = format!("{root}/namespaces/{namespace}/{}", served.plural);
+        self.list(&path, api_version, kind).await
+    }
+
+    /// All objects of a kind, with their version and kind, which lists leave out.
+    pub(super) async fn list(
+        &self,
+        path: &str,
+        api_version: &str,
+        kind: &str,
+    ) -> Result<Vec<Value>, kube::Error> {
+        let mut list = self.list_of(path).await?;
+        let items = list.get_mut("items").and_then(Value::as_array_mut);
+        let mut items = items.map(std::mem::take).unwrap_or_default();
+        for item in items.iter_mut().filter_map(Value::as_object_mut) {
+            item.insert("apiVersion".into(), api_version.into());
+            item.insert("kind".into(), kind.into());
+        }
+        Ok(items)
+    }
+
+    fn params(how: How) -> PostParams {
+        PostParams {
+            dry_run: how != How::Write,
+            field_manager: Some(FIELD_MANAGER.into()),
+        }
+    }
+
+    async fn send(
+        &self,
+        mut request: http::Request<Vec<u8>>,
+        how: How,
+    ) -> Result<Value, kube::Error> {
+        if how == How::TryStrictly {
+            let uri = format!("{}&fieldValidation=Strict", request.uri());
+            // It was valid before.
+            if let Ok(uri) = uri.parse() {
+                *request.uri_mut() = uri;
+            }
+        }
+        self.client.request(request).await
+    }
+
+    pub(super) async fn create(&mut self, object: &Value, how: How) -> Result<Value, kube::Error> {
+        let mut object = object.clone();
+        let place = self.place(&mut object).await?;
+        let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
+        let request = Request::new(place).create(&Self::params(how), body);
+        self.send(request.map_err(kube::Error::BuildRequest)?, how)
+            .await
+    }
+
+    pub(super) async fn replace(&mut self, object: &Value, how: How) -> Result<Value, kube::Error> {
+        let mut object = object.clone();
+        let place = self.place(&mut object).await?;
+        let name = Id::of(&object).name;
+        let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
+        let request = Request::new(place).replace(&name, &Self::params(how), body);
+        self.send(request.map_err(kube::Error::BuildRequest)?, how)
+            .await
+    }
+
+    /// Changes some fields of an object.
+    pub(super) async fn patch(
+        &mut self,
+        object: &Value,
+        patch: &Value,
+    ) -> Result<Value, kube::Error> {
+        let mut object = object.clone();
+        let place = self.place(&mut object).await?;
+        let name = Id::of(&object).name;
+        let params = PatchParams {
+            field_manager: Some(FIELD_MANAGER.into()),
+            ..PatchParams::default()
+        };
+        let request = Request::new(place).patch(&name, &params, &Patch::Merge(patch));
+        self.client
+            .request(request.map_err(kube::Error::BuildRequest)?)
+            .await
+    }
+
+    /// Gives an object a status. Without a resource of its own for it, the status is a field like others.
+    pub(super) async fn set_status(
+        &mut self,
+        object: &Value,
+        status: &Value,
+    ) -> Result<Value, kube::Error> {
+        let mut own = object.clone();
+        let place = self.place(&mut own).await?;
+        let name = Id::of(&own).name;
+        let patch = json!({"status": status});
+        let request = Request::new(place).patch_subresource(
+            "status",
+            &name,
+            &PatchParams::default(),
+            &Patch::Merge(&patch),
+        );
+        let request = request.map_err(kube::Error::BuildRequest)?;
+        match self.client.request::<Value>(request).await {
+            Err(error) if is_missing(&error) => self.patch(object, &patch).await,
+            patched => patched,
+        }
+    }
+
+    /// Deletes an object, if it is still the one that was read. What it owns goes with it.
+    pub(super) async fn delete(&mut self, live: &Value) -> Result<(), kube::Error> {
+        let mut object = live.clone();
+        let place = self.place(&mut object).await?;
+        let part = |name: &str| {
+            live.pointer(&format!("/metadata/{name}"))?
+                .as_str()
+                .map(str::to_string)
+        };
+        let params = DeleteParams::background().preconditions(Preconditions {
+            uid: part("uid"),
+            resource_version: part("resourceVersion"),
+        });
+        let request = Request::new(place).delete(&Id::of(&object).name, &params);
+        let request = request.map_err(kube::Error::BuildRequest)?;
+        self.client.request::<Value>(request).await.map(|_| ())
+    }
+}

@@ -1,0 +1,214 @@
+//! Reads the live objects that a restore plan depends on.
+
+use super::api::{Api, is_missing};
+use super::error::Error;
+use super::event::{Event, Sink};
+use super::write::status_of;
+use crate::plan::Id;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long to wait for a namespace that is still being deleted.
+const NAMESPACE_WITHIN: Duration = Duration::from_secs(60);
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// Which of these objects exist, and all PersistentVolumes. Objects that the person may not read are removed, and named.
+pub(super) async fn read_live(
+    api: &mut Api,
+    past: &mut Vec<Value>,
+    sink: Sink<'_>,
+) -> Result<(BTreeMap<Id, Value>, Vec<String>), Error> {
+    let mut live = BTreeMap::new();
+    let mut namespaces = BTreeMap::new();
+    let mut forbidden: BTreeMap<String, BTreeSet<Id>> = BTreeMap::new();
+    for object in &*past {
+        let id = Id::of(object);
+        if id.kind == "PersistentVolume" {
+            continue;
+        }
+        if !id.namespace.is_empty() {
+            if !namespaces.contains_key(&id.namespace) {
+                let found = namespace(api, &id.namespace).await?;
+                namespaces.insert(id.namespace.clone(), found.is_some());
+            }
+            // Nothing exists in a namespace that does not exist.
+            if namespaces.get(&id.namespace) == Some(&false) {
+                continue;
+            }
+        }
+        match api.get(object).await {
+            Err(error) if status_of(&error) == 403 => {
+                let ids = forbidden.entry(id.kind.clone()).or_default();
+                ids.insert(id);
+            }
+            found => {
+                live.extend(found.map_err(Error::read_live)?.map(|found| (id, found)));
+            }
+        }
+    }
+    past.retain(|object| !forbidden.values().any(|ids| ids.contains(&Id::of(object))));
+    let forbidden = forbidden.iter().map(|(kind, ids)| {
+        let objects = counted_kind(ids.len(), kind);
+        format!("{objects} skipped: you do not have read permission")
+    });
+    let forbidden = forbidden.collect();
+    // After the wait for a namespace: its volumes can be gone by then.
+    let volumes = api
+        .list("/api/v1/persistentvolumes", "v1", "PersistentVolume")
+        .await;
+    let volumes = match volumes {
+        // Many people may change a ConfigMap, and not look at the disks of the cluster.
+        Err(error) if status_of(&error) == 403 && !past.iter().any(needs_volumes) => Vec::new(),
+        volumes => volumes.map_err(Error::read_live)?,
+    };
+    for volume in volumes {
+        live.insert(Id::of(&volume), volume);
+    }
+    let neighbors = add_neighbors(api, past, &namespaces, &mut live, sink).await;
+    neighbors.map_err(Error::read_live)?;
+    Ok((live, forbidden))
+}
+
+/// Whether an object is a volume, or may use one.
+fn needs_volumes(object: &Value) -> bool {
+    let id = Id::of(object);
+    let has_pods = ["/spec/template", "/spec/jobTemplate", "/spec/containers"];
+    ["PersistentVolume", "PersistentVolumeClaim"].contains(&id.kind.as_str())
+        || id.is_custom()
+        || has_pods.iter().any(|at| object.pointer(at).is_some())
+}
+
+fn named(name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+}
+
+/// Whether there is such a namespace, as far as the API server says it.
+pub async fn has_namespace(api: &mut Api, name: &str) -> bool {
+    !matches!(api.get(&named(name)).await, Ok(None))
+}
+
+/// The namespace, when it is not being deleted any more.
+async fn namespace(api: &mut Api, name: &str) -> Result<Option<Value>, Error> {
+    let wanted = named(name);
+    let deadline = tokio::time::Instant::now() + NAMESPACE_WITHIN;
+    loop {
+        let found = api.get(&wanted).await;
+        let found = found.map_err(|error| Error::ReadNamespace(name.into(), Box::new(error)))?;
+        let Some(terminating) = found
+            .as_ref()
+            .filter(|found| found.pointer("/metadata/deletionTimestamp").is_some())
+        else {
+            return Ok(found);
+        };
+        if tokio::time::Instant::now() >= deadline {
+            let conditions = terminating
+                .pointer("/status/conditions")
+                .and_then(Value::as_array);
+            let reasons: Vec<_> = conditions
+                .into_iter()
+                .flatten()
+                .filter(|condition| condition["status"] == "True")
+                .filter_map(|condition| condition["message"].as_str())
+                .collect();
+            return Err(Error::Terminating {
+                namespace: name.into(),
+                reasons: reasons.join("; "),
+            });
+        }
+        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+    }
+}
+
+/// What decides how many pods a workload has.
+const SCALERS: [(&str, &str); 2] = [
+    ("autoscaling/v2", "HorizontalPodAutoscaler"),
+    ("keda.sh/v1alpha1", "ScaledObject"),
+];
+
+/// Adds the claims and scalers of the namespaces that exist and get workloads.
+async fn add_neighbors(
+    api: &mut Api,
+    past: &[Value],
+    namespaces: &BTreeMap<String, bool>,
+    live: &mut BTreeMap<Id, Value>,
+    sink: Sink<'_>,
+) -> Result<(), kube::Error> {
+    let get_workloads: BTreeSet<_> = past
+        .iter()
+        .filter(|object| {
+            let has_pods = ["/spec/template", "/spec/jobTemplate", "/spec/containers"];
+            has_pods.iter().any(|at| object.pointer(at).is_some())
+        })
+        .map(|object| Id::of(object).namespace)
+        .collect();
+    for namespace in get_workloads {
+        if namespaces.get(&namespace) != Some(&true) {
+            continue;
+        }
+        let claims = api.list_in(&namespace, "v1", "PersistentVolumeClaim");
+        let mut found = claims.await?;
+        for (version, kind) in SCALERS {
+            match api.list_in(&namespace, version, kind).await {
+                Ok(scalers) => found.extend(scalers),
+                // Many people may change workloads, and not these.
+                Err(error) => sink(Event::ScalersUnknown {
+                    kind,
+                    namespace: &namespace,
+                    error: &error,
+                }),
+            }
+        }
+        live.extend(found.into_iter().map(|object| (Id::of(&object), object)));
+    }
+    Ok(())
+}
+
+/// The applications of Argo CD that the person may read.
+pub async fn argo_applications(api: &mut Api, sink: Sink<'_>) -> Vec<Value> {
+    let (version, kind) = ("argoproj.io/v1alpha1", "Application");
+    let all = api.list("/apis/argoproj.io/v1alpha1/applications", version, kind);
+    match all.await {
+        Ok(all) => all,
+        Err(error) => {
+            if !is_missing(&error) {
+                sink(Event::ApplicationsUnknown(&error));
+            }
+            Vec::new()
+        }
+    }
+}
+
+/// Such as `1 Event`, `2 Ingresses` or `3 NetworkPolicies`.
+#[must_use]
+pub fn counted_kind(count: usize, kind: &str) -> String {
+    let ends_with = |endings: &[&str]| endings.iter().any(|ending| kind.ends_with(ending));
+    let (stem, ending) = match kind.strip_suffix('y') {
+        _ if count == 1 => (kind, ""),
+        Some(stem) if !ends_with(&["ay", "ey", "oy"]) => (stem, "ies"),
+        _ if ends_with(&["ss", "us", "is", "x", "ch", "sh"]) => (kind, "es"),
+        // Already plural, such as Endpoints.
+        _ if kind.ends_with('s') => (kind, ""),
+        _ => (kind, "s"),
+    };
+    format!("{count} {stem}{ending}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_are_pluralized() {
+        for (count, kind, text) in [
+            (1, "Event", "1 Event"),
+            (30, "Event", "30 Events"),
+            (2, "Ingress", "2 Ingresses"),
+            (2, "NetworkPolicy", "2 NetworkPolicies"),
+            (2, "Gateway", "2 Gateways"),
+            (2, "Endpoints", "2 Endpoints"),
+        ] {
+            assert_eq!(counted_kind(count, kind), text);
+        }
+    }
+}

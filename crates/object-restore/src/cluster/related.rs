@@ -1,0 +1,140 @@
+//! Adds related objects from the history to a restore: the claims and Secrets of custom resources,
+//! and the last known state of volumes.
+
+use super::error::Error;
+use super::history::{History, PointInTime};
+use crate::plan::{Id, uses_claim, volumes_in_question};
+use jiff::Timestamp;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Adds the claims that custom resources had, with their volumes, and their Secrets. Without them, an operator would begin with an empty database, or with a new
+/// password for the old one.
+///
+/// # Errors
+/// The history cannot be read.
+pub async fn add_claims(
+    history: &impl History,
+    past: &mut Vec<Value>,
+    revision: Option<i64>,
+    at: Option<Timestamp>,
+) -> Result<(), Error> {
+    let ids: BTreeSet<_> = past.iter().map(Id::of).collect();
+    let namespaces: BTreeSet<_> = ids
+        .iter()
+        .filter(|id| id.is_custom() && !id.namespace.is_empty())
+        .map(|id| id.namespace.clone())
+        .collect();
+    for namespace in namespaces {
+        let claims = ["statefulsets,persistentvolumeclaims,secrets,persistentvolumes".into()];
+        let get = |when| history.get(&claims, Some(&namespace), when);
+        // A second can decide whether a claim had its volume already.
+        let known = match revision {
+            Some(revision) => get(PointInTime::Revision(revision)).await.ok(),
+            None => None,
+        };
+        let objects = match known {
+            Some(known) => known.objects,
+            // Servers of older versions know only times.
+            None => {
+                get(at.map_or(PointInTime::Latest, PointInTime::Time))
+                    .await?
+                    .objects
+            }
+        };
+        let is_owned = |object: &Value| {
+            let id = Id::of(object);
+            let owners = object.pointer("/metadata/ownerReferences");
+            let owners = owners.and_then(Value::as_array).into_iter().flatten();
+            let mut owners = owners.flat_map(|owner| id.owners(owner));
+            owners.any(|owner| ids.contains(&owner))
+        };
+        // Their claims have no owner.
+        let sets = objects
+            .iter()
+            .filter(|object| Id::of(object).kind == "StatefulSet" && is_owned(object));
+        let sets: Vec<_> = sets.cloned().collect();
+        let found = objects.into_iter().filter(|object| {
+            let id = Id::of(object);
+            let is_needed = match id.kind.as_str() {
+                "PersistentVolume" => true,
+                "PersistentVolumeClaim" if sets.iter().any(|set| uses_claim(set, &id)) => true,
+                _ => is_owned(object),
+            };
+            is_needed && !ids.contains(&id)
+        });
+        past.extend(found);
+    }
+    Ok(())
+}
+
+/// Gives the volumes whose disks can still exist their last policy: a person may have set `Retain` after that moment. What is not known yet is left out.
+pub(super) async fn add_last_volumes(
+    history: &impl History,
+    past: &mut Vec<Value>,
+    at: Option<Timestamp>,
+    live: &BTreeMap<Id, Value>,
+) -> Result<(), Error> {
+    let names = volumes_in_question(past, live);
+    let is_volume = |object: &Value, name: &str| {
+        let id = Id::of(object);
+        id.kind == "PersistentVolume" && id.group.is_empty() && id.name == *name
+    };
+    for name in &names {
+        if past.iter().any(|object| is_volume(object, name)) {
+            continue;
+        }
+        past.extend(last_state(history, name).await);
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    let log = history.log(&volumes(&names), None).await?;
+    let is_in_log = log
+        .since
+        .is_some_and(|since| at.is_some_and(|at| at >= since));
+    for name in &names {
+        // The newest change is the first one.
+        let events = log.entries.iter();
+        let events = events.filter(|event| event.name.rsplit(' ').next() == Some(name));
+        let events: Vec<_> = events.collect();
+        if is_in_log && !events.iter().any(|event| event.what == "deleted") {
+            past.retain(|object| !is_volume(object, name));
+        }
+        let fields = events.iter().flat_map(|event| &event.fields);
+        let mut policy = fields
+            .filter(|change| change.field == "spec.persistentVolumeReclaimPolicy")
+            .find_map(|change| change.to.clone());
+        // The first change in the log does not say what it was.
+        let is_unsure = events.iter().any(|event| event.what.contains("unknown"));
+        if policy.is_none() && is_unsure {
+            let last = last_state(history, name).await;
+            let last = last.and_then(|volume| {
+                volume
+                    .pointer("/spec/persistentVolumeReclaimPolicy")
+                    .cloned()
+            });
+            policy = last;
+        }
+        let volume = past.iter_mut().find(|object| is_volume(object, name));
+        let spec = volume.and_then(|one| one.get_mut("spec")?.as_object_mut());
+        if let (Some(policy), Some(spec)) = (policy, spec) {
+            spec.insert("persistentVolumeReclaimPolicy".into(), policy);
+        }
+    }
+    Ok(())
+}
+
+/// A volume as it was before its deletion. `None` if nobody knows.
+async fn last_state(history: &impl History, name: &String) -> Option<Value> {
+    let what = volumes([name]);
+    let found = history.get(&what, None, PointInTime::BeforeDeletion).await;
+    found.ok()?.objects.into_iter().next()
+}
+
+fn volumes<'n>(names: impl IntoIterator<Item = &'n String>) -> Vec<String> {
+    let names = names.into_iter();
+    names
+        .map(|name| format!("persistentvolume/{name}"))
+        .collect()
+}

@@ -1,0 +1,112 @@
+//! Retains the volumes of a namespace that is still terminating, before their disks are deleted.
+
+use super::api::Api;
+use super::error::Error;
+use super::event::{Event, Sink};
+use crate::plan::{Action, Id, Wishes, plan};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use text::shell::ShellCommand;
+
+const CLAIM: &str = "PersistentVolumeClaim";
+
+/// What saves the disks of claims: a patch for each volume.
+async fn endangered(api: &mut Api, past: &[Value]) -> Result<Vec<(Value, Value)>, kube::Error> {
+    let is = |object: &Value, kind: &str| {
+        let id = Id::of(object);
+        id.kind == kind && id.group.is_empty()
+    };
+    let claims = past.iter().filter(|object| is(object, CLAIM));
+    let namespaces: BTreeSet<_> = claims.map(|claim| Id::of(claim).namespace).collect();
+    let mut ending = BTreeSet::new();
+    let mut live = BTreeMap::new();
+    for name in namespaces {
+        let namespace =
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+        let namespace = api.get(&namespace).await?.unwrap_or_default();
+        let Some(since) = namespace.pointer("/metadata/deletionTimestamp") else {
+            continue;
+        };
+        for mut claim in api.list_in(&name, "v1", CLAIM).await? {
+            // If it is not marked yet, it will be.
+            if let Some(metadata) = claim.get_mut("metadata").and_then(Value::as_object_mut) {
+                metadata.insert("deletionTimestamp".into(), since.clone());
+            }
+            live.insert(Id::of(&claim), claim);
+        }
+        ending.insert(name);
+    }
+    if ending.is_empty() {
+        return Ok(Vec::new());
+    }
+    let volumes = api.list("/api/v1/persistentvolumes", "v1", "PersistentVolume");
+    for volume in volumes.await? {
+        live.insert(Id::of(&volume), volume);
+    }
+    let past = past.iter().filter(|object| {
+        is(object, "PersistentVolume")
+            || (is(object, CLAIM) && ending.contains(&Id::of(object).namespace))
+    });
+    let plan = plan(past.cloned().collect(), &live, &Wishes::default());
+    let patches = plan.items.into_iter().filter_map(|item| match item.action {
+        Action::Patch(patch) if item.id.kind == "PersistentVolume" => {
+            Some((live.get(&item.id)?.clone(), patch))
+        }
+        _ => None,
+    });
+    Ok(patches.collect())
+}
+
+/// Keeps these disks, or says how, if the person has only asked for the plan.
+pub(super) async fn retain_volumes(
+    api: &mut Api,
+    past: &[Value],
+    may_patch: bool,
+    sink: Sink<'_>,
+) -> Result<(), Error> {
+    let patches = endangered(api, past).await;
+    for (volume, patch) in patches.map_err(|error| Error::FindVolumes(Box::new(error)))? {
+        let name = Id::of(&volume).name;
+        let command = ShellCommand::new("kubectl patch pv")
+            .arg(&name)
+            .flag("--type=merge")
+            .option("-p", &patch);
+        let (name, command) = (name.as_str(), &command);
+        if !may_patch {
+            sink(Event::VolumeAtRisk { name, command });
+            continue;
+        }
+        match api.patch(&volume, &patch).await {
+            Ok(_) => sink(Event::VolumeRetained { name }),
+            Err(error) => sink(Event::VolumeNotRetained {
+                name,
+                command,
+                error: &error,
+            }),
+        }
+    }
+    Ok(())
+}
+
+/// Retains the volumes of `namespace` if it is terminating. Call this before reading the history,
+/// which can take minutes. Without `may_patch`, it only reports the volumes.
+///
+/// # Errors
+/// The namespace or its volumes cannot be read.
+pub async fn retain_volumes_in(
+    api: &mut Api,
+    namespace: &str,
+    may_patch: bool,
+    sink: Sink<'_>,
+) -> Result<(), Error> {
+    match api.list_in(namespace, "v1", CLAIM).await {
+        Ok(claims) => retain_volumes(api, &claims, may_patch, sink).await,
+        Err(error) => {
+            sink(Event::VolumesUnknown {
+                namespace,
+                error: &error,
+            });
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,494 @@
+//! Plans and carries out the undo of a restore, reverting only what its undo file records.
+
+use super::api::{Api, How};
+use super::changes::Changes;
+use super::error::Error;
+use super::event::{Change, Event, Sink};
+use super::history::{History, PointInTime};
+use super::undo_file::{self, Undoing, cluster_id};
+use super::write::{TRIES, Written, give_fields_back, status_of};
+use crate::plan::{Action, Done, Id, Plan, needs, undone};
+use cluster_client::api_error_message;
+use jiff::Timestamp;
+use kubernetes_objects::difference;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+const KEEPS_PODS: &str = "replica count left unchanged; adjust it with kubectl scale";
+
+/// An object that the run has changed, with its states around that.
+struct Changed {
+    done: Done,
+    before: Value,
+    after: Value,
+}
+
+/// What an undo will do.
+#[derive(Default)]
+pub struct UndoPlan {
+    /// When the restore was performed.
+    pub restored_at: Timestamp,
+    /// What the restore created. The last one comes first: it can need the others.
+    pub delete: Vec<Done>,
+    /// The fields that are reverted in each object.
+    pub changes: Vec<Changes>,
+    /// What stays, and why.
+    pub stays: Vec<(Id, String)>,
+    /// What cannot be undone, and why.
+    pub refused: Vec<(Id, String)>,
+    change: Vec<Changed>,
+    undo_file: PathBuf,
+}
+
+impl UndoPlan {
+    /// The number of objects to revert.
+    #[must_use]
+    pub fn reverts(&self) -> usize {
+        self.change.len()
+    }
+}
+
+/// The result of [`undo`].
+#[derive(Debug)]
+pub struct UndoOutcome {
+    pub deleted: usize,
+    pub reverted: usize,
+    /// What was not undone, and why.
+    pub failed: Vec<(Id, String)>,
+    undoing: Undoing,
+}
+
+impl UndoOutcome {
+    /// Marks the undo file as undone, unless some objects failed.
+    ///
+    /// # Errors
+    /// The undo file cannot be written.
+    pub fn finish(self) -> Result<(), Error> {
+        if self.failed.is_empty() {
+            self.undoing.end()?;
+        }
+        Ok(())
+    }
+}
+
+/// One entry for each object, with its state before the run and after it.
+fn joined(all: Vec<Done>) -> Vec<Done> {
+    let mut joined: Vec<Done> = Vec::new();
+    let mut places: BTreeMap<Id, usize> = BTreeMap::new();
+    for mut done in all {
+        let place = *places.entry(done.id()).or_insert(joined.len());
+        match joined.get_mut(place) {
+            None => joined.push(done),
+            Some(known) => {
+                if known.after.is_some() {
+                    done.before = known.before;
+                }
+                *known = done;
+            }
+        }
+    }
+    joined
+}
+
+/// The uids of all that the garbage collector would take a claim with.
+async fn owners_of_claims(
+    api: &mut Api,
+    namespaces: &BTreeSet<String>,
+) -> Result<BTreeSet<String>, kube::Error> {
+    let mut waiting = Vec::new();
+    for namespace in namespaces {
+        let claims = api.list_in(namespace, "v1", "PersistentVolumeClaim");
+        waiting.extend(claims.await?);
+    }
+    let mut owners = BTreeSet::new();
+    while let Some(object) = waiting.pop() {
+        let namespace = object.pointer("/metadata/namespace").cloned();
+        let references = object.pointer("/metadata/ownerReferences");
+        for reference in references.and_then(Value::as_array).into_iter().flatten() {
+            // The claim of a pod has data only for the pod.
+            let uid = reference.get("uid").and_then(Value::as_str);
+            let Some(uid) = uid.filter(|_| reference["kind"] != "Pod") else {
+                continue;
+            };
+            if owners.insert(uid.to_string()) {
+                let owner = json!({
+                    "apiVersion": reference["apiVersion"], "kind": reference["kind"],
+                    "metadata": {"name": reference["name"], "namespace": namespace},
+                });
+                waiting.extend(api.get(&owner).await?);
+            }
+        }
+    }
+    Ok(owners)
+}
+
+/// Which of these objects the workloads need that stay, and one that does.
+async fn used_by_others(api: &mut Api, deleted: &[Done]) -> BTreeMap<Id, Id> {
+    const WORKLOADS: [(&str, &str); 5] = [
+        ("apps/v1", "Deployment"),
+        ("apps/v1", "StatefulSet"),
+        ("apps/v1", "DaemonSet"),
+        ("batch/v1", "CronJob"),
+        ("v1", "Pod"),
+    ];
+    let deleted: BTreeSet<_> = deleted.iter().map(Done::id).collect();
+    let kinds = ["ConfigMap", "Secret", "ServiceAccount"];
+    let needed = deleted
+        .iter()
+        .filter(|id| kinds.contains(&id.kind.as_str()));
+    let namespaces: BTreeSet<_> = needed.map(|id| id.namespace.clone()).collect();
+    let mut used = BTreeMap::new();
+    for namespace in namespaces {
+        for (version, kind) in WORKLOADS {
+            // What the person may not read is not known.
+            let workloads = api.list_in(&namespace, version, kind).await;
+            for workload in workloads.unwrap_or_default() {
+                let user = Id::of(&workload);
+                if !deleted.contains(&user) {
+                    let needs = needs(&workload).into_iter();
+                    used.extend(needs.map(|id| (id, user.clone())));
+                }
+            }
+        }
+    }
+    used
+}
+
+/// Decides what happens to each object of the run.
+async fn classify(
+    history: &impl History,
+    api: &mut Api,
+    done: Vec<Done>,
+    sink: Sink<'_>,
+) -> Result<UndoPlan, Error> {
+    let mut plan = UndoPlan::default();
+    let mut live = BTreeMap::new();
+    for one in &done {
+        if let Some(found) = api.get(&one.object).await.map_err(Error::read_live)? {
+            live.insert(one.id(), found);
+        }
+    }
+    let made = done.iter().filter(|one| one.before.is_none());
+    let namespaces = made.map(|one| one.id().namespace);
+    let namespaces = namespaces.filter(|name| !name.is_empty()).collect();
+    let with_claims = owners_of_claims(api, &namespaces)
+        .await
+        .map_err(Error::read_live)?;
+    let mut changed = Vec::new();
+    // A workload that stays can need all that was made with it.
+    let mut staying: BTreeMap<String, Id> = BTreeMap::new();
+    for one in done.into_iter().rev() {
+        let id = one.id();
+        let Some(now) = live.get(&id) else {
+            if one.before.is_some() {
+                plan.refused.push((id, "no longer exists".into()));
+            }
+            continue;
+        };
+        let is_made = one.before.is_none() && one.after.is_some();
+        let holds = one.holds_more();
+        if id.kind == "PersistentVolume" || (is_made && holds.is_some() && !id.is_custom()) {
+            plan.stays.push((id, holds.unwrap_or_default().into()));
+            continue;
+        }
+        if is_made && now.pointer("/metadata/deletionTimestamp").is_some() {
+            continue;
+        }
+        let uid = now.pointer("/metadata/uid").and_then(Value::as_str);
+        let has_claims = uid.is_some_and(|uid| with_claims.contains(uid));
+        match (one.check(now), holds) {
+            (Err(reason), _) => plan.refused.push((id.clone(), reason.to_string())),
+            _ if !is_made => {
+                changed.push(one);
+                continue;
+            }
+            (_, Some(reason)) => plan.stays.push((id.clone(), reason.into())),
+            _ if has_claims => {
+                let reason = "deleting it would delete the volumes it owns";
+                plan.stays.push((id.clone(), reason.into()));
+            }
+            _ => {
+                plan.delete.push(one);
+                continue;
+            }
+        }
+        if one.needs_others() {
+            staying.insert(id.namespace.clone(), id);
+        }
+    }
+    let used = used_by_others(api, &plan.delete).await;
+    for one in std::mem::take(&mut plan.delete) {
+        let id = one.id();
+        if let Some(user) = used.get(&id) {
+            plan.stays.push((id, format!("in use by {user}")));
+            continue;
+        }
+        match staying.get(&id.namespace) {
+            Some(other) => plan.stays.push((
+                id,
+                format!("may be needed by {other}, which is not being deleted"),
+            )),
+            None => plan.delete.push(one),
+        }
+    }
+    let states = |version: &dyn Fn(&Done) -> Option<i64>| -> BTreeMap<Id, i64> {
+        let all = changed.iter();
+        all.filter_map(|one| Some((one.id(), version(one)?)))
+            .collect()
+    };
+    let mut before = logged(history, states(&|one| one.before), sink).await?;
+    let mut after = logged(history, states(&|one| one.after), sink).await?;
+    for done in changed {
+        let id = done.id();
+        match (before.remove(&id), after.remove(&id)) {
+            (Some(before), Some(after)) => plan.change.push(Changed {
+                done,
+                before,
+                after,
+            }),
+            _ => plan.refused.push((
+                id,
+                "the object's previous state was not found in the change log. If a control-plane \
+                 node is down, try again when it is back up, because its change log may contain \
+                 that state"
+                    .into(),
+            )),
+        }
+    }
+    Ok(plan)
+}
+
+/// Objects as they were with a `resourceVersion`, by the change log.
+async fn logged(
+    history: &impl History,
+    mut open: BTreeMap<Id, i64>,
+    sink: Sink<'_>,
+) -> Result<BTreeMap<Id, Value>, Error> {
+    let mut found = BTreeMap::new();
+    // Mostly one question: at the newest of these versions, none of the others was changed.
+    while let Some(revision) = open.values().max().copied() {
+        for object in states(history, &open, revision, sink).await? {
+            let id = Id::of(&object);
+            let version = object.pointer("/metadata/resourceVersion");
+            let version = version.and_then(Value::as_str);
+            let wanted = open.get(&id).map(ToString::to_string);
+            if wanted.is_some() && version == wanted.as_deref() {
+                open.remove(&id);
+                found.insert(id, object);
+            }
+        }
+        open.retain(|_, version| *version != revision);
+    }
+    Ok(found)
+}
+
+/// The objects that the plan changes, and that could not be changed back, because the change log leaves them out or ends before.
+///
+/// # Errors
+/// The history cannot be read.
+pub async fn irreversible(
+    history: &impl History,
+    plan: &Plan,
+    live: &BTreeMap<Id, Value>,
+    sink: Sink<'_>,
+) -> Result<Vec<Id>, Error> {
+    let changed = plan
+        .items
+        .iter()
+        .filter(|item| item.action == Action::Overwrite);
+    let versions = changed.filter_map(|item| {
+        let version = live.get(&item.id)?.pointer("/metadata/resourceVersion")?;
+        Some((item.id.clone(), version.as_str()?.parse().ok()?))
+    });
+    let versions: BTreeMap<_, _> = versions.collect();
+    let known = logged(history, versions.clone(), sink).await?;
+    let missing = versions.into_keys().filter(|id| !known.contains_key(id));
+    Ok(missing.collect())
+}
+
+async fn states(
+    history: &impl History,
+    wanted: &BTreeMap<Id, i64>,
+    revision: i64,
+    sink: Sink<'_>,
+) -> Result<Vec<Value>, Error> {
+    let mut names: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for id in wanted.keys() {
+        let names = names.entry(&id.namespace).or_default();
+        names.push(id.to_string());
+    }
+    let (mut objects, mut problems) = (Vec::new(), Vec::new());
+    for (namespace, what) in names {
+        let namespace = Some(namespace).filter(|name| !name.is_empty());
+        let found = history
+            .get(&what, namespace, PointInTime::Revision(revision))
+            .await?;
+        objects.extend(found.objects);
+        problems.extend(found.problems);
+    }
+    for problem in &problems {
+        sink(Event::HistoryIncomplete(problem));
+    }
+    Ok(objects)
+}
+
+/// Plans the undo of the restore that `undo_file` records, by default the last one in this cluster.
+/// `address` is the URL of the API server.
+///
+/// # Errors
+/// There is no usable undo file, or the live objects or the history cannot be read.
+pub async fn plan_undo(
+    api: &mut Api,
+    history: &impl History,
+    undo_file: Option<&Path>,
+    address: &str,
+    sink: Sink<'_>,
+) -> Result<UndoPlan, Error> {
+    let cluster = cluster_id(api, address).await;
+    let (path, header, done) = undo_file::find(undo_file, &cluster)?;
+    let mut plan = classify(history, api, joined(done), sink).await?;
+    (plan.undo_file, plan.restored_at) = (path, header.at);
+    for one in std::mem::take(&mut plan.change) {
+        let id = one.done.id();
+        if let Some(live) = api.get(&one.done.object).await.map_err(Error::read_live)? {
+            let goes = undone(&one.before, &one.after, &live);
+            let replicas = |of: &Value| of.pointer("/spec/replicas").cloned();
+            let reason = if goes != live {
+                None
+            } else if replicas(&one.before) != replicas(&live) {
+                Some(KEEPS_PODS)
+            } else if undone(&one.after, &one.before, &live) == live {
+                // Neither what the run wrote is there, nor what was there before it.
+                Some("modified by a later restore; undo that restore first")
+            } else {
+                None
+            };
+            if let Some(reason) = reason {
+                plan.refused.push((id, reason.into()));
+                continue;
+            }
+            plan.changes.push(Changes {
+                id,
+                fields: difference(&live, &goes),
+                kept: Vec::new(),
+            });
+        }
+        plan.change.push(one);
+    }
+    Ok(plan)
+}
+
+/// Carries out an undo plan. Call [`UndoOutcome::finish`] afterward.
+///
+/// # Errors
+/// The undo file cannot be written.
+pub async fn undo(api: &mut Api, plan: UndoPlan, sink: Sink<'_>) -> Result<UndoOutcome, Error> {
+    let mut undoing = Undoing::begin(&plan.undo_file)?;
+    let (mut counts, mut problems) = ([0, 0], plan.refused);
+    let changes = plan.change.iter().map(|one| (&one.done, Some(one)));
+    let deletions = plan.delete.iter().map(|one| (one, None));
+    for (done, change) in changes.chain(deletions) {
+        let what = match change {
+            Some(change) => change_back(api, change).await,
+            None => delete(api, done).await,
+        };
+        match what {
+            Ok(Ok(())) => {
+                let [deleted, changed] = &mut counts;
+                let (count, did) = match change {
+                    Some(_) => (changed, Change::Reverted),
+                    None => (deleted, Change::Deleted),
+                };
+                *count += 1;
+                sink(Event::Changed(did, &done.id()));
+                undoing.is_back(done)?;
+            }
+            Ok(Err(reason)) => problems.push((done.id(), reason)),
+            Err(error) => problems.push((done.id(), api_error_message(&error))),
+        }
+    }
+    let [deleted, reverted] = counts;
+    Ok(UndoOutcome {
+        deleted,
+        reverted,
+        failed: problems,
+        undoing,
+    })
+}
+
+/// Why it was not deleted. Controllers can write to it between our look and the deletion.
+async fn delete(api: &mut Api, done: &Done) -> Result<Result<(), String>, kube::Error> {
+    let mut tries = 0;
+    loop {
+        let Some(live) = api.get(&done.object).await? else {
+            return Ok(Ok(()));
+        };
+        if let Err(reason) = done.check(&live) {
+            return Ok(Err(reason.to_string()));
+        }
+        tries += 1;
+        match api.delete(&live).await {
+            Err(error) if status_of(&error) == 404 => return Ok(Ok(())),
+            Err(error) if status_of(&error) == 409 && tries < TRIES => {}
+            deleted => return deleted.map(Ok),
+        }
+    }
+}
+
+/// An object that is exactly as it was before also has its old writers. So an older run can be undone, too.
+async fn restore_writers(
+    api: &mut Api,
+    object: &Value,
+    fields: Option<&Vec<Value>>,
+) -> Result<(), kube::Error> {
+    let Some(fields) = fields else { return Ok(()) };
+    let version = object.pointer("/metadata/resourceVersion");
+    let patch = json!({"metadata": {"managedFields": fields, "resourceVersion": version}});
+    match api.patch(object, &patch).await {
+        // Somebody has changed it meanwhile.
+        Err(error) if status_of(&error) == 409 => Ok(()),
+        patched => patched.map(|_| ()),
+    }
+}
+
+/// Why it was not changed back.
+async fn change_back(api: &mut Api, change: &Changed) -> Result<Result<(), String>, kube::Error> {
+    let mut tries = 0;
+    loop {
+        let Some(live) = api.get(&change.done.object).await? else {
+            return Ok(Err("no longer exists".into()));
+        };
+        if let Err(reason) = change.done.check(&live) {
+            return Ok(Err(reason.to_string()));
+        }
+        let object = undone(&change.before, &change.after, &live);
+        if object == live {
+            let replicas = |of: &Value| of.pointer("/spec/replicas").cloned();
+            return Ok(match replicas(&change.before) == replicas(&live) {
+                true => Ok(()),
+                false => Err(KEEPS_PODS.into()),
+            });
+        }
+        tries += 1;
+        match api.replace(&object, How::Write).await {
+            Err(error) if status_of(&error) == 409 && tries < TRIES => {}
+            Err(error) => return Err(error),
+            Ok(object) => {
+                let fields = change.before.pointer("/metadata/managedFields");
+                let fields = fields.and_then(Value::as_array);
+                if change.done.is_last(&live) {
+                    return restore_writers(api, &object, fields).await.map(Ok);
+                }
+                let mut written = Written {
+                    object,
+                    before: None,
+                    notes: Vec::new(),
+                };
+                let fields = fields.map_or(&[][..], Vec::as_slice);
+                give_fields_back(api, fields, &mut written).await;
+                return Ok(Ok(()));
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Validates a restore plan with server-side dry runs.
+
+use super::api::Api;
+use super::changes::Changes;
+use super::write;
+use crate::plan::{Action, Id, Plan, needs};
+use cluster_client::api_error_message;
+use kubernetes_objects::{FieldChange, difference};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use text::shell::{ShellCommand, quote};
+
+/// A `CronJob` that goes on makes up for the last time that it has missed.
+fn missed_run(changes: &Changes) -> Option<String> {
+    let goes_on = |change: &FieldChange| {
+        change.field == "spec.suspend" && change.to != Some(Value::Bool(true))
+    };
+    let is_cron_job = changes.id.group == "batch" && changes.id.kind == "CronJob";
+    (is_cron_job && changes.fields.iter().any(goes_on)).then(|| {
+        "warning: restoring this CronJob unsuspends it, so it may start a Job immediately if it \
+         missed a scheduled run"
+            .into()
+    })
+}
+
+/// Lets the API server check the plan. Returns how many objects it cannot check, because their namespace does not exist yet, and what becomes of those that exist.
+pub(super) async fn validate(
+    api: &mut Api,
+    plan: &mut Plan,
+    live: &BTreeMap<Id, Value>,
+) -> (usize, Vec<Changes>) {
+    let comes: Vec<_> = plan
+        .items
+        .iter()
+        .filter(|item| item.id.kind == "Namespace" && item.action == Action::Create)
+        .map(|item| item.id.name.clone())
+        .collect();
+    let crds = plan
+        .items
+        .iter()
+        .filter(|item| item.id.kind == "CustomResourceDefinition" && item.action == Action::Create);
+    let types = crds.filter_map(|crd| {
+        let text = |at: &str| Some(crd.object.pointer(at)?.as_str()?.to_string());
+        Some((text("/spec/group")?, text("/spec/names/kind")?))
+    });
+    let types: Vec<_> = types.collect();
+    let (mut unchecked, mut all) = (0, Vec::new());
+    for item in &mut plan.items {
+        let own_type = (item.id.group.clone(), item.id.kind.clone());
+        if comes.contains(&item.id.namespace) || types.contains(&own_type) {
+            unchecked += usize::from(item.action == Action::Create);
+            continue;
+        }
+        let checked = match (&item.action, live.get(&item.id)) {
+            (Action::Create, _) => {
+                let written = write::create(api, &item.object, true).await;
+                written.map(|written| item.notes.extend(written.notes))
+            }
+            (Action::Overwrite, Some(old)) => {
+                let written = write::overwrite(api, &plan.overwriting, item, old, true).await;
+                written.map(|(written, merged)| {
+                    let changes = Changes {
+                        id: item.id.clone(),
+                        fields: difference(old, &written.object),
+                        kept: merged.kept,
+                    };
+                    item.notes.extend(written.notes);
+                    match changes.fields.is_empty() {
+                        true if item.notes.is_empty() => {
+                            item.action = Action::LeaveOut("unchanged".into());
+                        }
+                        true => item.action = Action::LeaveOut(item.notes.join("; ")),
+                        false => {
+                            item.notes.extend(missed_run(&changes));
+                            item.notes.push(changes.summary());
+                            all.push(changes);
+                        }
+                    }
+                })
+            }
+            _ => Ok(()),
+        };
+        if let Err(error) = checked {
+            // Below its first line, the message has the whole object.
+            let message = api_error_message(&error);
+            let message = message.lines().next().unwrap_or_default();
+            item.notes
+                .push(format!("rejected by the API server: {message}"));
+        }
+    }
+    name_missing(api, plan).await;
+    (unchecked, all)
+}
+
+/// Names what the pods of a workload need and what neither exists nor comes back.
+async fn name_missing(api: &mut Api, plan: &mut Plan) {
+    // What the plan leaves out exists, or a controller makes it.
+    let planned: BTreeSet<_> = plan.items.iter().map(|item| item.id.clone()).collect();
+    let mut known: BTreeMap<Id, bool> = BTreeMap::new();
+    for item in &mut plan.items {
+        if !matches!(item.action, Action::Create | Action::Overwrite) {
+            continue;
+        }
+        let mut missing = Vec::new();
+        for id in needs(&item.object) {
+            // Each namespace has one, sooner or later.
+            if planned.contains(&id) || id.name == "default" {
+                continue;
+            }
+            if !known.contains_key(&id) {
+                let named = json!({
+                    "apiVersion": "v1", "kind": id.kind, "metadata": {"name": id.name, "namespace": id.namespace},
+                });
+                // What the person may not read can exist.
+                known.insert(id.clone(), !matches!(api.get(&named).await, Ok(None)));
+            }
+            if known.get(&id) == Some(&false) {
+                missing.push(id.to_string());
+            }
+        }
+        if !missing.is_empty() {
+            // The API server accepts any text as a name in a volume source.
+            let names = Vec::from_iter(missing.iter().map(quote)).join(", ");
+            let command = ShellCommand::new("kubectl lifeboat restore")
+                .args(&missing)
+                .option("-n", &item.id.namespace)
+                .flag("--yes");
+            item.notes.push(format!(
+                "warning: pods cannot start without {names}. Restore the missing objects \
+                 first: {command}"
+            ));
+        }
+    }
+}

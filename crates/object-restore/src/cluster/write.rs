@@ -1,0 +1,145 @@
+//! Creates or overwrites one object, optionally as a server-side dry run.
+
+use super::api::{Api, FIELD_MANAGER, How};
+use crate::plan::{Item, Merged, Overwriting, given_back, without_taken};
+use cluster_client::api_error_message;
+use serde_json::{Value, json};
+
+/// Controllers can write to an object between our reading and writing.
+pub(super) const TRIES: usize = 12;
+
+pub(super) struct Written {
+    /// As the API server answers it.
+    pub(super) object: Value,
+    /// What was there before.
+    pub(super) before: Option<Value>,
+    /// What differs from what was wanted.
+    pub(super) notes: Vec<String>,
+}
+
+pub(super) fn status_of(error: &kube::Error) -> u16 {
+    match error {
+        kube::Error::Api(status) => status.code,
+        _ => 0,
+    }
+}
+
+/// The fields that the API server refuses.
+fn refused_fields(error: &kube::Error) -> Vec<String> {
+    let kube::Error::Api(status) = error else {
+        return Vec::new();
+    };
+    let causes = status.details.iter().flat_map(|details| &details.causes);
+    let mut fields: Vec<_> = causes.map(|cause| cause.field.clone()).collect();
+    // Only the message of this one names it.
+    if status.message.contains("HealthCheck NodePort") {
+        fields.push("spec.healthCheckNodePort".into());
+    }
+    fields
+}
+
+/// The fields that the API server would leave out, as it names them.
+fn unknown_fields(error: &kube::Error) -> Option<String> {
+    let kube::Error::Api(status) = error else {
+        return None;
+    };
+    let (_, fields) = status.message.split_once("strict decoding error: ")?;
+    Some(fields.replace("unknown field ", "").replace('"', ""))
+}
+
+/// Another service can have the addresses and ports of this one now. Then it gets others.
+async fn write(
+    api: &mut Api,
+    object: &Value,
+    live: Option<&Value>,
+    is_dry: bool,
+) -> Result<Written, kube::Error> {
+    let mut object = object.clone();
+    let mut notes = Vec::new();
+    let mut how = match is_dry {
+        true => How::TryStrictly,
+        false => How::Write,
+    };
+    loop {
+        let written = match live {
+            Some(_) => api.replace(&object, how).await,
+            None => api.create(&object, how).await,
+        };
+        let error = match written {
+            Ok(object) => {
+                return Ok(Written {
+                    object,
+                    before: live.cloned(),
+                    notes,
+                });
+            }
+            Err(error) => error,
+        };
+        if let Some(fields) = unknown_fields(&error).filter(|_| how == How::TryStrictly) {
+            how = How::Try;
+            notes.push(format!(
+                "warning: fields not in the current schema will be dropped: {fields}. To \
+                 keep them, first install a version of the CRD that defines them"
+            ));
+            continue;
+        }
+        let Some((other, note)) = without_taken(&object, &refused_fields(&error), live) else {
+            return Err(error);
+        };
+        object = other;
+        notes.push(note);
+    }
+}
+
+pub(super) async fn create(
+    api: &mut Api,
+    object: &Value,
+    is_dry: bool,
+) -> Result<Written, kube::Error> {
+    write(api, object, None, is_dry).await
+}
+
+pub(super) async fn overwrite(
+    api: &mut Api,
+    overwriting: &Overwriting,
+    item: &Item,
+    live: &Value,
+    is_dry: bool,
+) -> Result<(Written, Merged), kube::Error> {
+    let merged = overwriting.merged(&item.object, &item.managed_fields, live);
+    let mut written = write(api, &merged.object, Some(live), is_dry).await?;
+    if !is_dry {
+        give_fields_back(api, &item.managed_fields, &mut written).await;
+    }
+    Ok((written, merged))
+}
+
+/// The object has its content already. So what fails here is only worth a note.
+pub(super) async fn give_fields_back(api: &mut Api, old_fields: &[Value], written: &mut Written) {
+    for _ in 0..TRIES {
+        let fields = written.object.pointer("/metadata/managedFields");
+        let fields = fields.and_then(Value::as_array);
+        let given = fields.and_then(|fields| given_back(old_fields, fields, FIELD_MANAGER));
+        let Some(fields) = given else { return };
+        let version = written.object.pointer("/metadata/resourceVersion");
+        let patch = json!({"metadata": {"managedFields": fields, "resourceVersion": version}});
+        match api.patch(&written.object, &patch).await {
+            Ok(object) => {
+                written.object = object;
+                return;
+            }
+            Err(error) if status_of(&error) == 409 => match api.get(&written.object).await {
+                Ok(Some(object)) => written.object = object,
+                _ => return,
+            },
+            Err(error) => {
+                written.notes.push(format!(
+                    "cannot restore managedFields: {}. The object itself was restored, but \
+                     server-side apply may report conflicts with field manager etcd-lifeboat",
+                    api_error_message(&error)
+                ));
+                return;
+            }
+        }
+    }
+}

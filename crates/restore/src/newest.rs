@@ -1,0 +1,78 @@
+//! Finds the most recent state that `restore --newest` can recover without starting etcd.
+
+use crate::error::RestoreError;
+use crate::old_data_dir::OldMember;
+use crate::options::ranking::{RecoverySource, best};
+use crate::options::{Backups, MemberFiles, RecoveryOptions};
+use crate::plan::Accepted;
+use crate::restore_point::RestorePoint;
+use disk::progress::Monitor;
+use std::path::{Path, PathBuf};
+
+/// `restore` never starts another program.
+const NO_REPLAY: &str = "`restore` cannot replay the WAL because that requires starting etcd; use \
+    `etcd-lifeboat cluster-restore --newest` instead";
+
+/// The source of the best recovery option.
+pub struct Newest {
+    /// A backup directory, or the database of the replaced member.
+    pub path: PathBuf,
+    pub point: Option<RestorePoint>,
+    pub is_database: bool,
+}
+
+/// `latest` is the backup whose history counts, and `replaced` are the data and WAL directories of
+/// the member that is replaced.
+pub fn options(
+    root: &Path,
+    latest: Option<&Path>,
+    replaced: Option<(&Path, Option<&Path>)>,
+    accepted: Accepted,
+    monitor: &dyn Monitor,
+) -> RecoveryOptions {
+    let backups = Backups {
+        root,
+        latest: latest.and_then(|path| path.file_name()?.to_str()),
+        is_of_cluster: &|_| true,
+    };
+    let etcd = |_: &Path| Err(restore::RestoreError::not_replayed(NO_REPLAY));
+    let member = replaced.map(|(data_dir, wal_dir)| MemberFiles {
+        data_dir,
+        wal_dir,
+        etcd: &etcd,
+    });
+    RecoveryOptions::find(&backups, member.as_ref(), accepted, monitor)
+}
+
+/// Resolves the best of the `options` to its source. Returns `None` if none is usable.
+///
+/// # Errors
+/// The replaced member's data directory cannot be read.
+pub fn select(
+    options: &RecoveryOptions,
+    root: &Path,
+    replaced: Option<(&Path, Option<&Path>)>,
+) -> Result<Option<Newest>, RestoreError> {
+    let Some(chosen) = best(&options.all) else {
+        return Ok(None);
+    };
+    let path = match (chosen.source.backup(), replaced) {
+        (None, Some((data_dir, wal_dir))) => OldMember::salvage(data_dir, wal_dir)?.0.database,
+        (backup, _) => root.join(backup.unwrap_or_default()),
+    };
+    let point = match (&chosen.source, chosen.revision) {
+        (RecoverySource::BackupAndChangeLog { history, .. }, Some(revision)) => {
+            Some(RestorePoint {
+                repository: root.into(),
+                life: *history,
+                revision,
+            })
+        }
+        _ => None,
+    };
+    Ok(Some(Newest {
+        path,
+        point,
+        is_database: chosen.source.backup().is_none(),
+    }))
+}
