@@ -8,8 +8,30 @@ use serde_json::Value;
 /// So deep can `range` be nested.
 const MAX_DEPTH: usize = 16;
 
+/// Why a template cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum TemplateError {
+    #[error("{{range}} cannot be nested more than {MAX_DEPTH} levels deep")]
+    TooDeep,
+    #[error("missing }} after {{{0}")]
+    MissingBrace(String),
+    #[error("missing ] in {0}")]
+    MissingBracket(String),
+    #[error("{{end}} without a matching {{range …}}")]
+    UnmatchedEnd,
+    #[error("{{range …}} without a matching {{end}}")]
+    UnmatchedRange,
+    #[error("{0} is not a valid quoted string")]
+    InvalidString(String),
+    #[error(
+        "{0:?} is not a valid path; use a path such as {{.metadata.name}} or \
+         {{.items[*].metadata.name}}"
+    )]
+    InvalidPath(String),
+}
+
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Template(Vec<Part>);
+pub struct Template(Vec<Part>);
 
 #[derive(Debug, Clone, PartialEq)]
 enum Part {
@@ -23,7 +45,7 @@ enum Part {
 impl Template {
     /// # Errors
     /// What is wrong with the template.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, TemplateError> {
         // People leave out the braces, and mean a path.
         let path = match text.contains('{') {
             true => text.to_string(),
@@ -34,31 +56,29 @@ impl Template {
     }
 
     /// Fills in the template. What does not exist is empty, as in kubectl.
-    pub(crate) fn of(&self, value: &Value) -> String {
+    pub fn render(&self, value: &Value) -> String {
         let mut text = String::new();
         fill(&self.0, value, &mut text);
         text
     }
 }
 
-fn parts(rest: &mut &str, depth: usize) -> Result<Vec<Part>, String> {
+fn parts(rest: &mut &str, depth: usize) -> Result<Vec<Part>, TemplateError> {
     if depth > MAX_DEPTH {
-        return Err(format!(
-            "{{range}} cannot be nested more than {MAX_DEPTH} levels deep"
-        ));
+        return Err(TemplateError::TooDeep);
     }
     let mut parts = Vec::new();
     while let Some((text, after)) = rest.split_once('{') {
         if !text.is_empty() {
             parts.push(Part::Text(text.into()));
         }
-        let end = end_of(after, '}').ok_or_else(|| format!("missing }} after {{{after}"))?;
+        let end = end_of(after, '}').ok_or_else(|| TemplateError::MissingBrace(after.into()))?;
         let (inside, after) = after.split_at(end);
         *rest = after.strip_prefix('}').unwrap_or_default();
         let inside = inside.trim();
         if inside == "end" {
             return match depth {
-                0 => Err("{end} without a matching {range …}".into()),
+                0 => Err(TemplateError::UnmatchedEnd),
                 _ => Ok(parts),
             };
         }
@@ -69,7 +89,7 @@ fn parts(rest: &mut &str, depth: usize) -> Result<Vec<Part>, String> {
         });
     }
     if depth > 0 {
-        return Err("{range …} without a matching {end}".into());
+        return Err(TemplateError::UnmatchedRange);
     }
     if !rest.is_empty() {
         parts.push(Part::Text(std::mem::take(rest).into()));
@@ -96,8 +116,8 @@ fn end_of(text: &str, wanted: char) -> Option<usize> {
 }
 
 /// Text such as `"\n"`.
-fn unquoted(text: &str) -> Result<String, String> {
-    let wrong = || format!("{text} is not a valid quoted string");
+fn unquoted(text: &str) -> Result<String, TemplateError> {
+    let wrong = || TemplateError::InvalidString(text.into());
     let quote = text.chars().next().unwrap_or('"');
     let inside = text
         .strip_prefix(quote)
@@ -111,13 +131,14 @@ fn unquoted(text: &str) -> Result<String, String> {
 }
 
 /// A path as RFC 9535 writes it.
-fn path_of(text: &str) -> Result<String, String> {
+fn path_of(text: &str) -> Result<String, TemplateError> {
     // In a `range`, both are the value of the moment.
     let mut rest = text.strip_prefix(['$', '@']).unwrap_or(text);
     let mut query = String::from("$");
     while !rest.is_empty() {
         if rest.starts_with('[') {
-            let end = end_of(rest, ']').ok_or_else(|| format!("missing ] in {text}"))?;
+            let end =
+                end_of(rest, ']').ok_or_else(|| TemplateError::MissingBracket(text.into()))?;
             let (selector, after) = rest.split_at(end + 1);
             query += selector;
             rest = after;
@@ -157,10 +178,7 @@ fn path_of(text: &str) -> Result<String, String> {
     }
     // Whether it is one does not depend on the value.
     if Value::Null.query(&query).is_err() {
-        return Err(format!(
-            "{text:?} is not a valid path; use a path such as {{.metadata.name}} or \
-             {{.items[*].metadata.name}}"
-        ));
+        return Err(TemplateError::InvalidPath(text.into()));
     }
     Ok(query)
 }
@@ -228,7 +246,7 @@ mod tests {
             // kubectl takes this for text.
             (".metadata.name", "a"),
         ] {
-            let filled = Template::parse(template).unwrap().of(&pod);
+            let filled = Template::parse(template).unwrap().render(&pod);
             assert_eq!(filled, expected, "{template}");
         }
     }
@@ -243,7 +261,7 @@ mod tests {
             ("{.a[?(]}", "is not a valid path"),
             ("{\"a}", "missing }"),
         ] {
-            let problem = Template::parse(template).unwrap_err();
+            let problem = Template::parse(template).unwrap_err().to_string();
             assert!(problem.contains(reason), "{template}: {problem}");
         }
         assert!(Template::parse(&"{range .a}".repeat(10_000)).is_err());

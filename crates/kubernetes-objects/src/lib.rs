@@ -11,6 +11,8 @@ mod attachments;
 mod decryption;
 pub mod encryption;
 pub mod field_diff;
+#[cfg(feature = "jsonpath")]
+pub mod jsonpath;
 mod key;
 mod kind;
 mod lease;
@@ -34,6 +36,7 @@ pub use resource::{Resource, built_in, kubectl_name};
 pub use restore_review::{Attention, Concern, Detail};
 pub use selector::{NotASelector, Selector};
 pub use values::{
-    created_at, is_terminating, node_addresses, uid_of, volume_handle, written_at, written_by,
+    created_at, is_terminating, last_writer, node_addresses, uid_of, volume_handle, written_at,
+    written_by,
 };
 pub use yaml::or_default;

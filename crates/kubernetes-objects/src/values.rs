@@ -124,6 +124,19 @@ pub(crate) fn attached(value: &[u8]) -> Option<(String, Option<String>)> {
     Some((node, volume))
 }
 
+/// Returns the field manager that last wrote a decoded object, and when.
+pub fn last_writer(object: &serde_json::Value) -> Option<(&str, jiff::Timestamp)> {
+    let managers = object.pointer("/metadata/managedFields")?.as_array()?;
+    let managers = managers.iter().filter_map(|manager| {
+        let text = |field| manager.get(field).and_then(serde_json::Value::as_str);
+        Some((
+            text("manager").unwrap_or_default(),
+            text("time")?.parse().ok()?,
+        ))
+    });
+    managers.max_by_key(|(_, time)| *time)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

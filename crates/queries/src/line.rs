@@ -1,21 +1,24 @@
-//! What a command finds, piece by piece. Between a node and `kubectl lifeboat`, each piece is a line of JSON.
+//! Defines the results of queries. A backup server sends each one to `kubectl lifeboat` as a line
+//! of JSON.
 
 use jiff::Timestamp;
 use kubernetes_objects::stored::UnknownField;
-use kubernetes_objects::{FieldChange, kubectl_name};
+use kubernetes_objects::{FieldChange, Object, kubectl_name};
 use policy::metadata::SpaceRecord;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use text::escape::counted;
+use text::escape::{counted, one_line};
 use upgrade_check::Answer;
 
+/// Starts the messages that show that a command is alive. `kubectl lifeboat` passes them on.
+pub const PROGRESS_PREFIX: &str = "still ";
 /// The end of the error of `get` for a named object. `kubectl lifeboat` recognizes it.
-pub(super) const DID_NOT_EXIST: &str = "did not exist then";
+pub(crate) const DID_NOT_EXIST: &str = "did not exist then";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Line {
+pub enum Line {
     /// First: of which moment everything after it is.
     AsOf {
         revision: i64,
@@ -72,13 +75,25 @@ fn is_zero(number: &u64) -> bool {
 }
 
 /// The warning for an answer that is older than the requested time.
-pub(crate) fn earlier_state(why: &str) -> String {
-    let why = crate::cli::output::one_line(why);
+pub fn earlier_state(why: &str) -> String {
+    let why = one_line(why);
     format!("warning: {why}; showing the closest earlier state instead")
 }
 
+/// An object's name in a [`Line`].
+pub(crate) fn name_of(object: &Object) -> String {
+    let namespace = object.namespace.as_ref();
+    let namespace = namespace.map_or_else(String::new, |namespace| format!("{namespace}/"));
+    let resource = match object.resource.as_str() {
+        // As etcd has them.
+        "specs" => "services",
+        resource => resource,
+    };
+    format!("{resource} {namespace}{}", object.name)
+}
+
 /// An object name from a [`Line`], such as `minions node1`, with the resource as kubectl names it.
-pub(crate) fn display_name(name: &str) -> String {
+pub fn display_name(name: &str) -> String {
     match name.split_once(' ') {
         Some((resource, rest)) => format!("{} {rest}", kubectl_name(resource)),
         None => name.into(),
@@ -86,7 +101,7 @@ pub(crate) fn display_name(name: &str) -> String {
 }
 
 /// The message for a [`Line::Unsure`].
-pub(crate) fn unknown_state(names: &[String], count: u64) -> String {
+pub fn unknown_state(names: &[String], count: u64) -> String {
     let names: Vec<_> = names.iter().map(|name| display_name(name)).collect();
     format!(
         "cannot determine the state of {} ({}) at the requested time because the change log \
@@ -97,7 +112,7 @@ pub(crate) fn unknown_state(names: &[String], count: u64) -> String {
 }
 
 /// Why objects can be missing.
-pub(crate) fn incomplete(of: &[String]) -> String {
+pub fn incomplete(of: &[String]) -> String {
     let kind = |prefix: &str| {
         let path = prefix.trim_end_matches('/');
         path.rsplit('/').next().map(kubectl_name)
@@ -117,21 +132,21 @@ pub(crate) fn incomplete(of: &[String]) -> String {
 
 /// A change of an object.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Event {
-    pub(crate) name: String,
-    pub(crate) revision: i64,
-    pub(crate) at: Option<Timestamp>,
+pub struct Event {
+    pub name: String,
+    pub revision: i64,
+    pub at: Option<Timestamp>,
     /// Whether it was made then. Otherwise it was made at the latest then.
-    pub(crate) is_exact: bool,
+    pub is_exact: bool,
     /// The program that made it.
-    pub(crate) by: Option<String>,
+    pub by: Option<String>,
     /// Such as `created`.
-    pub(crate) what: String,
+    pub what: String,
     /// Why it is unreadable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) fields: Vec<FieldChange>,
+    pub fields: Vec<FieldChange>,
 }
 
 impl Line {
@@ -162,53 +177,53 @@ impl Line {
 
 /// The objects of a kind in a namespace.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Used {
+pub struct Used {
     /// Which API server has them, if its prefix is not the usual one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) etcd_prefix: Option<String>,
-    pub(crate) resource: String,
+    pub etcd_prefix: Option<String>,
+    pub resource: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) namespace: Option<String>,
-    pub(crate) objects: u64,
-    pub(crate) bytes: u64,
+    pub namespace: Option<String>,
+    pub objects: u64,
+    pub bytes: u64,
     /// Since `since`.
-    pub(crate) changes: u64,
-    pub(crate) changed_bytes: u64,
+    pub changes: u64,
+    pub changed_bytes: u64,
     /// The program that has made most of the changes.
-    pub(crate) writer: Option<String>,
+    pub writer: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Top {
-    pub(crate) since: Timestamp,
-    pub(crate) until: Timestamp,
+pub struct Top {
+    pub since: Timestamp,
+    pub until: Timestamp,
     /// Nodes with an older version do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) database: Option<Fill>,
-    pub(crate) all: Vec<Used>,
+    pub database: Option<Fill>,
+    pub all: Vec<Used>,
 }
 
 /// How full the database of etcd is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fill {
+pub struct Fill {
     /// The size of the database.
-    pub(super) bytes: u64,
+    pub bytes: u64,
     /// Missing if etcd has no limit, or if it is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) quota_bytes: Option<u64>,
+    pub quota_bytes: Option<u64>,
     /// Nodes with an older version do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) space: Option<SpaceRecord>,
+    pub space: Option<SpaceRecord>,
     /// Missing if there is no backup that is old enough to compare with.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) growth: Option<Growth>,
+    pub growth: Option<Growth>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Growth {
-    pub(super) since: Timestamp,
-    pub(super) bytes_per_day: u64,
+pub struct Growth {
+    pub since: Timestamp,
+    pub bytes_per_day: u64,
     /// The number of days until the database reaches the quota.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) full_in_days: Option<u64>,
+    pub full_in_days: Option<u64>,
 }

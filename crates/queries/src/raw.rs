@@ -1,135 +1,74 @@
-//! Which keys are meant, and their state at a point in time.
+//! Reads plain etcd keys: their state at a point in time, their differences and their changes.
 
-use super::text::shown;
-use crate::cli::output;
-use crate::cli::source::SourceArgs;
-use crate::commands::objects::line::earlier_state;
-use crate::commands::objects::now::catch_up;
-use crate::commands::objects::print::local;
-use crate::commands::objects::which::WhenArgs;
-use anyhow::{bail, ensure};
-use history::state_view::{About, Found, Past, When};
-use jiff::Zoned;
-use policy::point_in_time::moment;
+use crate::error::{QueryError, Result};
+use crate::local::catch_up::catch_up;
+use crate::warning::{OnWarning, Warning};
+use disk::scratch_file::ScratchDir;
+use etcd_file::sorter::{Sorted, Sorter, descending};
+use history::state_view::{About, Change, Changes, Found, Gap, Past, When};
+use jiff::Timestamp;
 use repository::directory::Repository;
 use restore::Source;
-use std::ffi::OsStr;
+use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-
-#[derive(Debug, Clone, Copy, clap::Args)]
-#[command(next_help_heading = "Raw keys")]
-pub(crate) struct RawArgs {
-    /// Treat the argument as an etcd key instead of a Kubernetes object
-    #[arg(long)]
-    pub(crate) raw: bool,
-    /// With --raw, select all keys that start with the argument
-    #[arg(long, requires = "raw")]
-    pub(crate) prefix: bool,
-}
+use text::time::local;
 
 /// One key, or all keys with a prefix.
-pub(crate) struct Keys {
-    pub(super) start: Vec<u8>,
-    pub(super) is_prefix: bool,
+pub struct KeyRange {
+    pub start: Vec<u8>,
+    pub is_prefix: bool,
 }
 
-/// The cluster's keys at a point in time.
-pub(super) struct State {
-    past: Past,
-    /// A download is removed with this.
-    _source: Option<crate::cli::source::Source>,
-}
-
-impl Keys {
-    pub(crate) fn of(words: &[impl AsRef<OsStr>], is_prefix: bool) -> anyhow::Result<Self> {
-        let [key] = words else {
-            bail!(
-                "--raw takes exactly one key; add --prefix to select all keys that start with it"
-            );
-        };
-        let start = key.as_ref().as_encoded_bytes().to_vec();
-        Ok(Keys { start, is_prefix })
-    }
-
-    pub(super) fn contain(&self, key: &[u8]) -> bool {
+impl KeyRange {
+    fn contains(&self, key: &[u8]) -> bool {
         // The empty key marks a revision bump, and is invisible to clients.
         !key.is_empty() && (key == self.start || self.is_prefix && key.starts_with(&self.start))
     }
+}
 
-    pub(super) fn described(&self) -> String {
-        match self.is_prefix {
-            true => format!("with the prefix {}", shown(&self.start)),
-            false => format!("named {}", shown(&self.start)),
+/// The cluster's keys at a point in time.
+pub struct KeyState {
+    past: Past,
+}
+
+impl KeyState {
+    /// Reads one backup or snapshot file.
+    pub fn from_snapshot(path: &Path, warn: &OnWarning) -> Result<Self> {
+        let record = Source::open(path).ok().and_then(|one| one.record);
+        if let Some(reason) = record.and_then(|record| record.not_restorable) {
+            warn(Warning::NotRestorable(reason));
         }
+        Ok(KeyState {
+            past: Past::of_snapshot(path)?,
+        })
     }
-}
 
-pub(crate) fn when_of(args: &WhenArgs) -> anyhow::Result<When> {
-    Ok(match (&args.at, args.at_revision) {
-        (Some(text), _) if text == "before-deletion" => bail!(
-            "`before-deletion` is supported only for Kubernetes objects, not raw keys. Run \
-             `etcd-lifeboat history --raw KEY` to find the revision that deleted the key, then \
-             pass the preceding revision to --at-revision"
-        ),
-        (Some(text), _) => When::Time(moment(text, &Zoned::now())?),
-        (None, Some(revision)) => When::Revision(revision),
-        (None, None) => When::Newest,
-    })
-}
-
-impl State {
-    /// Reads the snapshot that `from` names, or else the backups and the change log in `root`.
-    pub(super) fn open(
-        keys: &Keys,
-        when: When,
+    /// Reads the backups and the change log in `root`.
+    pub fn from_directory(
         root: &Path,
-        from: Option<(&OsStr, &SourceArgs)>,
-    ) -> anyhow::Result<Self> {
-        if let Some((from, source)) = from {
-            ensure!(
-                when == When::Newest,
-                "--at and --at-revision cannot be used with --from: a backup or snapshot \
-                 contains a single point in time"
-            );
-            let source = source.find(from, root, &std::env::temp_dir())?;
-            let record = Source::open(&source.chosen.path)
-                .ok()
-                .and_then(|one| one.record);
-            if let Some(reason) = record.and_then(|record| record.not_restorable) {
-                output::note(&output::one_line(&format!(
-                    "warning: this backup is not suitable for a full restore, and the keys read \
-                     from it may be incorrect: {reason}"
-                )));
-            }
-            return Ok(State {
-                past: Past::of_snapshot(&source.chosen.path)?,
-                _source: Some(source),
-            });
-        }
+        keys: &KeyRange,
+        when: When,
+        warn: &OnWarning,
+    ) -> Result<Self> {
         let repository = Repository::open_own(root)?;
         let until = match when {
             When::Time(time) => Some(time),
             _ => None,
         };
-        catch_up(&repository, until);
+        catch_up(&repository, until, warn);
         let prefixes = std::slice::from_ref(&keys.start);
         let past = Past::open(&repository, when, About::Prefixes(prefixes))?;
         if let Some(why) = past.unrecorded {
-            output::note(&earlier_state(&why.to_string()));
+            warn(Warning::EarlierState(why.to_string()));
         }
         if let Some(life) = &past.life {
-            output::note(&format!(
-                "warning: this data is from before etcd was reset or restored ({life})"
-            ));
+            warn(Warning::EarlierIncarnation(life.to_string()));
         }
-        Ok(State {
-            past,
-            _source: None,
-        })
+        Ok(KeyState { past })
     }
 
-    pub(super) fn described(&self) -> String {
+    pub fn described(&self) -> String {
         match self.past.at {
             Some(at) => format!("revision {} ({})", self.past.revision, local(at)),
             None => "the snapshot".into(),
@@ -137,30 +76,187 @@ impl State {
     }
 
     /// Passes the keys in order. Returns a warning if the state is not known for certain.
-    pub(super) fn each(
+    pub fn each<E: From<QueryError>>(
         &self,
-        keys: &Keys,
-        each: &mut dyn FnMut(Found<'_>) -> anyhow::Result<()>,
-    ) -> anyhow::Result<Option<String>> {
+        keys: &KeyRange,
+        each: &mut dyn FnMut(Found<'_>) -> Result<(), E>,
+    ) -> Result<Option<Warning>, E> {
         let mut result = Ok(());
         let prefixes = std::slice::from_ref(&keys.start);
         let unsure = self
             .past
-            .each(prefixes, &|key| keys.contain(key), &mut |one| {
+            .each(prefixes, &|key| keys.contains(key), &mut |one| {
                 result = each(one);
                 match result {
                     Ok(()) => ControlFlow::Continue(()),
                     Err(_) => ControlFlow::Break(()),
                 }
-            })?;
+            })
+            .map_err(QueryError::from)?;
         result?;
         let is_certain = unsure.unknown_count == 0 && unsure.missing.is_empty();
-        Ok((!is_certain).then(|| {
-            format!(
-                "keys may be missing or outdated because the change log has a gap near {}; \
-                 use --from to read from a complete backup instead",
-                self.described()
-            )
+        Ok((!is_certain).then(|| Warning::UncertainKeys {
+            state: self.described(),
         }))
+    }
+}
+
+/// A key with its old and new values. A value is `None` if the key did not exist.
+pub type KeyDifference = (Vec<u8>, [Option<Vec<u8>>; 2]);
+
+/// Passes the keys whose values differ between two points in time. Returns descriptions of the two
+/// states, and a warning for each that is not known for certain.
+pub fn diff(
+    root: &Path,
+    keys: &KeyRange,
+    between: [When; 2],
+    warn: &OnWarning,
+    each: &mut dyn FnMut(KeyDifference),
+) -> Result<(Vec<String>, Vec<Warning>)> {
+    const OLD: u8 = 0;
+    const NEW: u8 = 1;
+    let scratch = ScratchDir::new(root);
+    let mut sorter = Sorter::of_all(&scratch);
+    let (mut described, mut warnings) = (Vec::new(), Vec::new());
+    for (side, when) in [OLD, NEW].into_iter().zip(between) {
+        let state = KeyState::from_directory(root, keys, when, warn)?;
+        warnings.extend(state.each(keys, &mut |one| {
+            let value = [&[side], one.value].concat();
+            sorter.push(one.key, &value).map_err(QueryError::Scratch)
+        })?);
+        described.push(state.described());
+    }
+    let mut compare = |(key, [old, new]): KeyDifference| {
+        if old != new {
+            each((key, [old, new]));
+        }
+    };
+    let (mut sorted, mut current) = (sorter.finish()?, None::<KeyDifference>);
+    while let Some((key, value)) = sorted.next()? {
+        current.take_if(|(known, _)| known != key).map(&mut compare);
+        let (_, [old, new]) = current.get_or_insert_with(|| (key.into(), [None, None]));
+        match value.split_first() {
+            Some((&OLD, value)) => *old = Some(value.to_vec()),
+            other => *new = other.map(|(_, value)| value.to_vec()),
+        }
+    }
+    current.map(&mut compare);
+    Ok((described, warnings))
+}
+
+/// A change to a key.
+pub struct KeyChange<'c> {
+    pub key: &'c [u8],
+    /// `None` for a deletion, and if values were not requested or not recorded.
+    pub value: Option<&'c [u8]>,
+    pub revision: i64,
+    /// 1 if the change created the key.
+    pub version: i64,
+    pub is_deletion: bool,
+    pub at: Option<Timestamp>,
+    /// Whether the change was made at that time, rather than shortly before it.
+    pub is_exact: bool,
+}
+
+impl<'c> KeyChange<'c> {
+    /// Encodes a change for the sorter: a line of JSON, the key and the value.
+    fn encode(change: &Change<'_>, with_value: bool) -> io::Result<Vec<u8>> {
+        let value = change.value.filter(|_| with_value && !change.is_deletion);
+        let Change {
+            key,
+            revision,
+            version,
+            is_deletion,
+            at,
+            is_exact,
+            ..
+        } = *change;
+        let header = (
+            key.len(),
+            value.is_some(),
+            revision,
+            version,
+            is_deletion,
+            at,
+            is_exact,
+        );
+        let header = serde_json::to_vec(&header)?;
+        Ok([&header, &b"\n"[..], key, value.unwrap_or_default()].concat())
+    }
+
+    fn decode(bytes: &'c [u8]) -> io::Result<Self> {
+        let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+        let (key_len, has_value, revision, version, is_deletion, at, is_exact): (
+            _,
+            bool,
+            _,
+            _,
+            _,
+            _,
+            _,
+        ) = serde_json::from_slice(parts.next().unwrap_or_default())?;
+        let rest = parts.next().and_then(|rest| rest.split_at_checked(key_len));
+        let (key, value) = rest.ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok(KeyChange {
+            key,
+            value: has_value.then_some(value),
+            revision,
+            version,
+            is_deletion,
+            at,
+            is_exact,
+        })
+    }
+}
+
+/// The changes to a range of keys, the newest first.
+pub struct KeyLog {
+    sorted: Sorted,
+    /// The period that the changes cover.
+    pub period: (Timestamp, Timestamp),
+    pub gaps: Vec<Gap>,
+}
+
+impl KeyLog {
+    /// Reads the change log in `root`.
+    pub fn open(
+        root: &Path,
+        keys: &KeyRange,
+        since: Timestamp,
+        with_values: bool,
+        warn: &OnWarning,
+    ) -> Result<Self> {
+        let repository = Repository::open_own(root)?;
+        catch_up(&repository, None, warn);
+        let changes = Changes::of(&repository)?;
+        let (first, last) = changes
+            .reach()
+            .ok_or_else(|| QueryError::NoChangeLog(root.into()))?;
+        let (mut sorter, mut failure) = (Sorter::of_all(changes.scratch()), Ok(()));
+        changes.each(&keys.start, (since, Timestamp::MAX), &mut |change| {
+            if !change.is_before && keys.contains(change.key) {
+                let order = [change.life as i64, change.revision].map(descending);
+                let encoded = KeyChange::encode(&change, with_values);
+                failure = encoded.and_then(|bytes| sorter.push(order.as_flattened(), &bytes));
+            }
+            failure
+                .as_ref()
+                .map_or(ControlFlow::Break(()), |()| ControlFlow::Continue(()))
+        })?;
+        let sorted = failure.and_then(|()| sorter.finish());
+        let mut gaps = changes.gaps();
+        gaps.retain(|gap| gap.to >= since);
+        Ok(KeyLog {
+            sorted: sorted.map_err(QueryError::Sort)?,
+            period: (first.max(since), last),
+            gaps,
+        })
+    }
+
+    pub fn next_change(&mut self) -> Result<Option<KeyChange<'_>>> {
+        let next = self.sorted.next()?;
+        Ok(next
+            .map(|(_, bytes)| KeyChange::decode(bytes))
+            .transpose()?)
     }
 }

@@ -6,3 +6,4 @@ pub mod hex;
 pub mod instruction;
 pub mod shell;
 pub mod size;
+pub mod time;

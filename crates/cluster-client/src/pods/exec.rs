@@ -89,6 +89,25 @@ pub enum ExecError {
     NodeTimeout,
 }
 
+/// What a backup server rejected because it is older than the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unsupported {
+    Command,
+    Argument,
+}
+
+impl Unsupported {
+    /// Recognizes the usage errors of an older server in a command's error message.
+    pub fn detect(message: &str) -> Option<Self> {
+        if message.contains("unrecognized subcommand") {
+            return Some(Unsupported::Command);
+        }
+        message
+            .contains("unexpected argument")
+            .then_some(Unsupported::Argument)
+    }
+}
+
 /// Finds the pod of the node's backup server.
 pub async fn find(client: &Client, node: &str) -> Result<ServerPod, ExecError> {
     let looking = servers::on_node(client, node);

@@ -7,7 +7,7 @@ use crate::cli::progress_bar::Bar;
 use crate::cli::source::SourceArgs;
 use crate::commands::objects::which::WhenArgs;
 use crate::commands::raw;
-use crate::commands::raw::select::{Keys, RawArgs, when_of};
+use crate::commands::raw::select::{RawArgs, key_range, when_of};
 use etcd_file::keyspace::ChangeType;
 use history::state_view::When;
 use kubernetes_objects::Object;
@@ -104,7 +104,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Wanted::Time(time) => When::Time(time),
             Wanted::Revision(revision) => When::Revision(revision),
         });
-        let keys = Keys::of(&[args.from], args.raw.prefix)?;
+        let keys = key_range(&[args.from], args.raw.prefix)?;
         return raw::diff::run(&keys, [since, until], root, args.output);
     };
     let from = args.source.find(&args.from, root, dir)?;

@@ -13,15 +13,13 @@
 use super::cgroup::{Cgroup, Process};
 use crate::cli::{exit_code, output};
 use anyhow::{Context, bail};
+use queries::line::PROGRESS_PREFIX;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::File;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-
-/// How the messages begin that show that a command is alive. `kubectl lifeboat` passes them on.
-pub(crate) const PROGRESS_PREFIX: &str = "still ";
 
 /// Running or waiting. One that waits takes about 1 MiB.
 const MAX_COMMANDS: usize = 8;

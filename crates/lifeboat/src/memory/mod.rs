@@ -3,6 +3,4 @@
 mod cgroup;
 mod guard;
 
-#[cfg(feature = "kubernetes")]
-pub(crate) use guard::PROGRESS_PREFIX;
 pub(crate) use guard::{Weight, enter, take_turn};

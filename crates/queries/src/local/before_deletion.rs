@@ -1,8 +1,8 @@
-//! `--at before-deletion`: the moment before the last mistake.
+//! Finds the point in time just before the selected objects were last deleted.
 
-use super::object_source::ObjectSource;
-use super::which::{BEFORE_DELETION, WhichArgs};
-use anyhow::bail;
+use super::source::LocalHistory;
+use crate::error::{QueryError, Result};
+use crate::query::ObjectSelector;
 use history::state_view::{Changes, Counts, When};
 use kubernetes_objects::selection::{ALL, VOLUMES, named};
 use kubernetes_objects::stored;
@@ -39,11 +39,11 @@ impl From<When> for Before {
 
 pub(super) fn before_deletion(
     repository: &Repository,
-    place: &ObjectSource,
-    which: &WhichArgs,
-) -> anyhow::Result<Before> {
+    source: &LocalHistory,
+    objects: &ObjectSelector,
+) -> Result<Before> {
     let changes = Changes::of(repository)?;
-    let all = named(&which.what).map_err(anyhow::Error::msg)?;
+    let all = named(&objects.what).map_err(QueryError::InvalidSelector)?;
     // `put-back` asks for them beside all others.
     let is_alone = all.iter().all(|one| one.kind == VOLUMES);
     let all = all.into_iter();
@@ -55,17 +55,21 @@ pub(super) fn before_deletion(
         Some(format!("{}/{name}", one.kind))
     });
     let mut names: Vec<_> = names.collect();
-    if let Some(namespace) = which.namespace().filter(|_| is_all && names.is_empty()) {
+    if let Some(namespace) = objects
+        .namespace
+        .clone()
+        .filter(|_| is_all && names.is_empty())
+    {
         names.push(format!("namespace/{namespace}"));
     }
-    let of = |what: Vec<String>| WhichArgs {
+    let of = |what: Vec<String>| ObjectSelector {
         what,
-        ..which.clone()
+        ..objects.clone()
     };
     // One that was made again since says nothing about a later mistake.
     let mut of_one = None;
     if let [name] = names.as_slice() {
-        let keys = place.selection(&of(vec![name.clone()]), When::Newest)?;
+        let keys = source.selection(&of(vec![name.clone()]), When::Newest)?;
         for key in keys.only_key().unwrap_or_default() {
             if let Some(last) = changes.last_deletion(&key)? {
                 if last.is_gone || !is_all {
@@ -79,7 +83,7 @@ pub(super) fn before_deletion(
         true => vec![Vec::from_iter(kinds.into_iter().map(|one| one.kind)).join(",")],
         false => names,
     };
-    let selection = place.selection(&of(wanted), When::Newest)?;
+    let selection = source.selection(&of(wanted), When::Newest)?;
     let selects = |key: &[u8], value: &[u8]| {
         let Some(object) = selection.selects(key) else {
             return Counts::No;
@@ -93,7 +97,7 @@ pub(super) fn before_deletion(
             let owners = last.as_ref()?.pointer("/metadata/ownerReferences")?;
             Some(!owners.as_array()?.is_empty())
         };
-        let has_labels = which.selector.as_ref().is_none_or(|selector| {
+        let has_labels = objects.selector.as_ref().is_none_or(|selector| {
             // What cannot be read here can have them.
             last.as_ref().is_none_or(|last| selector.selects(last))
         });
@@ -130,9 +134,9 @@ pub(super) fn before_deletion(
         });
     }
     // They exist again, because the namespace came back.
-    if let Some(namespace) = which.namespace() {
+    if let Some(namespace) = objects.namespace.clone() {
         let namespace =
-            place.selection(&of(vec![format!("namespace/{namespace}")]), When::Newest)?;
+            source.selection(&of(vec![format!("namespace/{namespace}")]), When::Newest)?;
         for key in namespace.only_key().unwrap_or_default() {
             if let Some(last) = changes.last_deletion(&key)? {
                 return Ok(last.before.into());
@@ -143,18 +147,13 @@ pub(super) fn before_deletion(
     if let Some(when) = changes.before_last_deletions(&selection.prefixes(), &selects, true)? {
         return Ok(when.into());
     }
-    let since = changes.reach().map(|(since, _)| format!(" since {since}"));
-    let since = since.unwrap_or_else(|| " in the recorded history".into());
-    let place = which
-        .namespace()
-        .map(|name| format!(" in namespace {name}"));
-    let place = place.unwrap_or_default();
-    let what = which.what.join(" ");
+    let what = objects.what.join(" ");
     let what = what
         .replace(&format!(",{VOLUMES}"), "")
         .replace(&format!(" {VOLUMES}"), "");
-    bail!(
-        "no deletions of {what:?} found{place}{since}; specify a time instead of \
-         {BEFORE_DELETION}, for example --at 1h"
-    )
+    Err(QueryError::NoDeletions {
+        what,
+        namespace: objects.namespace.clone(),
+        since: changes.reach().map(|(since, _)| since),
+    })
 }

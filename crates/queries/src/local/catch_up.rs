@@ -1,13 +1,17 @@
-//! What was changed or deleted a moment ago: the running server is asked to read it, before a command answers.
+//! Asks the running backup server to record the newest changes before a query is answered.
 
-use crate::cli::output;
+use crate::warning::{OnWarning, Warning};
 use jiff::Timestamp;
 use repository::change_log::{ANSWER_WITHIN, ChangeLog, Newest};
 use repository::directory::Repository;
 
 /// Brings the change log up to date, unless it already reaches `until`, which is `None` for the newest
-/// state. If the server cannot do that, prints a warning and returns it.
-pub(crate) fn catch_up(repository: &Repository, until: Option<Timestamp>) -> Option<String> {
+/// state. If the server cannot do that, reports a warning and returns it.
+pub(crate) fn catch_up(
+    repository: &Repository,
+    until: Option<Timestamp>,
+    warn: &OnWarning,
+) -> Option<String> {
     let log = ChangeLog::of(repository);
     let reach = || log.reach().ok().flatten();
     let is_known = |until| reach().is_some_and(|reach| until <= reach.until);
@@ -18,12 +22,12 @@ pub(crate) fn catch_up(repository: &Repository, until: Option<Timestamp>) -> Opt
         return None;
     };
     let since = reach().map_or_else(String::new, |reach| {
-        format!(" since {}", super::print::local(reach.until))
+        format!(" since {}", text::time::local(reach.until))
     });
     let warning = format!(
         "warning: changes{since} may be missing because the change log could not be brought up \
          to date: {problem}"
     );
-    output::note(&warning);
+    warn(Warning::Outdated(warning.clone()));
     Some(warning)
 }

@@ -1,11 +1,9 @@
-//! How full the database of etcd is, and when it reaches its quota: above it, etcd refuses every write.
+//! Computes the size, quota and growth of etcd's database from the metadata of backups.
 
-use super::line::{Fill, Growth};
-use super::print::local;
-use crate::cli::output;
+use crate::line::{Fill, Growth};
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::{Level, Record, SpaceRecord};
-use policy::quota::usage::{days_until, fullness, warning};
+use policy::quota::usage::days_until;
 use repository::directory::{Entry, Repository, RepositoryError};
 
 const DAY_S: u128 = 24 * 3600;
@@ -61,30 +59,10 @@ impl Fill {
     }
 
     /// How much more fits, before the database counts as full. `None` without a quota.
-    #[cfg(feature = "kubernetes")]
-    pub(crate) fn room_bytes(&self) -> Option<u64> {
+    pub fn room_bytes(&self) -> Option<u64> {
         let live = self.space.as_ref().map(|space| space.defragmented_bytes);
         let most = self.quota_bytes? / 10 * 9;
         Some(most.saturating_sub(live.unwrap_or(self.bytes)))
-    }
-
-    pub(super) fn text(&self) -> String {
-        let mut text = fullness(self.bytes, self.space.as_ref());
-        if let Some(growth) = &self.growth {
-            let since = local(growth.since);
-            text += &match growth.bytes_per_day {
-                0 => format!(". The database has not grown since {since}"),
-                bytes => format!(
-                    ". The database has grown by {} per day since {since}",
-                    output::bytes(bytes)
-                ),
-            };
-        }
-        text += ".\n";
-        if let Some(warning) = warning(self.bytes, self.space.as_ref(), Timestamp::now()) {
-            text += &format!("{warning}.\n");
-        }
-        text
     }
 }
 

@@ -1,8 +1,8 @@
-//! The keys with which the API server encrypts what it stores. They are in the archives of the backups, which are read when an encrypted object comes: the
-//! newest one first, and older ones for objects from before a key was replaced.
+//! Decodes stored objects, decrypting them with the API server's keys. The keys are read on demand
+//! from the control-plane archives, the newest first.
 
-use crate::cli::output;
-use anyhow::Context;
+use crate::error::{QueryError, Result};
+use crate::warning::{OnWarning, Warning};
 use disk::regular_file::{read_small, text_of};
 use kubernetes_objects::stored::{self, Encryption, Stored, Unreadable};
 use kubernetes_objects::{ENCRYPTION_CONFIGURATION, Keys};
@@ -59,7 +59,7 @@ impl Archives {
     }
 
     /// Adds the keys of the next archive. Says whether there was one.
-    fn read_next(&mut self, keys: &mut Keys) -> bool {
+    fn read_next(&mut self, keys: &mut Keys, warn: &OnWarning) -> bool {
         let next = self.left.pop_front().filter(|_| self.took < MAX_TIME);
         let Some(backup) = next else {
             return false;
@@ -73,10 +73,10 @@ impl Archives {
                     keys.add(&text_of(content));
                 }
             }
-            Err(error) => output::note(&format!(
-                "cannot read the encryption keys from the control-plane archive of {}: {error}",
-                backup.display()
-            )),
+            Err(error) => warn(Warning::UnreadableArchive {
+                backup,
+                error: Box::new(error),
+            }),
         }
         self.read += 1;
         self.took += start.elapsed();
@@ -84,60 +84,78 @@ impl Archives {
     }
 }
 
-pub(super) struct Reader {
-    known: RefCell<(Keys, Archives)>,
+/// Why a value cannot be shown.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DecodeError {
+    #[error("{0}")]
+    Unreadable(Unreadable),
+    #[error(
+        "the value is encrypted with {0}. KMS keys are not backed up, so the object can only be \
+         read through an API server with access to the KMS"
+    )]
+    Kms(Encryption),
+    #[error(
+        "the value is encrypted with {by}, but that key was not found in any control-plane \
+         archive ({searched} searched). Run the command on a control-plane node, and use \
+         --encryption-config to specify an EncryptionConfiguration file that contains the key"
+    )]
+    KeyNotFound { by: Encryption, searched: usize },
 }
 
-impl Reader {
+pub(super) struct Decoder {
+    known: RefCell<(Keys, Archives)>,
+    warn: OnWarning,
+}
+
+impl Decoder {
     /// `given` is a file with keys that a person names.
-    pub(super) fn new(given: Option<&Path>, archives: Archives) -> anyhow::Result<Self> {
+    pub(super) fn new(given: Option<&Path>, archives: Archives, warn: OnWarning) -> Result<Self> {
         let mut keys = Keys::default();
         if let Some(path) = given {
             let text = read_small(path, MAX_FILE_BYTES).map(text_of);
-            let text = text.with_context(|| format!("cannot read {}", path.display()))?;
-            anyhow::ensure!(
-                keys.add(&text),
-                "{} is not an {ENCRYPTION_CONFIGURATION}",
-                path.display()
-            );
+            let text =
+                text.map_err(|error| QueryError::ReadEncryptionConfig(path.into(), error))?;
+            if !keys.add(&text) {
+                return Err(QueryError::InvalidEncryptionConfig(path.into()));
+            }
         }
-        Ok(Reader {
+        Ok(Decoder {
             known: RefCell::new((keys, archives)),
+            warn,
         })
     }
 
-    /// Reads the value of a key that was changed at this revision. The error is a sentence for people.
-    pub(super) fn read(&self, key: &[u8], value: &[u8], revision: i64) -> Result<Stored, String> {
+    /// Reads the value of a key that was changed at this revision.
+    pub(super) fn read(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        revision: i64,
+    ) -> Result<Stored, DecodeError> {
         let read = match stored::read(value, revision) {
             Err(Unreadable::Encrypted(by)) => {
-                let plain = self.decrypted(key, value, &by)?;
+                let plain = self.decrypted(key, value, by)?;
                 stored::read(&plain, revision)
             }
             read => read,
         };
-        read.map_err(|reason| reason.to_string())
+        read.map_err(DecodeError::Unreadable)
     }
 
-    fn decrypted(&self, key: &[u8], value: &[u8], by: &Encryption) -> Result<Vec<u8>, String> {
+    fn decrypted(&self, key: &[u8], value: &[u8], by: Encryption) -> Result<Vec<u8>, DecodeError> {
         if by.provider == KMS {
-            return Err(format!(
-                "the value is encrypted with {by}. KMS keys are not backed up, so the \
-                 object can only be read through an API server with access to the KMS"
-            ));
+            return Err(DecodeError::Kms(by));
         }
         let (keys, archives) = &mut *self.known.borrow_mut();
         loop {
             if let Some(plain) = keys.decrypt(key, value) {
                 return Ok(plain);
             }
-            if !archives.read_next(keys) {
-                return Err(format!(
-                    "the value is encrypted with {by}, but that key was not found in any \
-                     control-plane archive ({} searched). Run the command on a control-plane \
-                     node, and use --encryption-config to specify an EncryptionConfiguration file \
-                     that contains the key",
-                    archives.read
-                ));
+            if !archives.read_next(keys, &self.warn) {
+                return Err(DecodeError::KeyNotFound {
+                    by,
+                    searched: archives.read,
+                });
             }
         }
     }

@@ -1,14 +1,15 @@
-//! What has changed between two moments, object by object.
+//! Computes the net change to each object between two points in time.
 
-use super::line::{Event, Line};
-use super::log_table::LogPrinter;
+use super::source::LocalHistory;
 use super::versions::{State, Versions, event};
-use super::which::{PlaceArgs, WhichArgs};
+use crate::error::Result;
+use crate::line::{Event, Line};
+use crate::query::{DiffQuery, Sink};
 use history::state_view::Change;
-use jiff::{Timestamp, Zoned};
+use jiff::Timestamp;
 use kubernetes_objects::Object;
 use kubernetes_objects::stored::Stored;
-use policy::point_in_time::moment;
+use std::ops::ControlFlow;
 
 /// An object between the two moments.
 struct Between {
@@ -34,7 +35,7 @@ struct Last {
 
 impl Between {
     /// The whole difference as one change.
-    fn event(self, log: &Versions) -> Option<Line> {
+    fn event(self, log: &Versions<'_>) -> Option<Line> {
         let last = self.last?;
         let is_never_seen = last.is_deletion && self.first.is_none();
         let change = Change {
@@ -67,34 +68,25 @@ impl Between {
     }
 }
 
-/// Prints the differences of all objects, in the order of their keys.
-pub(super) fn read(
-    which: &WhichArgs,
-    from: Option<&str>,
-    to: Option<&str>,
-    place: &PlaceArgs,
-    printer: &mut LogPrinter,
-) -> anyhow::Result<()> {
-    let now = Zoned::now();
-    let since = match from {
-        Some(from) => moment(from, &now)?,
-        None => Timestamp::MIN,
-    };
-    let until = match to {
-        Some(to) => moment(to, &now)?,
-        None => Timestamp::MAX,
-    };
-    let log = Versions::open(which, place)?.of_life_at(until);
+/// Sends the differences of all objects, in the order of their keys.
+pub(super) fn read(source: &LocalHistory, query: &DiffQuery, sink: Sink<'_>) -> Result<()> {
+    let since = query.since.unwrap_or(Timestamp::MIN);
+    let until = query.until.unwrap_or(Timestamp::MAX);
+    let log = Versions::open(source, &query.objects)?.of_life_at(until);
     let (gaps, mut reach) = log.known(since);
-    printer.extend(gaps)?;
+    if gaps.into_iter().try_for_each(&mut *sink).is_break() {
+        return Ok(());
+    }
     let mut current: Option<Between> = None;
-    log.each((since, until), &mut |object, change, state| {
+    let flow = log.each((since, until), &mut |object, change, state| {
         if current
             .as_ref()
             .is_none_or(|current| current.key != change.key)
         {
             let before = current.take().and_then(|before| before.event(&log));
-            printer.extend(before)?;
+            if before.is_some_and(|line| sink(line).is_break()) {
+                return Ok(ControlFlow::Break(()));
+            }
         }
         let between = current.get_or_insert_with(|| Between {
             object: object.clone(),
@@ -106,7 +98,7 @@ pub(super) fn read(
         });
         if change.is_before {
             between.first = state.and_then(Result::ok);
-            return Ok(());
+            return Ok(ControlFlow::Continue(()));
         }
         if between.last.is_none() && change.version == 1 {
             between.begin = event(object, change, None, state.as_ref(), false);
@@ -119,11 +111,15 @@ pub(super) fn read(
             is_exact: change.is_exact,
             state,
         });
-        Ok(())
+        Ok(ControlFlow::Continue(()))
     })?;
-    printer.extend(current.and_then(|last| last.event(&log)))?;
+    if flow.is_break() {
+        return Ok(());
+    }
+    let last = current.and_then(|last| last.event(&log));
     if let Line::Reach { until: known, .. } = &mut reach {
         *known = until.min(*known);
     }
-    printer.extend([reach])
+    let _ = last.into_iter().chain([reach]).try_for_each(sink);
+    Ok(())
 }

@@ -1,78 +1,47 @@
-//! Reads objects on a node: out of its backups and its change log, or out of one snapshot.
+//! Reads objects as they were at a point in time.
 
 use super::before_deletion::{Before, before_deletion};
-use super::keys::Reader;
-use super::line::{DID_NOT_EXIST, Line};
-use super::now::catch_up;
-use super::object_source::ObjectSource;
-use super::which::{BEFORE_DELETION, PlaceArgs, WhenArgs, WhichArgs};
-use anyhow::bail;
+use super::decoder::Decoder;
+use super::source::LocalHistory;
+use crate::error::{QueryError, Result};
+use crate::line::{Line, name_of};
+use crate::query::{GetQuery, PointInTime, Sink};
 use disk::scratch_file::ScratchDir;
 use history::state_view::{About, Changes, Found, KeySetBuilder, PastError, Unsure, When};
-use jiff::Zoned;
+use kubernetes_objects::Selector;
 use kubernetes_objects::selection::{Selection, VOLUMES};
-use kubernetes_objects::{Object, Selector};
-use policy::point_in_time::moment;
 use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-/// The moment that a person means.
-fn moment_of(place: &ObjectSource, when: &WhenArgs, which: &WhichArgs) -> anyhow::Result<Before> {
-    if let Some(revision) = when.at_revision {
-        return Ok(When::Revision(revision).into());
-    }
-    match (place.repository(), when.at.as_deref()) {
-        (_, None) => Ok(When::Newest.into()),
-        (None, Some(_)) => {
-            bail!(
-                "--at cannot be used with --from: a backup or snapshot captures only one point \
-                 in time"
-            )
+fn resolve(source: &LocalHistory, query: &GetQuery) -> Result<Before> {
+    match (query.at, source.repository()) {
+        (PointInTime::Revision(revision), _) => Ok(When::Revision(revision).into()),
+        (PointInTime::Newest, _) => Ok(When::Newest.into()),
+        (_, None) => Err(QueryError::TimeInSnapshot),
+        (PointInTime::BeforeDeletion, Some(repository)) => {
+            before_deletion(repository, source, &query.objects)
         }
-        (Some(repository), Some(BEFORE_DELETION)) => before_deletion(repository, place, which),
-        (Some(_), Some(text)) => Ok(When::Time(moment(text, &Zoned::now())?).into()),
+        (PointInTime::Time(time), Some(_)) => Ok(When::Time(time).into()),
     }
-}
-
-/// A name for people.
-pub(super) fn name_of(object: &Object) -> String {
-    let namespace = object.namespace.as_ref();
-    let namespace = namespace.map_or_else(String::new, |namespace| format!("{namespace}/"));
-    let resource = match object.resource.as_str() {
-        // As etcd has them.
-        "specs" => "services",
-        resource => resource,
-    };
-    format!("{resource} {namespace}{}", object.name)
 }
 
 /// Passes the objects of a moment, after the moment itself.
-pub(super) fn read(
-    which: &WhichArgs,
-    when: &WhenArgs,
-    args: &PlaceArgs,
-    each_line: &mut dyn FnMut(Line) -> ControlFlow<()>,
-) -> anyhow::Result<()> {
-    let place = ObjectSource::open(args)?;
-    let mut outdated = None;
-    if let Some(repository) = place.repository() {
-        let at = when.at.as_deref().filter(|at| *at != BEFORE_DELETION);
-        let until = at.map(|at| moment(at, &Zoned::now())).transpose()?;
-        outdated = catch_up(repository, until);
-    }
+pub(super) fn read(source: &LocalHistory, query: &GetQuery, each_line: Sink<'_>) -> Result<()> {
+    let objects = &query.objects;
+    let outdated = source.catch_up(query.at.time());
     let Before {
         when,
         is_one_by_one,
-    } = moment_of(&place, when, which)?;
-    let selection = place.selection(which, when)?;
+    } = resolve(source, query)?;
+    let selection = source.selection(objects, when)?;
     let prefixes = selection.prefixes();
     let only_key = selection.only_key();
     let about = match only_key.as_ref().and_then(|keys| keys.first()) {
         Some(key) => About::Key(key),
         None => About::Prefixes(&prefixes),
     };
-    let past = place.past(when, about)?;
+    let past = source.past(when, about)?;
     let mut as_of = Some(Line::AsOf {
         revision: past.revision,
         at: past.at,
@@ -89,19 +58,19 @@ pub(super) fn read(
         }
         each_line(line)
     };
-    let reader = Reader::new(args.encryption_config.as_deref(), place.archives()?)?;
+    let decoder = source.decoder()?;
     let found = Cell::new(0u64);
-    let mut take = |one: Found<'_>| match shown(&selection, which.selector.as_ref(), &one, &reader)
-    {
-        None => ControlFlow::Continue(()),
-        Some(line) => {
-            found.set(found.get() + 1);
-            each(line)
-        }
-    };
-    let scratch = ScratchDir::new(place.repository().map_or(Path::new(""), |one| one.root()));
+    let mut take =
+        |one: Found<'_>| match shown(&selection, objects.selector.as_ref(), &one, &decoder) {
+            None => ControlFlow::Continue(()),
+            Some(line) => {
+                found.set(found.get() + 1);
+                each(line)
+            }
+        };
+    let scratch = ScratchDir::new(source.repository().map_or(Path::new(""), |one| one.root()));
     let mut changed_later = KeySetBuilder::new(&scratch);
-    if let Some(repository) = place.repository().filter(|_| is_one_by_one) {
+    if let Some(repository) = source.repository().filter(|_| is_one_by_one) {
         Changes::of(repository)?.deleted_since(when, &prefixes, &mut |one| {
             // A volume that was released says nothing about the claim that it had.
             let selected = selection.selects(one.key);
@@ -160,13 +129,13 @@ pub(super) fn read(
         let _ = each(Line::Incomplete { of: unsure.missing });
     }
     if is_known && found.get() == 0 {
-        place.look_elsewhere(&past, &selection)?;
+        source.look_elsewhere(&past, &selection)?;
     }
     if let Some(as_of) = as_of.take() {
         let _ = each_line(as_of);
     }
     if is_known && found.get() == 0 && only_key.is_some() {
-        bail!("{} {DID_NOT_EXIST}", which.what.join(" "));
+        return Err(QueryError::DidNotExist(objects.what.join(" ")));
     }
     Ok(())
 }
@@ -176,10 +145,10 @@ fn shown(
     selection: &Selection,
     selector: Option<&Selector>,
     one: &Found<'_>,
-    reader: &Reader,
+    decoder: &Decoder,
 ) -> Option<Line> {
     let object = selection.selects(one.key)?;
-    match reader.read(one.key, one.value, one.revision) {
+    match decoder.read(one.key, one.value, one.revision) {
         Ok(stored) => {
             // Volumes that come with other objects have other labels.
             let is_beside = object.resource == VOLUMES && selection.parts.len() > 1;
@@ -194,7 +163,7 @@ fn shown(
         // Its labels are unknown, too.
         Err(reason) => Some(Line::Unreadable {
             name: name_of(&object),
-            reason,
+            reason: reason.to_string(),
         }),
     }
 }

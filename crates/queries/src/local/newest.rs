@@ -1,11 +1,12 @@
 //! Selects the newest events for `log`. Up to 65,535 can be asked for, each with old and new
 //! values, so they are kept in a sorter, which spills to temporary files.
 
-use super::line::{Event, Line};
+use crate::line::{Event, Line};
 use disk::scratch_file::ScratchDir;
 use etcd_file::sorter::{Sorted, Sorter, descending};
 use jiff::Timestamp;
 use serde_json::Value;
+use std::io;
 
 pub(super) struct Newest<'s> {
     scratch: &'s ScratchDir,
@@ -30,7 +31,7 @@ impl<'s> Newest<'s> {
         }
     }
 
-    pub(super) fn add(&mut self, life: usize, event: Event) -> anyhow::Result<()> {
+    pub(super) fn add(&mut self, life: usize, event: Event) -> io::Result<()> {
         self.seen_count += 1;
         let key = [life as i64, event.revision].map(descending).concat();
         if self.cutoff.as_ref().is_some_and(|cutoff| key >= *cutoff) {
@@ -58,14 +59,14 @@ impl<'s> Newest<'s> {
     }
 
     /// The newest events and the gaps, by time, the newest first.
-    pub(super) fn finish(self, gaps: Vec<Line>) -> anyhow::Result<Lines> {
+    pub(super) fn finish(self, gaps: Vec<Line>) -> io::Result<Lines> {
         let mut by_time = Sorter::of_all(self.scratch);
         let mut push = |line: Line| {
             let (at, revision) = line.at().map_or((i64::MIN, 0), |(at, revision)| {
                 (at.as_microsecond(), revision)
             });
             let key = [at, revision].map(descending).concat();
-            anyhow::Ok(by_time.push(&key, &encode(line)?)?)
+            by_time.push(&key, &encode(line)?)
         };
         gaps.into_iter().try_for_each(&mut push)?;
         let mut by_revision = Lines(self.kept.finish()?);
@@ -90,7 +91,7 @@ impl<'s> Newest<'s> {
 pub(super) struct Lines(Sorted);
 
 impl Lines {
-    pub(super) fn next(&mut self) -> anyhow::Result<Option<Line>> {
+    pub(super) fn next(&mut self) -> io::Result<Option<Line>> {
         let next = self.0.next()?.map(|(_, line)| decode(line));
         Ok(next.transpose()?)
     }

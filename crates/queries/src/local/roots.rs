@@ -1,11 +1,11 @@
-//! Which API server is meant. Several can store their objects in one etcd: the keys of each begin with its flag `--etcd-prefix`, and this is their root.
+//! Detects the key prefix (root) of an API server. Several API servers can share one etcd cluster,
+//! each with its own `--etcd-prefix`.
 
-use crate::cli::output;
-use anyhow::bail;
+use crate::error::{QueryError, Result};
 use disk::regular_file::LocalFile;
 use history::state_view::{Changes, Found, Past};
 use jiff::Timestamp;
-use kubernetes_objects::selection::{Roots, USUAL_ROOTS, begins_with_usual_root, root_of_flag};
+use kubernetes_objects::selection::{Roots, USUAL_ROOTS, begins_with_usual_root};
 use repository::directory::Repository;
 use std::cell::RefCell;
 use std::ops::ControlFlow;
@@ -13,48 +13,27 @@ use std::ops::ControlFlow;
 /// How many are named in a message.
 const NAMED: usize = 5;
 
-#[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct PrefixArgs {
-    /// Key prefix to read when several API servers share one etcd cluster. Must match the API
-    /// server's --etcd-prefix [default: auto-detected, or /registry]
-    #[arg(long, value_name = "PREFIX")]
-    etcd_prefix: Option<String>,
-}
-
-impl PrefixArgs {
-    pub(super) fn is_given(&self) -> bool {
-        self.etcd_prefix.is_some()
+/// Fails if nothing was found under `roots` but other roots have objects. `given` is the root that
+/// the user chose.
+pub(super) fn look_elsewhere(
+    given: Option<&str>,
+    past: &Past,
+    roots: &[String],
+    is_everything: bool,
+) -> Result<()> {
+    if !is_everything && given.is_none() {
+        return Ok(());
     }
-
-    /// The root that a person names.
-    pub(super) fn root(&self) -> Option<String> {
-        self.etcd_prefix.as_deref().map(root_of_flag)
+    let (own, others): (Vec<_>, Vec<_>) = all(past)?
+        .into_iter()
+        .partition(|root| roots.contains(root));
+    if others.is_empty() || (!is_everything && !own.is_empty()) {
+        return Ok(());
     }
-
-    /// Nothing was found under these roots. Refuses to call this the answer if there are objects under others.
-    pub(super) fn look_elsewhere(
-        &self,
-        past: &Past,
-        roots: &[String],
-        is_everything: bool,
-    ) -> anyhow::Result<()> {
-        if !is_everything && !self.is_given() {
-            return Ok(());
-        }
-        let (own, others): (Vec<_>, Vec<_>) = all(past)?
-            .into_iter()
-            .partition(|root| roots.contains(root));
-        if others.is_empty() || (!is_everything && !own.is_empty()) {
-            return Ok(());
-        }
-        let here = self.root().map(|root| format!(" under {}", name(&root)));
-        bail!(
-            "no objects found{}, but etcd has Kubernetes objects under {}. Run the command \
-             on a control-plane node and select a prefix with --etcd-prefix",
-            here.unwrap_or_default(),
-            names(&others)
-        )
-    }
+    Err(QueryError::WrongPrefix {
+        prefix: given.map(name),
+        others: names(&others),
+    })
 }
 
 pub(super) fn usual() -> Vec<String> {
@@ -62,10 +41,7 @@ pub(super) fn usual() -> Vec<String> {
 }
 
 /// The roots of the API server that is meant if a person names none, in order.
-pub(super) fn of_one_server(
-    past: &Past,
-    repository: Option<&Repository>,
-) -> anyhow::Result<Vec<String>> {
+pub(super) fn of_one_server(past: &Past, repository: Option<&Repository>) -> Result<Vec<String>> {
     let file = LocalFile::open(&past.source().path);
     if file.is_ok_and(|file| begins_with_usual_root(&file)) {
         return Ok(usual());
@@ -80,16 +56,12 @@ pub(super) fn of_one_server(
         [] => Ok(usual()),
         several if several.iter().any(is_usual) => Ok(usual()),
         [_] => Ok(found),
-        several => bail!(
-            "multiple API servers share this etcd cluster (prefixes: {}). Run the command \
-             on a control-plane node and select a prefix with --etcd-prefix",
-            names(several)
-        ),
+        several => Err(QueryError::AmbiguousPrefix(names(several))),
     }
 }
 
 /// All roots, also those of objects that were deleted a short time ago. Reads every key.
-fn all(past: &Past) -> anyhow::Result<Vec<String>> {
+fn all(past: &Past) -> Result<Vec<String>> {
     let roots = RefCell::new(Roots::default());
     let see = |key: &[u8]| {
         roots.borrow_mut().see(key);
@@ -101,7 +73,7 @@ fn all(past: &Past) -> anyhow::Result<Vec<String>> {
 }
 
 /// The roots in the change log. Reads all of it.
-fn changed(repository: &Repository) -> anyhow::Result<Vec<String>> {
+fn changed(repository: &Repository) -> Result<Vec<String>> {
     let mut roots = Roots::default();
     let always = (Timestamp::MIN, Timestamp::MAX);
     Changes::of(repository)?.each(b"", always, &mut |change| {
@@ -115,7 +87,7 @@ fn changed(repository: &Repository) -> anyhow::Result<Vec<String>> {
 pub(super) fn name(root: &str) -> String {
     match root.trim_end_matches('/') {
         "" => "/".into(),
-        name => output::one_line(name),
+        name => text::escape::one_line(name),
     }
 }
 

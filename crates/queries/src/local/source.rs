@@ -1,59 +1,75 @@
-//! Where a command on a node reads objects: its backups and its change log, or one snapshot.
+//! Opens a backup directory or a snapshot, and resolves object selectors against it.
 
-use super::keys::Archives;
-use super::roots::{PrefixArgs, name, of_one_server, usual};
-use super::which::{PlaceArgs, WhichArgs};
-use crate::cli::output;
-use crate::cli::source::Source;
-use anyhow::anyhow;
+use super::catch_up::catch_up;
+use super::decoder::{Archives, Decoder};
+use super::roots::{look_elsewhere, name, of_one_server, usual};
+use crate::error::{QueryError, Result};
+use crate::query::ObjectSelector;
+use crate::warning::{OnWarning, Warning};
 use history::state_view::{About, Changes, Counts, Past, When};
-use kubernetes_objects::selection::{ALL, Part, Selection, named};
+use jiff::Timestamp;
+use kubernetes_objects::selection::{ALL, Part, Selection, named, root_of_flag};
 use kubernetes_objects::{Resource, built_in, stored};
 use repository::directory::Repository;
 use std::cell::{OnceCell, RefCell};
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::PathBuf;
 use std::rc::Rc;
-use text::shell::ShellCommand;
 
-/// What is read, and of which API server.
-pub(super) struct ObjectSource {
+/// The history in a backup directory or in one snapshot. It caches what it reads, so create one for
+/// each request.
+pub struct LocalHistory {
     data: Data,
-    prefix: PrefixArgs,
-    /// The roots of the moment that was asked for last: to find them can take a pass over all keys.
+    /// The root that the user chose.
+    pub(super) root: Option<String>,
+    encryption_config: Option<PathBuf>,
+    warn: OnWarning,
+    /// The roots at the last requested point in time. Finding them can take a pass over all keys.
     roots: RefCell<Option<(When, Vec<String>)>>,
+    /// The result of [`Self::catch_up`].
+    outdated: OnceCell<Option<String>>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct LocalOptions {
+    /// The API server's `--etcd-prefix`. Detected if `None`.
+    pub etcd_prefix: Option<String>,
+    /// A file with encryption keys, in addition to those in the backups.
+    pub encryption_config: Option<PathBuf>,
 }
 
 enum Data {
     Node(Repository),
-    Snapshot(Box<Source>, OnceCell<Rc<Past>>),
+    Snapshot(PathBuf, OnceCell<Rc<Past>>),
 }
 
-impl ObjectSource {
-    pub(super) fn open(args: &PlaceArgs) -> anyhow::Result<Self> {
-        let of = |data| ObjectSource {
-            data,
-            prefix: args.prefix.clone(),
-            roots: RefCell::default(),
-        };
-        let Some(from) = &args.from else {
-            return Ok(of(Data::Node(Repository::open_own(&args.backup_path)?)));
-        };
-        let scratch = std::env::temp_dir();
-        let source = args.source.find(from, &args.backup_path, &scratch)?;
-        if let Some(latest) = &source.chosen.latest {
-            output::note(&latest.reason);
-        }
-        Ok(of(Data::Snapshot(Box::new(source), OnceCell::new())))
+impl LocalHistory {
+    /// Reads the backups and the change log in a backup directory.
+    pub fn from_directory(repository: Repository, options: LocalOptions, warn: OnWarning) -> Self {
+        Self::new(Data::Node(repository), options, warn)
     }
 
-    /// The backups of this node, with those of the usual API server.
-    pub(super) fn of_node(backup_path: &Path) -> anyhow::Result<Self> {
-        Ok(ObjectSource {
-            data: Data::Node(Repository::open_own(backup_path)?),
-            prefix: PrefixArgs::default(),
+    /// Reads one backup or snapshot file.
+    pub fn from_snapshot(path: PathBuf, options: LocalOptions, warn: OnWarning) -> Self {
+        Self::new(Data::Snapshot(path, OnceCell::new()), options, warn)
+    }
+
+    fn new(data: Data, options: LocalOptions, warn: OnWarning) -> Self {
+        LocalHistory {
+            data,
+            root: options.etcd_prefix.as_deref().map(root_of_flag),
+            encryption_config: options.encryption_config,
+            warn,
             roots: RefCell::default(),
-        })
+            outdated: OnceCell::new(),
+        }
+    }
+
+    /// Brings the change log up to date, unless it already reaches `until`, and returns the warning
+    /// if that fails. Every query calls this, but only the first call has an effect.
+    pub fn catch_up(&self, until: Option<Timestamp>) -> Option<String> {
+        let once = || catch_up(self.repository()?, until, &self.warn);
+        self.outdated.get_or_init(once).clone()
     }
 
     /// The backups of the node. `None` for one snapshot.
@@ -64,30 +80,34 @@ impl ObjectSource {
         }
     }
 
-    /// The archives that can have the keys of encrypted objects.
-    pub(super) fn archives(&self) -> anyhow::Result<Archives> {
-        Ok(match &self.data {
+    pub(super) fn decoder(&self) -> Result<Decoder> {
+        let archives = match &self.data {
             Data::Node(repository) => Archives::of(repository)?,
-            Data::Snapshot(source, _) => Archives::of_one(&source.chosen.path),
-        })
+            Data::Snapshot(path, _) => Archives::of_one(path),
+        };
+        Decoder::new(
+            self.encryption_config.as_deref(),
+            archives,
+            self.warn.clone(),
+        )
     }
 
-    pub(super) fn past(&self, when: When, about: About<'_>) -> anyhow::Result<Rc<Past>> {
-        let (source, opened) = match &self.data {
+    pub(super) fn past(&self, when: When, about: About<'_>) -> Result<Rc<Past>> {
+        let (path, opened) = match &self.data {
             Data::Node(repository) => return Ok(Rc::new(Past::open(repository, when, about)?)),
-            Data::Snapshot(source, opened) => (source, opened),
+            Data::Snapshot(path, opened) => (path, opened),
         };
         // A compressed one is unpacked each time.
         if let Some(past) = opened.get() {
             return Ok(Rc::clone(past));
         }
-        let past = Rc::new(Past::of_snapshot(&source.chosen.path)?);
+        let past = Rc::new(Past::of_snapshot(path)?);
         Ok(Rc::clone(opened.get_or_init(|| past)))
     }
 
     /// What the keys of the API server began with at a moment.
-    fn roots(&self, when: When) -> anyhow::Result<Vec<String>> {
-        if let Some(root) = self.prefix.root() {
+    fn roots(&self, when: When) -> Result<Vec<String>> {
+        if let Some(root) = self.root.clone() {
             return Ok(vec![root]);
         }
         let known = self.roots.borrow().clone();
@@ -101,32 +121,30 @@ impl ObjectSource {
             Err(_) => usual(),
         };
         if let ([root], true) = (roots.as_slice(), is_first) {
-            let flag = ShellCommand::fragment().option("--etcd-prefix", name(root));
-            output::note(&format!("auto-detected {flag}"));
+            (self.warn)(Warning::DetectedPrefix(name(root)));
         }
         *self.roots.borrow_mut() = Some((when, roots.clone()));
         Ok(roots)
     }
 
     /// Nothing was found. Refuses to call this the answer if other API servers have objects here.
-    pub(super) fn look_elsewhere(&self, past: &Past, selection: &Selection) -> anyhow::Result<()> {
+    pub(super) fn look_elsewhere(&self, past: &Past, selection: &Selection) -> Result<()> {
         let mut parts = selection.parts.iter();
         let is_everything = parts.any(|part| part.resource.is_none());
-        self.prefix
-            .look_elsewhere(past, &selection.roots, is_everything)
+        look_elsewhere(self.root.as_deref(), past, &selection.roots, is_everything)
     }
 
     /// The same for changes: that nothing has changed is an answer.
-    pub(super) fn look_elsewhere_for_changes(&self, selection: &Selection) -> anyhow::Result<()> {
-        if !self.prefix.is_given() {
+    pub(super) fn look_elsewhere_for_changes(&self, selection: &Selection) -> Result<()> {
+        if self.root.is_none() {
             return Ok(());
         }
         let past = self.past(When::Newest, About::Prefixes(&[Vec::new()]))?;
-        self.prefix.look_elsewhere(&past, &selection.roots, false)
+        look_elsewhere(self.root.as_deref(), &past, &selection.roots, false)
     }
 
     /// The resource that a person means.
-    pub(super) fn resource(&self, name: &str, when: When) -> anyhow::Result<Resource> {
+    pub(super) fn resource(&self, name: &str, when: When) -> Result<Resource> {
         if let Some(resource) = built_in().find(|resource| resource.is_named(name)) {
             return Ok(resource);
         }
@@ -159,23 +177,11 @@ impl ObjectSource {
                 found = self.custom(name, when, &prefixes)?;
             }
         }
-        found.ok_or_else(|| {
-            anyhow!(
-                "unknown resource type {name:?}: it is not built in, and no CRD defined it at \
-                 the requested time. Run `kubectl api-resources` to list valid types. For raw \
-                 etcd keys, use `etcd-lifeboat get --raw KEY` or `etcd-lifeboat restore-keys` on \
-                 a control-plane node"
-            )
-        })
+        found.ok_or_else(|| QueryError::UnknownResource(name.into()))
     }
 
     /// The resource that a definition of that moment has made.
-    fn custom(
-        &self,
-        name: &str,
-        when: When,
-        prefixes: &[Vec<u8>],
-    ) -> anyhow::Result<Option<Resource>> {
+    fn custom(&self, name: &str, when: When, prefixes: &[Vec<u8>]) -> Result<Option<Resource>> {
         let past = self.past(when, About::Prefixes(prefixes))?;
         let mut found = None;
         past.each(prefixes, &|_| true, &mut |crd| {
@@ -191,22 +197,22 @@ impl ObjectSource {
     }
 
     /// The objects that a person means.
-    pub(super) fn selection(&self, which: &WhichArgs, when: When) -> anyhow::Result<Selection> {
+    pub(super) fn selection(&self, objects: &ObjectSelector, when: When) -> Result<Selection> {
         let part = |named: kubernetes_objects::selection::Named| {
             let resource = match named.kind.as_str() {
                 ALL => None,
                 kind => Some(self.resource(kind, when)?),
             };
-            anyhow::Ok(Part {
+            Ok::<_, QueryError>(Part {
                 resource,
                 name: named.name,
             })
         };
-        let named = named(&which.what).map_err(anyhow::Error::msg)?;
+        let named = named(&objects.what).map_err(QueryError::InvalidSelector)?;
         Ok(Selection {
             roots: self.roots(when)?,
             parts: named.into_iter().map(part).collect::<Result<_, _>>()?,
-            namespace: which.namespace(),
+            namespace: objects.namespace.clone(),
         })
     }
 }

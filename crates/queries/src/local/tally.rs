@@ -1,12 +1,13 @@
 //! Adds up sizes and changes by resource and namespace for `top`, in bounded memory. A cluster with
 //! 10,000 namespaces has hundreds of thousands of such groups.
 
-use super::line::Used;
+use crate::line::Used;
 use disk::scratch_file::ScratchDir;
 use etcd_file::sorter::Sorter;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::io;
 
 /// The name for keys that are not objects, and for groups that are too small to be listed.
 pub(super) const OTHERS: &str = "(others)";
@@ -45,7 +46,7 @@ type Key = (Group, Option<String>);
 pub(super) struct Tally<'s> {
     recent: BTreeMap<Key, Counts>,
     /// An error is kept for the end, because counts come from callbacks that cannot fail.
-    spilled: anyhow::Result<Sorter<'s>>,
+    spilled: io::Result<Sorter<'s>>,
 }
 
 impl<'s> Tally<'s> {
@@ -71,7 +72,7 @@ impl<'s> Tally<'s> {
         };
         // The keys of a group begin with the same JSON object, so they are adjacent after sorting.
         let pushed = recent.try_for_each(|(key, counts)| {
-            anyhow::Ok(sorter.push(&serde_json::to_vec(&key)?, &serde_json::to_vec(&counts)?)?)
+            sorter.push(&serde_json::to_vec(&key)?, &serde_json::to_vec(&counts)?)
         });
         if let Err(error) = pushed {
             self.spilled = Err(error);
@@ -79,7 +80,7 @@ impl<'s> Tally<'s> {
     }
 
     /// The largest groups, the largest first. The others follow, summed by resource.
-    pub(super) fn finish(mut self) -> anyhow::Result<Vec<Used>> {
+    pub(super) fn finish(mut self) -> io::Result<Vec<Used>> {
         self.spill();
         let mut sorted = self.spilled?.finish()?;
         let mut largest = Largest::default();

@@ -1,47 +1,18 @@
-//! `etcd-lifeboat top`: what fills etcd, and who writes it.
+//! Measures which resources use the most space in etcd, and who writes them.
 
-use super::keys::{Archives, Reader};
-use super::line::{Fill, Line, Top, Used};
-use super::log_table::LogFormat;
-use super::now::catch_up;
-use super::print::last_writer;
-use super::roots::{PrefixArgs, name};
+use super::roots::{look_elsewhere, name};
+use super::source::LocalHistory;
 use super::tally::{Counts, Group, OTHERS, Tally};
-use crate::cli::exit_code;
-use crate::cli::output;
-use anyhow::Context;
+use crate::error::{QueryError, Result};
+use crate::line::{Fill, Top};
 use disk::scratch_file::ScratchDir;
 use history::state_view::{About, Changes, Past, When};
 use jiff::{SignedDuration, Timestamp};
 use kubernetes_objects::selection::{Part, Selection, USUAL_ROOTS, root_of};
-use kubernetes_objects::{kubectl_name, object_of};
-use repository::directory::{DEFAULT_ROOT, Repository};
+use kubernetes_objects::{last_writer, object_of};
 use std::ops::ControlFlow;
-use std::path::PathBuf;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// Rows of the table.
-const SHOWN: usize = 30;
-
-/// Show which resources use the most space in etcd and who writes them
-///
-/// Reads the most recent backup and the last 24 hours of the change log on this node. This puts no
-/// load on etcd.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  etcd-lifeboat top
-  etcd-lifeboat top --output json")]
-pub(crate) struct Args {
-    /// Backup directory
-    #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
-    backup_path: PathBuf,
-    /// Output format
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: LogFormat,
-    #[command(flatten)]
-    prefix: PrefixArgs,
-}
 
 /// `chosen` has the objects of the API server that the user named.
 fn group_of(key: &[u8], chosen: Option<&Selection>) -> Group {
@@ -64,27 +35,13 @@ fn group_of(key: &[u8], chosen: Option<&Selection>) -> Group {
     }
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let repository = Repository::open_own(&args.backup_path)?;
-    print(read(&repository, &args.prefix)?, args.output)
-}
-
-pub(super) fn print(top: Top, format: LogFormat) -> anyhow::Result<u8> {
-    output::print(&match format {
-        LogFormat::Json => output::json(&top)?,
-        LogFormat::Table => table(&top),
-        LogFormat::Lines => serde_json::to_string(&Line::Top(top))? + "\n",
-    });
-    Ok(exit_code::DONE)
-}
-
 /// What fills etcd, by the newest backup and the change log. What has most is first.
-pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Result<Top> {
-    catch_up(repository, None);
-    let _turn = crate::memory::take_turn()?;
+pub(super) fn read(source: &LocalHistory) -> Result<Top> {
+    let repository = source.repository().ok_or(QueryError::ChangesInSnapshot)?;
+    source.catch_up(None);
     let scratch = ScratchDir::new(repository.root());
     let mut tally = Tally::new(&scratch);
-    let chosen = prefix.root().map(|root| Selection {
+    let chosen = source.root.clone().map(|root| Selection {
         roots: vec![root],
         parts: vec![Part {
             resource: None,
@@ -108,7 +65,7 @@ pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Resu
     let at = past.at.unwrap_or(Timestamp::UNIX_EPOCH);
     let (first, until) = changes.reach().unwrap_or((at, at));
     let since = until.checked_sub(DAY).unwrap_or(first).max(first);
-    let reader = Reader::new(None, Archives::of(repository)?)?;
+    let decoder = source.decoder()?;
     let root = everything.first().map_or(&[][..], Vec::as_slice);
     changes.each(root, (since, Timestamp::MAX), &mut |change| {
         if change.is_before {
@@ -120,7 +77,7 @@ pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Resu
             changed_bytes: (change.key.len() + value.len()) as u64,
             ..Counts::default()
         };
-        let read = reader.read(change.key, value, change.revision).ok();
+        let read = decoder.read(change.key, value, change.revision).ok();
         let writer = read.as_ref().and_then(|read| last_writer(&read.object));
         tally.add(
             group_of(change.key, chosen),
@@ -129,11 +86,9 @@ pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Resu
         );
         ControlFlow::Continue(())
     })?;
-    let all = tally
-        .finish()
-        .context("cannot store usage totals in a temporary file")?;
+    let all = tally.finish().map_err(QueryError::Tally)?;
     if let Some(chosen) = chosen.filter(|_| all.is_empty()) {
-        prefix.look_elsewhere(&past, &chosen.roots, false)?;
+        look_elsewhere(source.root.as_deref(), &past, &chosen.roots, false)?;
     }
     Ok(Top {
         since,
@@ -141,45 +96,4 @@ pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Resu
         database: Fill::of(repository)?,
         all,
     })
-}
-
-fn table(top: &Top) -> String {
-    let or_dash =
-        |text: &Option<String>| text.as_deref().map_or_else(|| "-".into(), output::one_line);
-    // Most clusters have an etcd of their own.
-    let has_prefixes = top.all.iter().any(|used| used.etcd_prefix.is_some());
-    let skipped = usize::from(!has_prefixes);
-    let rows = top.all.iter().take(SHOWN).map(|used| {
-        let row = [
-            or_dash(&used.etcd_prefix),
-            output::one_line(&kubectl_name(&used.resource)),
-            or_dash(&used.namespace),
-            used.objects.to_string(),
-            output::bytes(used.bytes),
-            used.changes.to_string(),
-            output::bytes(used.changed_bytes),
-            or_dash(&used.writer),
-        ];
-        row.into_iter().skip(skipped)
-    });
-    let header = [
-        "ETCD PREFIX",
-        "RESOURCE",
-        "NAMESPACE",
-        "OBJECTS",
-        "SIZE",
-        "CHANGES",
-        "WRITTEN",
-        "TOP WRITER",
-    ];
-    let mut text = output::table(header.into_iter().skip(skipped), rows);
-    let sum = |bytes: fn(&Used) -> u64| output::bytes(top.all.iter().map(bytes).sum());
-    text += &format!(
-        "Total object size: {}. Data written from {} to {}: {}\n",
-        sum(|used| used.bytes),
-        super::print::local(top.since),
-        super::print::local(top.until),
-        sum(|used| used.changed_bytes)
-    );
-    text + &top.database.as_ref().map(Fill::text).unwrap_or_default()
 }

@@ -1,14 +1,10 @@
-//! `etcd-lifeboat upgrade-check`: what in a cluster breaks its next upgrade.
+//! Passes the newest backup, its control-plane archive and the change log to the upgrade check.
 
-use super::keys::Reader;
-use super::line::{Line, display_name};
-use super::now::catch_up;
-use super::object_source::ObjectSource;
-use super::read::name_of;
-use super::upgrade_text;
-use super::which::{PlaceArgs, WhichArgs};
-use crate::cli::exit_code;
-use crate::cli::output;
+use super::decoder::Decoder;
+use super::source::LocalHistory;
+use crate::error::{QueryError, Result};
+use crate::line::{display_name, name_of};
+use crate::query::ObjectSelector;
 use disk::regular_file::text_of;
 use history::state_view::{About, Changes, Found, Past, When};
 use jiff::Timestamp;
@@ -22,82 +18,11 @@ use restore::Source;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::path::Path;
 use upgrade_check::{Answer, Check, Etcd, Facts, Member, Seen, Survey, Version};
 
 /// Where k3s and RKE2 have the token of the cluster, below their data directories.
 const TOKEN: &str = "/server/token";
 const BOOTSTRAP: &[u8] = b"/bootstrap/";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum UpgradeFormat {
-    /// Human-readable report, suitable for a ticket
-    Text,
-    /// Machine-readable JSON
-    Json,
-    /// What `kubectl lifeboat` reads from a node.
-    #[value(hide = true)]
-    Lines,
-}
-
-#[derive(Debug, Clone, clap::Args)]
-pub(crate) struct ToArgs {
-    /// Kubernetes version to upgrade to. Use your distribution's format, such as 1.38,
-    /// v1.33.11+rke2r1, or 4.21 for OpenShift [default: the next minor release]
-    #[arg(long, value_name = "VERSION")]
-    pub(crate) to: Option<Version>,
-}
-
-/// Check the cluster for problems that would break its next upgrade
-///
-/// Reads the most recent backup, its control-plane archive and the change log on this node. Makes
-/// no changes and does not query etcd.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  etcd-lifeboat upgrade-check
-  etcd-lifeboat upgrade-check --to 1.37 --output json
-  etcd-lifeboat upgrade-check --from snapshot.db
-
-Exit codes: 0 no blockers, 1 blockers found or result unknown, 2 usage error.")]
-pub(crate) struct Args {
-    #[command(flatten)]
-    to: ToArgs,
-    /// Output format
-    #[arg(short, long, value_enum, default_value = "text")]
-    output: UpgradeFormat,
-    #[command(flatten)]
-    place: PlaceArgs,
-}
-
-pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    let place = ObjectSource::open(&args.place)?;
-    if let Some(repository) = place.repository() {
-        catch_up(repository, None);
-    }
-    let answer = check(&place, args.place.encryption_config.as_deref(), args.to.to)?;
-    print(answer, args.output)
-}
-
-/// What breaks the next upgrade, by the backups of this node.
-pub(crate) fn of_node(backup_path: &Path) -> anyhow::Result<Answer> {
-    check(&ObjectSource::of_node(backup_path)?, None, None)
-}
-
-pub(super) fn print(answer: Answer, format: UpgradeFormat) -> anyhow::Result<u8> {
-    let code = match answer.is_free() {
-        true => exit_code::DONE,
-        false => exit_code::FAILED,
-    };
-    output::print(&match format {
-        UpgradeFormat::Text => upgrade_text::text(&answer),
-        UpgradeFormat::Json => output::json(&answer)?,
-        UpgradeFormat::Lines => {
-            serde_json::to_string(&Line::UpgradeCheck(Box::new(answer)))? + "\n"
-        }
-    });
-    Ok(code)
-}
 
 /// An object of a backup, as far as the check needs it.
 struct Piece {
@@ -123,7 +48,7 @@ impl Piece {
 /// Reads what a backup has.
 struct Pieces<'r> {
     selection: &'r Selection,
-    reader: &'r Reader,
+    decoder: &'r Decoder,
 }
 
 impl Pieces<'_> {
@@ -146,11 +71,11 @@ impl Pieces<'_> {
             if !wants(&piece.seen()) {
                 return Ok(Some(piece));
             }
-            let read = self.reader.read(one.key, one.value, one.revision);
+            let read = self.decoder.read(one.key, one.value, one.revision);
             let object = read.ok().map(|read| read.object);
             return Ok(Some(Piece { object, ..piece }));
         }
-        let Ok(read) = self.reader.read(one.key, one.value, one.revision) else {
+        let Ok(read) = self.decoder.read(one.key, one.value, one.revision) else {
             return match encryption_of(one.value) {
                 Some(_) => Err(display_name(&name_of(&key))),
                 None => Ok(None),
@@ -169,27 +94,23 @@ impl Pieces<'_> {
     }
 }
 
-fn check(
-    place: &ObjectSource,
-    encryption_config: Option<&Path>,
-    to: Option<Version>,
-) -> anyhow::Result<Answer> {
-    let everything = WhichArgs {
+/// Runs the upgrade check on what is on disk, without asking the server for the newest changes.
+pub fn check_upgrade(history: &LocalHistory, to: Option<Version>) -> Result<Answer> {
+    let everything = ObjectSelector {
         what: vec![ALL.into()],
         namespace: None,
-        all_namespaces: true,
         selector: None,
     };
-    let selection = place.selection(&everything, When::Newest)?;
+    let selection = history.selection(&everything, When::Newest)?;
     let prefixes = selection.prefixes();
-    let past = place.past(When::Newest, About::Prefixes(&prefixes))?;
-    let reader = Reader::new(encryption_config, place.archives()?)?;
+    let past = history.past(When::Newest, About::Prefixes(&prefixes))?;
+    let decoder = history.decoder()?;
     let pieces = Pieces {
         selection: &selection,
-        reader: &reader,
+        decoder: &decoder,
     };
     let is_wanted = |path: &str| Check::wants_file(path) || path.ends_with(TOKEN);
-    let newest = place.repository().map(newest_of).transpose()?.flatten();
+    let newest = history.repository().map(newest_of).transpose()?.flatten();
     let source = newest.as_ref().unwrap_or(past.source());
     let files = source.archived(&is_wanted)?.into_iter();
     let files = files.map(|(path, content)| (path, text_of(content)));
@@ -206,7 +127,7 @@ fn check(
         }
         ControlFlow::Continue(())
     })?;
-    let mut check = survey.upgrade_to(to).map_err(anyhow::Error::msg)?;
+    let mut check = survey.upgrade_to(to).map_err(QueryError::UnknownUpgrade)?;
     past.each(&prefixes, &|_| true, &mut |one| {
         match pieces.read(&one, &|seen| check.wants(seen)) {
             Ok(Some(piece)) => check.see(&piece.seen()),
@@ -215,14 +136,14 @@ fn check(
         }
         ControlFlow::Continue(())
     })?;
-    if let Some(repository) = place.repository() {
+    if let Some(repository) = history.repository() {
         see_earlier(&mut check, &Changes::of(repository)?, &pieces)?;
     }
     Ok(check.answer(&files))
 }
 
 /// Passes earlier states of what was found, out of the change log.
-fn see_earlier(check: &mut Check, changes: &Changes, pieces: &Pieces<'_>) -> anyhow::Result<()> {
+fn see_earlier(check: &mut Check, changes: &Changes, pieces: &Pieces<'_>) -> Result<()> {
     if let Some((resource, since)) = check.earlier() {
         for root in &pieces.selection.roots {
             let prefix = format!("{root}{resource}/").into_bytes();
@@ -245,7 +166,7 @@ fn see_earlier(check: &mut Check, changes: &Changes, pieces: &Pieces<'_>) -> any
 }
 
 /// The newest backup. The objects can be read from another one, if nothing has changed since.
-fn newest_of(repository: &Repository) -> anyhow::Result<Option<Source>> {
+fn newest_of(repository: &Repository) -> Result<Option<Source>> {
     let entries = repository.entries_local_first()?;
     let is_proven = |entry: &&Entry| {
         let record = entry.record();
@@ -256,7 +177,7 @@ fn newest_of(repository: &Repository) -> anyhow::Result<Option<Source>> {
     Ok(source.transpose()?)
 }
 
-fn facts(past: &Past, source: &Source, files: &BTreeMap<String, String>) -> anyhow::Result<Facts> {
+fn facts(past: &Past, source: &Source, files: &BTreeMap<String, String>) -> Result<Facts> {
     let record = source.record.as_ref();
     let database = source.facts()?;
     let stored = database.membership.map(|all| {
@@ -300,7 +221,7 @@ fn facts(past: &Past, source: &Source, files: &BTreeMap<String, String>) -> anyh
 }
 
 /// Whether the archived token fits what new servers of k3s and RKE2 read from etcd. `None` if there is nothing of that.
-fn opens_bootstrap(past: &Past, files: &BTreeMap<String, String>) -> anyhow::Result<Option<bool>> {
+fn opens_bootstrap(past: &Past, files: &BTreeMap<String, String>) -> Result<Option<bool>> {
     let tokens = files.iter().filter(|(path, _)| path.ends_with(TOKEN));
     let keys: Vec<_> = tokens.map(|(_, token)| bootstrap_key(token)).collect();
     if keys.is_empty() {

@@ -1,61 +1,47 @@
-//! The versions of the objects that a person means, out of the change log of this node.
+//! Reads the versions of the selected objects from the change log, and describes each change.
 
-use super::keys::Reader;
-use super::line::{Event, Line};
-use super::now::catch_up;
-use super::object_source::ObjectSource;
-use super::print::last_writer;
-use super::read::name_of;
-use super::which::{PlaceArgs, WhichArgs};
-use anyhow::bail;
+use super::decoder::{DecodeError, Decoder};
+use super::source::LocalHistory;
+use crate::error::{QueryError, Result};
+use crate::line::{Event, Line, name_of};
+use crate::query::ObjectSelector;
 use disk::scratch_file::ScratchDir;
 use history::state_view::{Change, Changes, When};
 use jiff::Timestamp;
 use kubernetes_objects::selection::Selection;
 use kubernetes_objects::stored::Stored;
-use kubernetes_objects::{Object, Selector, difference};
+use kubernetes_objects::{Object, Selector, difference, last_writer};
 use serde_json::Value;
 use std::ops::ControlFlow;
 
 /// The object after a change, or why it is unreadable.
-pub(super) type State = Result<Stored, String>;
+pub(super) type State = Result<Stored, DecodeError>;
 
 pub(super) type EachVersion<'e> =
-    &'e mut dyn FnMut(&Object, &Change<'_>, Option<State>) -> anyhow::Result<()>;
+    &'e mut dyn FnMut(&Object, &Change<'_>, Option<State>) -> Result<ControlFlow<()>>;
 
-pub(super) struct Versions {
+pub(super) struct Versions<'s> {
     changes: Changes,
     selection: Selection,
     selector: Option<Selector>,
-    place: ObjectSource,
-    reader: Reader,
+    source: &'s LocalHistory,
+    decoder: Decoder,
     reach: (Timestamp, Timestamp),
 }
 
-impl Versions {
-    pub(super) fn open(which: &WhichArgs, args: &PlaceArgs) -> anyhow::Result<Self> {
-        let place = ObjectSource::open(args)?;
-        let Some(repository) = place.repository() else {
-            bail!(
-                "cannot show changes with --from: a backup or snapshot captures only one point \
-                 in time. Omit --from to use the change log"
-            );
-        };
-        catch_up(repository, None);
+impl<'s> Versions<'s> {
+    pub(super) fn open(source: &'s LocalHistory, objects: &ObjectSelector) -> Result<Self> {
+        let repository = source.repository().ok_or(QueryError::ChangesInSnapshot)?;
+        source.catch_up(None);
         let changes = Changes::of(repository)?;
-        let Some(reach) = changes.reach() else {
-            bail!(
-                "the change log is empty; recording starts when a backup server takes its first \
-             backup"
-            );
-        };
+        let reach = changes.reach().ok_or(QueryError::EmptyChangeLog)?;
         Ok(Versions {
-            selection: place.selection(which, When::Newest)?,
-            selector: which.selector.clone(),
-            reader: Reader::new(args.encryption_config.as_deref(), place.archives()?)?,
+            selection: source.selection(objects, When::Newest)?,
+            selector: objects.selector.clone(),
+            decoder: source.decoder()?,
             changes,
             reach,
-            place,
+            source,
         })
     }
 
@@ -72,30 +58,28 @@ impl Versions {
         &self,
         between: (Timestamp, Timestamp),
         each: EachVersion<'_>,
-    ) -> anyhow::Result<()> {
+    ) -> Result<ControlFlow<()>> {
         let mut is_nothing = true;
         for prefix in self.selection.prefixes() {
-            let mut result = Ok(());
+            let mut result = Ok(ControlFlow::Continue(()));
             self.changes.each(&prefix, between, &mut |change| {
-                if result.is_ok()
+                if matches!(result, Ok(ControlFlow::Continue(())))
                     && let Some(object) = self.selection.selects(change.key)
                 {
                     is_nothing = false;
-                    let read = |value| self.reader.read(change.key, value, change.revision);
+                    let read = |value| self.decoder.read(change.key, value, change.revision);
                     result = each(&object, &change, change.value.map(read));
                 }
-                if result.is_ok() {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
+                *result.as_ref().unwrap_or(&ControlFlow::Break(()))
             })?;
-            result?;
+            if result?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
         }
-        match is_nothing {
-            true => self.place.look_elsewhere_for_changes(&self.selection),
-            false => Ok(()),
+        if is_nothing {
+            self.source.look_elsewhere_for_changes(&self.selection)?;
         }
+        Ok(ControlFlow::Continue(()))
     }
 
     pub(super) fn scratch(&self) -> &ScratchDir {
@@ -207,7 +191,7 @@ pub(super) fn event(
         is_exact: change.is_exact,
         by: by.map(str::to_string),
         what: what.into(),
-        reason: reason.cloned(),
+        reason: reason.map(ToString::to_string),
         fields,
     };
     if change.is_deletion {

@@ -1,6 +1,6 @@
-//! One history out of those of several nodes: what one node has missed, another can have.
+//! Merges the histories of several nodes, so that one node's changes fill another's gaps.
 
-use super::line::{Event, Line};
+use crate::line::{Event, Line};
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ struct End {
 }
 
 /// Joins what nodes have sent, and keeps the newest `limit` changes. Within a life of the cluster, revisions are the same on all nodes.
-pub(super) fn combined(histories: Vec<Vec<Line>>, limit: usize) -> Vec<Line> {
+pub(super) fn merge(histories: Vec<Vec<Line>>, limit: usize) -> Vec<Line> {
     let ends = ends(&histories);
     let life_at = |at| ends.iter().filter(|end| Some(end.to) <= at).count();
     let mut events: BTreeMap<(Reverse<(usize, i64)>, String), Event> = BTreeMap::new();
@@ -229,7 +229,7 @@ mod tests {
             reach(60, 99),
         ];
         let third = vec![event(30, 31, "created"), gap(35, 40), reach(15, 45)];
-        let all = combined(vec![first.clone(), second, third], 100);
+        let all = merge(vec![first.clone(), second, third], 100);
         let expected = [
             "90 91 changed",
             "75 76 changed",
@@ -240,8 +240,8 @@ mod tests {
             "reach 10-100",
         ];
         assert_eq!(shown(&all), expected);
-        assert_eq!(shown(&combined(vec![first.clone()], 100)), shown(&first));
-        let newest = shown(&combined(vec![first], 1));
+        assert_eq!(shown(&merge(vec![first.clone()], 100)), shown(&first));
+        let newest = shown(&merge(vec![first], 1));
         assert_eq!(newest[0], "90 92 changed, from an unknown state");
         assert_eq!(newest.last().unwrap(), "reach 10-100 without 1");
     }
@@ -266,7 +266,7 @@ mod tests {
                 reach,
             ]
         };
-        let all = combined(vec![node(50, 62), node(55, 70)], 100);
+        let all = merge(vec![node(50, 62), node(55, 70)], 100);
         let expected = [
             "30 91 created",
             "old cluster 55-62",

@@ -1,15 +1,12 @@
-//! Asks the backup servers of the cluster what they know about the past. They run the same command as on the node, so who can run commands in their
-//! pods can read the past, and the audit log of the cluster shows it.
+//! Runs a command in the pods of backup servers and parses the lines that it prints. Access is
+//! controlled by the permission to exec into those pods, and appears in the cluster's audit log.
 
-use super::line::{DID_NOT_EXIST, Line};
-use crate::cli::flags::cluster::ClusterArgs;
-use crate::cli::output;
-use crate::memory::PROGRESS_PREFIX;
-use anyhow::{Context, bail, ensure};
+use super::error::{NodeError, NodeFailure, RemoteError};
+use crate::line::{DID_NOT_EXIST, Line, PROGRESS_PREFIX};
+use crate::warning::{OnWarning, Warning};
 use cluster_client::names::REPOSITORY;
-use cluster_client::pods::exec;
-use cluster_client::pods::exec::{ANSWER_WITHIN, CHUNK_BYTES};
-use cluster_client::pods::servers;
+use cluster_client::pods::exec::{ANSWER_WITHIN, CHUNK_BYTES, ExecError, Unsupported};
+use cluster_client::pods::{exec, servers};
 use futures::future::join_all;
 use kube::Client;
 use std::time::Duration;
@@ -21,43 +18,37 @@ const SILENT_AT_MOST: Duration = Duration::from_secs(120);
 const MAX_LINE_BYTES: usize = 64 << 20;
 const MAX_COMPLAINT_BYTES: usize = 4096;
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct NodesArgs {
-    /// Query only this node [default: try each node until one returns complete results]
-    #[arg(long, value_name = "NAME")]
-    pub(crate) node: Option<String>,
-    #[command(flatten)]
-    pub(crate) cluster: ClusterArgs,
+/// The backup servers of a cluster.
+pub struct Servers {
+    pub client: Client,
+    /// Restricts queries to this node.
+    pub node: Option<String>,
+    pub warn: OnWarning,
 }
 
-impl NodesArgs {
+impl Servers {
     /// The nodes to ask, those with the newest backups first.
-    pub(crate) async fn nodes(&self, client: &Client) -> anyhow::Result<Vec<String>> {
+    pub async fn nodes(&self) -> Result<Vec<String>, RemoteError> {
         let nodes = match &self.node {
             Some(node) => vec![node.clone()],
-            None => {
-                let asking = servers::nodes(client);
-                let found = tokio::time::timeout(ANSWER_WITHIN, asking).await;
-                found
-                    .context("the API server is not responding")?
-                    .map_err(anyhow::Error::msg)?
-            }
+            None => tokio::time::timeout(ANSWER_WITHIN, servers::nodes(&self.client))
+                .await
+                .map_err(RemoteError::ApiServerTimeout)?
+                .map_err(RemoteError::ListNodes)?,
         };
-        ensure!(
-            !nodes.is_empty(),
-            "no backups found on any node; run `kubectl lifeboat status` for details"
-        );
+        if nodes.is_empty() {
+            return Err(RemoteError::NoBackups);
+        }
         Ok(nodes)
     }
 
     /// Runs a command on all nodes at once. Returns the answers, and why other nodes gave none.
     pub(super) async fn ask_all(
         &self,
-        client: &Client,
         command: &[String],
-    ) -> anyhow::Result<(Vec<Vec<Line>>, Vec<String>)> {
-        let nodes = self.nodes(client).await?;
-        let asked = nodes.iter().map(|node| ask_one(client, node, command));
+    ) -> Result<(Vec<Vec<Line>>, Vec<NodeFailure>), RemoteError> {
+        let nodes = self.nodes().await?;
+        let asked = nodes.iter().map(|node| self.ask_one(node, command));
         let (mut answers, mut problems) = (Vec::new(), Vec::new());
         for answer in join_all(asked).await {
             match answer {
@@ -66,22 +57,18 @@ impl NodesArgs {
             }
         }
         if answers.is_empty() {
-            bail!(problems.join("\n"));
+            return Err(RemoteError::AllNodesFailed(problems));
         }
         Ok((answers, problems))
     }
 
     /// Runs a command on the nodes, until one of them knows everything. Otherwise the best answer counts.
-    pub(crate) async fn ask(
-        &self,
-        client: &Client,
-        command: &[String],
-    ) -> anyhow::Result<Vec<Line>> {
-        let nodes = self.nodes(client).await?;
+    pub async fn ask(&self, command: &[String]) -> Result<Vec<Line>, RemoteError> {
+        let nodes = self.nodes().await?;
         let mut best: Option<(u64, Vec<Line>)> = None;
         let mut problems = Vec::new();
         for node in &nodes {
-            match ask_one(client, node, command).await {
+            match self.ask_one(node, command).await {
                 Ok(lines) => {
                     let missing = lines.iter().map(Line::missing).sum();
                     if best.as_ref().is_none_or(|(least, _)| missing < *least) {
@@ -95,35 +82,38 @@ impl NodesArgs {
             }
         }
         let Some((_, lines)) = best else {
-            bail!(problems.join("\n"));
+            return Err(RemoteError::AllNodesFailed(problems));
         };
         if let Some(Line::AsOf {
             outdated: Some(warning),
             ..
         }) = lines.first()
         {
-            output::note(&output::one_line(warning));
+            (self.warn)(Warning::Outdated(text::escape::one_line(warning)));
         }
         Ok(lines)
     }
+
+    async fn ask_one(&self, node: &str, command: &[String]) -> Result<Vec<Line>, NodeFailure> {
+        let answer = run(&self.client, node, command, &self.warn).await;
+        answer.map_err(|error| NodeFailure {
+            node: node.into(),
+            error,
+        })
+    }
 }
 
-/// Runs a command on a node. The error is a sentence that names the node.
-async fn ask_one(client: &Client, node: &str, command: &[String]) -> Result<Vec<Line>, String> {
-    let answer = answer_of(client, node, command).await;
-    answer.map_err(|problem| format!("{node}: {}", output::with_causes(&problem)))
-}
-
-async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::Result<Vec<Line>> {
+async fn run(
+    client: &Client,
+    node: &str,
+    command: &[String],
+    warn: &OnWarning,
+) -> Result<Vec<Line>, NodeError> {
     let pod = exec::find(client, node).await?;
     let command: Vec<_> = command.iter().map(String::as_str).collect();
     let mut process = exec::start(client, &pod, REPOSITORY, &command).await?;
-    let mut stdout = process
-        .stdout()
-        .context("the API server did not open a stdout stream")?;
-    let mut stderr = process
-        .stderr()
-        .context("the API server did not open a stderr stream")?;
+    let mut stdout = process.stdout().ok_or(NodeError::NoStream("stdout"))?;
+    let mut stderr = process.stderr().ok_or(NodeError::NoStream("stderr"))?;
     let ending = exec::ending(&mut process);
     let mut status = None;
     let (mut lines, mut rest) = (Vec::new(), Vec::new());
@@ -132,36 +122,30 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
     let (mut has_output, mut has_messages) = (true, true);
     while has_output || has_messages {
         let count = tokio::select! {
-            count = stdout.read(&mut chunk), if has_output => count.context("connection lost")?,
+            count = stdout.read(&mut chunk), if has_output => count.map_err(NodeError::Read)?,
             count = stderr.read(&mut words), if has_messages => {
-                let count = count.context("connection lost")?;
+                let count = count.map_err(NodeError::Read)?;
                 has_messages = count > 0;
-                for progress in messages.take(words.get(..count).unwrap_or_default()) {
-                    output::note(&format!("{node}: {progress}"));
+                for message in messages.take(words.get(..count).unwrap_or_default()) {
+                    warn(Warning::Progress { node: node.into(), message });
                 }
                 continue;
             }
             ended = ending.clone(), if status.is_none() => {
-                ensure!(ended.is_some(), "lost the connection to the API server");
-                status = ended;
+                status = Some(ended.ok_or(ExecError::ConnectionLost)?);
                 continue;
             }
-            () = tokio::time::sleep(SILENT_AT_MOST) => bail!("the node is not responding"),
+            () = tokio::time::sleep(SILENT_AT_MOST) => return Err(NodeError::Timeout),
         };
         has_output = count > 0;
         rest.extend_from_slice(chunk.get(..count).unwrap_or_default());
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<_> = rest.drain(..=end).collect();
-            lines.push(serde_json::from_slice(&line).context(
-                "cannot parse the backup server's response (it may be running an incompatible \
-                 version of etcd-lifeboat; try upgrading it)",
-            )?);
+            lines.push(serde_json::from_slice(&line).map_err(NodeError::Parse)?);
         }
-        ensure!(
-            rest.len() <= MAX_LINE_BYTES,
-            "invalid response from the backup server: line too long. Check the pod's logs, and \
-             upgrade the server if it is older than this plugin"
-        );
+        if rest.len() > MAX_LINE_BYTES {
+            return Err(NodeError::LineTooLong);
+        }
     }
     if status.is_none() {
         status = tokio::time::timeout(ANSWER_WITHIN, ending)
@@ -169,19 +153,20 @@ async fn answer_of(client: &Client, node: &str, command: &[String]) -> anyhow::R
             .ok()
             .flatten();
     }
-    let status = status.context("lost the connection to the API server")?;
+    let status = status.ok_or(ExecError::ConnectionLost)?;
     let complaint = messages.complaint();
     let is_answer = is_negative_answer(&lines, complaint.as_deref().unwrap_or_default());
     if status.status.as_deref() == Some("Success") || is_answer {
         return Ok(lines);
     }
-    match complaint {
-        Some(complaint) if complaint.contains("unrecognized subcommand") => {
-            bail!("the backup server is too old to support this command; upgrade it")
-        }
-        Some(complaint) => bail!(complaint),
-        None => bail!(status.message.unwrap_or_default()),
-    }
+    let Some(complaint) = complaint else {
+        return Err(NodeError::Failed(status.message.unwrap_or_default()));
+    };
+    Err(match Unsupported::detect(&complaint) {
+        Some(Unsupported::Command) => NodeError::UnsupportedCommand,
+        Some(Unsupported::Argument) => NodeError::UnsupportedArgument(complaint),
+        None => NodeError::Failed(complaint),
+    })
 }
 
 /// Whether a command that exited with an error has answered in full: the object did not exist, or

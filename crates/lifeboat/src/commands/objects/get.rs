@@ -1,11 +1,10 @@
 //! `etcd-lifeboat get`: objects as they were.
 
-use super::print::{Printer, ShowArgs};
-use super::read::read;
-use super::which::{PlaceArgs, WhenArgs, WhichArgs};
+use super::print::{self, ShowArgs};
+use super::which::{DEFAULT_NAMESPACE, PlaceArgs, WhenArgs, WhichArgs};
 use crate::commands::raw;
-use crate::commands::raw::select::{Keys, RawArgs};
-use std::ops::ControlFlow;
+use crate::commands::raw::select::{RawArgs, key_range};
+use queries::{GetQuery, QueryError};
 
 /// Show Kubernetes objects as they were at a point in time
 ///
@@ -39,26 +38,19 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if args.raw.raw {
-        let keys = Keys::of(&args.which.what, args.raw.prefix)?;
+        let keys = key_range(&args.which.what, args.raw.prefix)?;
         let format = (&args.show.output, args.print_value_only);
         return raw::get::run(&keys, &args.when, &args.place, format);
     }
-    let mut printer = Printer::new(args.show, args.which.is_one());
-    let mut problem = None;
-    read(
-        &args.which,
-        &args.when,
-        &args.place,
-        &mut |line| match printer.take(line) {
-            Ok(flow) => flow,
-            Err(error) => {
-                problem = Some(error);
-                ControlFlow::Break(())
-            }
-        },
-    )?;
-    match problem {
-        Some(problem) => Err(problem),
-        None => printer.finish(),
+    let (history, snapshot) = args.place.open()?;
+    if snapshot.is_some() && args.when.at.is_some() {
+        return Err(QueryError::TimeInSnapshot.into());
     }
+    // A relative time is evaluated again afterward, so that it includes the changes just recorded.
+    history.catch_up(args.when.point_in_time()?.time());
+    let query = GetQuery {
+        objects: args.which.objects(DEFAULT_NAMESPACE),
+        at: args.when.point_in_time()?,
+    };
+    print::objects(&history, &query, args.show, args.which.is_one())
 }

@@ -1,20 +1,27 @@
-//! `kubectl lifeboat get` and `kubectl lifeboat log`.
+//! `kubectl lifeboat get`, `history`, `diff`, `top` and `upgrade-check`.
 
-use super::combined::combined;
-use super::from_nodes::NodesArgs;
-use super::line::Line;
 use super::log::LogArgs;
 use super::log_table::{self, LogFormat};
-use super::print::{Printer, ShowArgs};
+use super::print::{self, ShowArgs};
 use super::top;
 use super::upgrade_check::{self, ToArgs, UpgradeFormat};
-use super::which::{BEFORE_DELETION, WhenArgs, WhichArgs};
-use crate::cli::output;
+use super::which::{WhenArgs, WhichArgs, parse_time};
+use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::runtime::runtime;
-use anyhow::Context;
-use jiff::Zoned;
 use kube::Client;
-use policy::point_in_time::moment;
+use queries::line::Line;
+use queries::remote::{RemoteHistory, Servers, command};
+use queries::{DiffQuery, GetQuery, History, LogQuery};
+use tokio::runtime::Runtime;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodesArgs {
+    /// Query only this node [default: try each node until one returns complete results]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node: Option<String>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
+}
 
 /// Show objects as they were at a point in time
 ///
@@ -121,32 +128,15 @@ pub(crate) struct UpgradeCheckArgs {
     nodes: NodesArgs,
 }
 
-/// A time that means the same in every zone.
-fn absolute(text: &str) -> anyhow::Result<String> {
-    match text {
-        BEFORE_DELETION => Ok(text.into()),
-        text => Ok(moment(text, &Zoned::now())?.to_string()),
-    }
-}
-
-impl WhichArgs {
-    /// The same flags for the command on the node.
-    fn forwarded(&self, default_namespace: &str) -> Vec<String> {
-        let mut flags = Vec::new();
-        match self.all_namespaces {
-            true => flags.push("--all-namespaces".into()),
-            false => {
-                let namespace = self.namespace.as_deref().unwrap_or(default_namespace);
-                flags.push(format!("--namespace={namespace}"));
-            }
-        }
-        if let Some(selector) = &self.selector {
-            flags.push(format!("--selector={selector}"));
-        }
-        flags.push("--".into());
-        flags.extend(self.what.iter().cloned());
-        flags
-    }
+fn get_query(
+    which: &WhichArgs,
+    when: &WhenArgs,
+    default_namespace: &str,
+) -> anyhow::Result<GetQuery> {
+    Ok(GetQuery {
+        objects: which.objects(default_namespace),
+        at: when.point_in_time()?,
+    })
 }
 
 /// The command that shows objects on a node.
@@ -155,23 +145,19 @@ pub(crate) fn get_command(
     when: &WhenArgs,
     default_namespace: &str,
 ) -> anyhow::Result<Vec<String>> {
-    let mut command = vec!["get".to_string(), "--output=lines".into()];
-    if let Some(at) = &when.at {
-        command.push(format!("--at={}", absolute(at)?));
-    }
-    if let Some(revision) = when.at_revision {
-        command.push(format!("--at-revision={revision}"));
-    }
-    command.extend(which.forwarded(default_namespace));
-    Ok(command)
+    Ok(command::get(&get_query(which, when, default_namespace)?))
 }
 
 /// The command that shows all known changes of objects on a node.
 pub(crate) fn log_command(which: &WhichArgs) -> Vec<String> {
-    let limit = format!("--limit={}", u16::MAX);
-    let mut command = vec!["log".to_string(), "--output=lines".into(), limit];
-    command.extend(which.forwarded(""));
-    command
+    command::log(&LogQuery {
+        objects: which.objects(""),
+        since: None,
+        limit: u16::MAX,
+        status: false,
+        sum: false,
+        until: None,
+    })
 }
 
 impl NodesArgs {
@@ -180,113 +166,71 @@ impl NodesArgs {
         let (config, client) = self.cluster.config_and_client().await?;
         Ok((client, config.default_namespace))
     }
+
+    pub(crate) fn servers(&self, client: &Client) -> Servers {
+        Servers {
+            client: client.clone(),
+            node: self.node.clone(),
+            warn: print::warnings(),
+        }
+    }
+
+    /// Runs a command on the nodes and returns the most complete answer.
+    pub(crate) async fn ask(
+        &self,
+        client: &Client,
+        command: &[String],
+    ) -> anyhow::Result<Vec<Line>> {
+        Ok(self.servers(client).ask(command).await?)
+    }
+
+    /// The cluster's history, and the namespace of the context.
+    fn history<'r>(&self, runtime: &'r Runtime) -> anyhow::Result<(RemoteHistory<'r>, String)> {
+        let (client, namespace) = runtime.block_on(self.connect())?;
+        let servers = self.servers(&client);
+        Ok((RemoteHistory { servers, runtime }, namespace))
+    }
 }
 
 pub(crate) fn get(args: GetArgs) -> anyhow::Result<u8> {
-    let lines = runtime()?.block_on(async {
-        let (client, namespace) = args.nodes.connect().await?;
-        let command = get_command(&args.which, &args.when, &namespace)?;
-        args.nodes.ask(&client, &command).await
-    })?;
-    let mut printer = Printer::new(args.show, args.which.is_one());
-    for line in lines {
-        if printer.take(line)?.is_break() {
-            break;
-        }
-    }
-    printer.finish()
+    let runtime = runtime()?;
+    let (history, namespace) = args.nodes.history(&runtime)?;
+    let query = get_query(&args.which, &args.when, &namespace)?;
+    print::objects(&history, &query, args.show, args.which.is_one())
 }
 
 pub(crate) fn log(args: LogInClusterArgs) -> anyhow::Result<u8> {
-    let how = &args.how;
-    let mut command = vec![
-        "log".to_string(),
-        "--output=lines".into(),
-        format!("--limit={}", how.limit),
-    ];
-    if let Some(since) = &how.since {
-        command.push(format!("--since={}", absolute(since)?));
-    }
-    if how.status {
-        command.push("--status".into());
-    }
-    if how.sum {
-        command.push("--sum".into());
-    }
-    if let Some(until) = &how.until {
-        command.push(format!("--until={}", absolute(until)?));
-    }
-    let lines = runtime()?.block_on(async {
-        let (client, namespace) = args.nodes.connect().await?;
-        command.extend(args.which.forwarded(&namespace));
-        if how.sum {
-            return args.nodes.ask(&client, &command).await;
-        }
-        let (histories, problems) = args.nodes.ask_all(&client, &command).await?;
-        for problem in problems {
-            output::note(&format!(
-                "{problem}. Changes recorded only on that node are not shown"
-            ));
-        }
-        Ok(combined(histories, usize::from(how.limit)))
-    })?;
-    log_table::print(lines, how.output, how.patch)
+    // An invalid time is reported before connecting, which provides the default namespace.
+    let mut query = args.how.query(args.which.objects(""))?;
+    let runtime = runtime()?;
+    let (history, namespace) = args.nodes.history(&runtime)?;
+    query.objects = args.which.objects(&namespace);
+    log_table::print(args.how.output, args.how.patch, |sink| {
+        history.log(&query, sink)
+    })
 }
 
 pub(crate) fn diff(args: DiffArgs) -> anyhow::Result<u8> {
-    let mut command = vec![
-        "log".to_string(),
-        "--output=lines".into(),
-        "--sum".into(),
-        format!("--since={}", absolute(&args.since)?),
-    ];
-    if let Some(until) = &args.until {
-        command.push(format!("--until={}", absolute(until)?));
-    }
-    let lines = runtime()?.block_on(async {
-        let (client, namespace) = args.nodes.connect().await?;
-        command.extend(args.which.forwarded(&namespace));
-        args.nodes.ask(&client, &command).await
-    })?;
-    log_table::print(lines, args.output, true)
-}
-
-pub(crate) fn top_command() -> [String; 2] {
-    ["top".into(), "--output=lines".into()]
+    let since = parse_time(Some(&args.since))?;
+    let until = parse_time(args.until.as_deref())?;
+    let runtime = runtime()?;
+    let (history, namespace) = args.nodes.history(&runtime)?;
+    let query = DiffQuery {
+        objects: args.which.objects(&namespace),
+        since,
+        until,
+    };
+    log_table::print(args.output, true, |sink| history.diff(&query, sink))
 }
 
 pub(crate) fn top(args: TopArgs) -> anyhow::Result<u8> {
-    let lines = runtime()?.block_on(async {
-        let (client, _) = args.nodes.connect().await?;
-        args.nodes.ask(&client, &top_command()).await
-    })?;
-    let found = lines.into_iter().find_map(|line| match line {
-        Line::Top(top) => Some(top),
-        _ => None,
-    });
-    top::print(found.context("the node returned no data")?, args.output)
+    let runtime = runtime()?;
+    let (history, _) = args.nodes.history(&runtime)?;
+    top::print(history.top()?, args.output)
 }
 
 pub(crate) fn upgrade_check(args: UpgradeCheckArgs) -> anyhow::Result<u8> {
-    let mut command = vec!["upgrade-check".to_string(), "--output=lines".into()];
-    command.extend(args.to.to.map(|version| format!("--to={version}")));
-    let (answers, problems) = runtime()?.block_on(async {
-        let (client, _) = args.nodes.connect().await?;
-        args.nodes.ask_all(&client, &command).await
-    })?;
-    let answers = answers.into_iter().flatten().filter_map(|line| match line {
-        Line::UpgradeCheck(answer) => Some(*answer),
-        _ => None,
-    });
-    let answer = ::upgrade_check::merged(answers.collect());
-    let mut answer = answer.context("the nodes returned no data")?;
-    let files = problems.iter();
-    let files = files.map(|problem| {
-        format!(
-            "control-plane files and etcd status on a node that could not be queried \
-             ({problem})"
-        )
-    });
-    answer.not_checked.extend(files);
-    upgrade_check::print(answer, args.output)
+    let runtime = runtime()?;
+    let (history, _) = args.nodes.history(&runtime)?;
+    upgrade_check::print(history.upgrade_check(args.to.to)?, args.output)
 }

@@ -1,17 +1,11 @@
 //! `etcd-lifeboat log`: who has changed objects, and when.
 
-use super::diff;
-use super::line::Line;
-use super::log_table::{LogFormat, LogPrinter};
-use super::newest::Newest;
-use super::versions::{Versions, event};
-use super::which::{PlaceArgs, WhichArgs};
+use super::log_table::{self, LogFormat};
+use super::which::{DEFAULT_NAMESPACE, PlaceArgs, WhichArgs, parse_time};
 use crate::commands::raw;
-use crate::commands::raw::select::{Keys, RawArgs};
-use anyhow::Context;
-use jiff::{Timestamp, Zoned};
-use kubernetes_objects::stored::Stored;
-use policy::point_in_time::moment;
+use crate::commands::raw::select::{RawArgs, key_range};
+use jiff::Timestamp;
+use queries::{History, LogQuery, ObjectSelector};
 
 /// Show the change history of Kubernetes objects: who changed what, and when
 ///
@@ -67,66 +61,28 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (which, how) = (&args.which, &args.how);
     if args.raw.raw {
         let shown = raw::log::Shown {
-            since: since_of(how)?,
+            since: parse_time(how.since.as_deref())?.unwrap_or(Timestamp::MIN),
             limit: how.limit,
             has_values: how.patch,
             format: how.output,
         };
-        let keys = Keys::of(&which.what, args.raw.prefix)?;
+        let keys = key_range(&which.what, args.raw.prefix)?;
         return raw::log::run(&keys, &args.place.backup_path, &shown);
     }
-    let mut printer = LogPrinter::new(how.output, how.patch);
-    if how.sum {
-        let (since, until) = (how.since.as_deref(), how.until.as_deref());
-        diff::read(which, since, until, &args.place, &mut printer)?;
-    } else {
-        read(which, how, &args.place, &mut printer)?;
-    }
-    Ok(printer.finish())
+    let query = how.query(which.objects(DEFAULT_NAMESPACE))?;
+    let (history, _download) = args.place.open()?;
+    log_table::print(how.output, how.patch, |sink| history.log(&query, sink))
 }
 
-fn since_of(how: &LogArgs) -> anyhow::Result<Timestamp> {
-    Ok(match &how.since {
-        Some(text) => moment(text, &Zoned::now())?,
-        None => Timestamp::MIN,
-    })
-}
-
-/// Prints the newest changes, the newest one first, with the gaps between them.
-fn read(
-    which: &WhichArgs,
-    how: &LogArgs,
-    place: &PlaceArgs,
-    printer: &mut LogPrinter,
-) -> anyhow::Result<()> {
-    const FAILED: &str = "cannot sort changes in a temporary file";
-    let since = since_of(how)?;
-    let log = Versions::open(which, place)?;
-    let mut newest = Newest::new(how.limit, log.scratch());
-    let mut before: Option<(usize, Vec<u8>, Option<Stored>)> = None;
-    log.each((since, Timestamp::MAX), &mut |object, change, now| {
-        let is_same = |life, key: &[u8]| life == change.life && key == change.key;
-        let last = before.take().filter(|(life, key, _)| is_same(*life, key));
-        let last = last.and_then(|(_, _, last)| last);
-        if !change.is_before
-            && log.selects([
-                now.as_ref().and_then(|now| now.as_ref().ok()),
-                last.as_ref(),
-            ])
-            && let Some(event) = event(object, change, last.as_ref(), now.as_ref(), how.status)
-        {
-            newest.add(change.life, event).context(FAILED)?;
-        }
-        before = Some((change.life, change.key.to_vec(), now.and_then(Result::ok)));
-        Ok(())
-    })?;
-    let (gaps, mut reach) = log.known(since);
-    if let Line::Reach { left_out, .. } = &mut reach {
-        *left_out = newest.left_out();
+impl LogArgs {
+    pub(super) fn query(&self, objects: ObjectSelector) -> anyhow::Result<LogQuery> {
+        Ok(LogQuery {
+            objects,
+            since: parse_time(self.since.as_deref())?,
+            limit: self.limit,
+            status: self.status,
+            sum: self.sum,
+            until: parse_time(self.until.as_deref())?,
+        })
     }
-    let mut lines = newest.finish(gaps).context(FAILED)?;
-    while let Some(line) = lines.next().context(FAILED)? {
-        printer.extend([line])?;
-    }
-    printer.extend([reach])
 }

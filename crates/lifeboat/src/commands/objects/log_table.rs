@@ -1,11 +1,14 @@
 //! Shows changes to a person or a script.
 
-use super::line::{Event, Line, display_name};
-use super::print::local;
+use super::print::stream;
 use crate::cli::exit_code;
 use crate::cli::output;
+use queries::Sink;
+use queries::line::{Event, Line, display_name};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use text::time::local;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum LogFormat {
@@ -24,15 +27,19 @@ const MAX_REASONS: usize = 5;
 /// Rows of a table are printed together, so that their columns have one width.
 const MAX_ROWS: usize = 2000;
 
-#[cfg(feature = "kubernetes")]
-pub(super) fn print(lines: Vec<Line>, format: LogFormat, with_values: bool) -> anyhow::Result<u8> {
+/// Prints the changes that a query finds, and returns the exit code.
+pub(super) fn print<E: Into<anyhow::Error>>(
+    format: LogFormat,
+    with_values: bool,
+    query: impl FnOnce(Sink<'_>) -> Result<(), E>,
+) -> anyhow::Result<u8> {
     let mut printer = LogPrinter::new(format, with_values);
-    printer.extend(lines)?;
+    stream(query, |line| printer.take(line).map(ControlFlow::Continue))?;
     Ok(printer.finish())
 }
 
 /// Prints lines as they come, because all changes of a large cluster do not fit in memory.
-pub(super) struct LogPrinter {
+struct LogPrinter {
     format: LogFormat,
     with_values: bool,
     has_printed: bool,
@@ -43,7 +50,7 @@ pub(super) struct LogPrinter {
 }
 
 impl LogPrinter {
-    pub(super) fn new(format: LogFormat, with_values: bool) -> Self {
+    fn new(format: LogFormat, with_values: bool) -> Self {
         LogPrinter {
             format,
             with_values,
@@ -54,18 +61,16 @@ impl LogPrinter {
         }
     }
 
-    pub(super) fn extend(&mut self, lines: impl IntoIterator<Item = Line>) -> anyhow::Result<()> {
-        for line in lines {
-            match self.format {
-                LogFormat::Json => {
-                    let before = if self.has_printed { ',' } else { '[' };
-                    let item = output::json(&line)?.trim_end().replace('\n', "\n  ");
-                    output::print(&format!("{before}\n  {item}"));
-                    self.has_printed = true;
-                }
-                LogFormat::Lines => output::print(&(serde_json::to_string(&line)? + "\n")),
-                LogFormat::Table => self.show(&line),
+    fn take(&mut self, line: Line) -> anyhow::Result<()> {
+        match self.format {
+            LogFormat::Json => {
+                let before = if self.has_printed { ',' } else { '[' };
+                let item = output::json(&line)?.trim_end().replace('\n', "\n  ");
+                output::print(&format!("{before}\n  {item}"));
+                self.has_printed = true;
             }
+            LogFormat::Lines => output::print(&(serde_json::to_string(&line)? + "\n")),
+            LogFormat::Table => self.show(&line),
         }
         Ok(())
     }
@@ -95,7 +100,7 @@ impl LogPrinter {
     }
 
     /// Prints the rest, and returns the exit code.
-    pub(super) fn finish(mut self) -> u8 {
+    fn finish(mut self) -> u8 {
         match self.format {
             LogFormat::Json if self.has_printed => output::print("\n]\n"),
             LogFormat::Json => output::print("[]\n"),

@@ -1,8 +1,5 @@
 //! Shows objects to a person or a script, in the formats of `kubectl get -o`.
 
-#[cfg(feature = "kubernetes")]
-use super::jsonpath::Template;
-use super::line::{Line, display_name, earlier_state, incomplete, unknown_state};
 use crate::cli::exit_code;
 use crate::cli::output;
 use anyhow::Context;
@@ -10,16 +7,22 @@ use anyhow::Context;
 use anyhow::bail;
 use clap::ValueEnum;
 use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
-use jiff::tz::TimeZone;
-use jiff::{SpanRound, Timestamp, Unit, Zoned};
+use jiff::{SpanRound, Timestamp, Unit};
+#[cfg(feature = "kubernetes")]
+use kubernetes_objects::jsonpath::Template;
+use kubernetes_objects::last_writer;
 use object_restore::plan::without_old_life;
+use queries::line::{Line, display_name, earlier_state, incomplete, unknown_state};
+use queries::{GetQuery, History, OnWarning, Sink};
 use serde_json::Value;
 #[cfg(feature = "kubernetes")]
 use serde_json::json;
 use std::ffi::OsStr;
 use std::io::{IsTerminal, Write};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use text::escape::printable;
+use text::time::local;
 
 /// How objects are shown.
 #[derive(Debug, Clone, clap::Args)]
@@ -93,7 +96,7 @@ const MAX_TEMPLATE_BYTES: usize = 256 << 20;
 const ROWS: usize = 500;
 
 /// Prints what is found, as it comes.
-pub(crate) struct Printer {
+struct Printer {
     format: ObjectFormat,
     is_clean: bool,
     /// Whether the person named one object, which then is no list.
@@ -122,16 +125,6 @@ fn full_name(object: &Value) -> String {
     format!("{kind}{group}/{}", text(object, "/metadata/name"))
 }
 
-/// The program that has written last, and when.
-pub(super) fn last_writer(object: &Value) -> Option<(&str, Timestamp)> {
-    let managers = object.pointer("/metadata/managedFields")?.as_array()?;
-    let managers = managers.iter().filter_map(|manager| {
-        let time = text(manager, "/time").parse().ok()?;
-        Some((text(manager, "/manager"), time))
-    });
-    managers.max_by_key(|(_, time)| *time)
-}
-
 /// Such as `5d` or `3h20m`: at most two units.
 fn age(from: Timestamp, to: Timestamp) -> String {
     let span = to.since((Unit::Hour, from)).unwrap_or_default();
@@ -150,14 +143,40 @@ fn age(from: Timestamp, to: Timestamp) -> String {
     }
 }
 
-/// A time for people, in their own zone.
-pub(crate) fn local(time: Timestamp) -> String {
-    let time: Zoned = time.to_zoned(TimeZone::system());
-    time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string()
+/// Prints the warnings of a query to standard error.
+pub(crate) fn warnings() -> OnWarning {
+    Arc::new(|warning| output::note(&warning.to_string()))
+}
+
+/// Passes the results of a query to `print`, and stops the query if printing fails.
+pub(super) fn stream<E: Into<anyhow::Error>>(
+    query: impl FnOnce(Sink<'_>) -> Result<(), E>,
+    mut print: impl FnMut(Line) -> anyhow::Result<ControlFlow<()>>,
+) -> anyhow::Result<()> {
+    let mut printed = Ok(());
+    let result = query(&mut |line| {
+        print(line).unwrap_or_else(|error| {
+            printed = Err(error);
+            ControlFlow::Break(())
+        })
+    });
+    result.map_err(Into::into).and(printed)
+}
+
+/// Prints the objects that a query finds, and returns the exit code.
+pub(super) fn objects(
+    history: &impl History,
+    query: &GetQuery,
+    show: ShowArgs,
+    is_one: bool,
+) -> anyhow::Result<u8> {
+    let mut printer = Printer::new(show, is_one);
+    stream(|sink| history.get(query, sink), |line| printer.take(line))?;
+    printer.finish()
 }
 
 impl Printer {
-    pub(crate) fn new(show: ShowArgs, is_one: bool) -> Self {
+    fn new(show: ShowArgs, is_one: bool) -> Self {
         Printer {
             format: show.output,
             is_clean: show.clean,
@@ -173,7 +192,7 @@ impl Printer {
         }
     }
 
-    pub(crate) fn take(&mut self, line: Line) -> anyhow::Result<ControlFlow<()>> {
+    fn take(&mut self, line: Line) -> anyhow::Result<ControlFlow<()>> {
         if self.format == ObjectFormat::Lines {
             return write(&(serde_json::to_string(&line)? + "\n"));
         }
@@ -321,7 +340,7 @@ impl Printer {
     }
 
     /// Prints the rest. Returns the exit code.
-    pub(crate) fn finish(mut self) -> anyhow::Result<u8> {
+    fn finish(mut self) -> anyhow::Result<u8> {
         match &self.format {
             #[cfg(feature = "kubernetes")]
             ObjectFormat::Jsonpath(template) => {
@@ -332,7 +351,7 @@ impl Printer {
                         json!({"apiVersion": "v1", "kind": "List", "items": self.items})
                     }
                 };
-                let _ = write(&for_reader(template.of(&all)))?;
+                let _ = write(&for_reader(template.render(&all)))?;
             }
             ObjectFormat::Table | ObjectFormat::Wide if !self.rows.is_empty() => {
                 let _ = self.table()?;

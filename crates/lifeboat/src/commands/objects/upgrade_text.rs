@@ -1,8 +1,8 @@
 //! What breaks an upgrade, as a text that a person works off or puts into a ticket.
 
-use super::print::local;
 use crate::cli::output::one_line;
 use std::fmt::Write;
+use text::time::local;
 use upgrade_check::{Answer, Breaks, Certainty, Finding};
 
 pub(super) fn text(answer: &Answer) -> String {

@@ -1,15 +1,20 @@
 //! Which objects, and of which moment: the flags that all of these commands have. They are those of `kubectl get`.
 
-use super::roots::PrefixArgs;
-use crate::cli::source::SourceArgs;
+use super::print::warnings;
+use crate::cli::output;
+use crate::cli::source::{Source, SourceArgs};
+use jiff::{Timestamp, Zoned};
 use kubernetes_objects::Selector;
 use kubernetes_objects::selection::named;
-use repository::directory::DEFAULT_ROOT;
+use policy::point_in_time::moment;
+use queries::local::{LocalHistory, LocalOptions};
+use queries::{BEFORE_DELETION, ObjectSelector, PointInTime};
+use repository::directory::{DEFAULT_ROOT, Repository};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// The namespace if none is given.
-const DEFAULT_NAMESPACE: &str = "default";
+pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct WhichArgs {
@@ -29,10 +34,13 @@ pub(crate) struct WhichArgs {
 }
 
 impl WhichArgs {
-    /// `None` for all.
-    pub(crate) fn namespace(&self) -> Option<String> {
-        let named = self.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
-        (!self.all_namespaces).then(|| named.into())
+    pub(crate) fn objects(&self, default_namespace: &str) -> ObjectSelector {
+        let namespace = self.namespace.as_deref().unwrap_or(default_namespace);
+        ObjectSelector {
+            what: self.what.clone(),
+            namespace: (!self.all_namespaces).then(|| namespace.into()),
+            selector: self.selector.clone(),
+        }
     }
 
     /// Whether a person names one object, which is then shown alone.
@@ -41,9 +49,6 @@ impl WhichArgs {
         named.len() == 1 && named.iter().all(|one| one.name.is_some())
     }
 }
-
-/// The moment before an object or its namespace was deleted.
-pub(crate) const BEFORE_DELETION: &str = "before-deletion";
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct WhenArgs {
@@ -55,6 +60,38 @@ pub(crate) struct WhenArgs {
     /// Point in time, given as an etcd revision
     #[arg(long, value_name = "N", conflicts_with = "at")]
     pub(crate) at_revision: Option<i64>,
+}
+
+impl WhenArgs {
+    pub(crate) fn point_in_time(&self) -> anyhow::Result<PointInTime> {
+        Ok(match (self.at.as_deref(), self.at_revision) {
+            (Some(BEFORE_DELETION), _) => PointInTime::BeforeDeletion,
+            (Some(text), _) => PointInTime::Time(moment(text, &Zoned::now())?),
+            (None, Some(revision)) => PointInTime::Revision(revision),
+            (None, None) => PointInTime::Newest,
+        })
+    }
+}
+
+pub(super) fn parse_time(text: Option<&str>) -> anyhow::Result<Option<Timestamp>> {
+    Ok(text.map(|text| moment(text, &Zoned::now())).transpose()?)
+}
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(crate) struct PrefixArgs {
+    /// Key prefix to read when several API servers share one etcd cluster. Must match the API
+    /// server's --etcd-prefix [default: auto-detected, or /registry]
+    #[arg(long, value_name = "PREFIX")]
+    etcd_prefix: Option<String>,
+}
+
+impl PrefixArgs {
+    pub(super) fn options(&self) -> LocalOptions {
+        LocalOptions {
+            etcd_prefix: self.etcd_prefix.clone(),
+            encryption_config: None,
+        }
+    }
 }
 
 /// Where a command on a node reads.
@@ -75,4 +112,28 @@ pub(crate) struct PlaceArgs {
     pub(crate) prefix: PrefixArgs,
     #[command(flatten)]
     pub(crate) source: SourceArgs,
+}
+
+impl PlaceArgs {
+    /// Opens the history. A downloaded backup is removed when the returned `Source` is dropped.
+    pub(super) fn open(&self) -> anyhow::Result<(LocalHistory, Option<Source>)> {
+        let options = LocalOptions {
+            encryption_config: self.encryption_config.clone(),
+            ..self.prefix.options()
+        };
+        let Some(from) = &self.from else {
+            let repository = Repository::open_own(&self.backup_path)?;
+            return Ok((
+                LocalHistory::from_directory(repository, options, warnings()),
+                None,
+            ));
+        };
+        let scratch = std::env::temp_dir();
+        let source = self.source.find(from, &self.backup_path, &scratch)?;
+        if let Some(latest) = &source.chosen.latest {
+            output::note(&latest.reason);
+        }
+        let history = LocalHistory::from_snapshot(source.chosen.path.clone(), options, warnings());
+        Ok((history, Some(source)))
+    }
 }

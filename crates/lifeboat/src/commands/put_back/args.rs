@@ -1,7 +1,8 @@
 //! The flags of `put-back`.
 
-use crate::commands::objects::from_nodes::NodesArgs;
-use crate::commands::objects::which::{BEFORE_DELETION, WhichArgs};
+use crate::commands::objects::in_cluster::NodesArgs;
+use crate::commands::objects::which::WhichArgs;
+use queries::BEFORE_DELETION;
 use std::path::PathBuf;
 
 /// Restore deleted objects, or revert objects to an earlier state

@@ -1,10 +1,8 @@
 //! What the nodes answer, as objects.
 
-use crate::commands::objects::line::{
-    Line, display_name, earlier_state, incomplete, unknown_state,
-};
 use jiff::Timestamp;
 use object_restore::plan::Id;
+use queries::line::{Line, display_name, earlier_state, incomplete, unknown_state};
 use serde_json::Value;
 use std::collections::BTreeSet;
 

@@ -183,7 +183,7 @@ pub(super) fn find(
         "undo file {shown} belongs to a different cluster; select that cluster with --context"
     );
     if let Some(at) = undone {
-        let at = crate::commands::objects::print::local(at);
+        let at = text::time::local(at);
         match named {
             Some(_) => bail!("this restore was already undone at {at}"),
             None => bail!(

@@ -1,11 +1,11 @@
 //! Whether etcd has room for what comes back: a full one refuses every write.
 
 use crate::cli::output;
-use crate::commands::objects::from_nodes::NodesArgs;
-use crate::commands::objects::in_cluster::top_command;
-use crate::commands::objects::line::Line;
+use crate::commands::objects::in_cluster::NodesArgs;
 use kube::Client;
 use object_restore::plan::{Action, Plan};
+use queries::line::Line;
+use queries::remote::command;
 
 /// Less than this fits nearly always, and to ask takes time.
 const MIN_BYTES: u64 = 1 << 20;
@@ -20,7 +20,7 @@ pub(super) async fn too_large(nodes: &NodesArgs, client: &Client, plan: &Plan) -
     if bytes < MIN_BYTES {
         return None;
     }
-    let lines = nodes.ask(client, &top_command()).await.ok()?;
+    let lines = nodes.ask(client, &command::top()).await.ok()?;
     let room = lines.iter().find_map(|line| match line {
         Line::Top(top) => top.database.as_ref()?.room_bytes(),
         _ => None,

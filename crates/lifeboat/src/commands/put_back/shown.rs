@@ -2,11 +2,11 @@
 
 use super::apply::Outcome;
 use crate::cli::output;
-use crate::commands::objects::print::local;
 use jiff::Timestamp;
 use object_restore::plan::{Action, Item, Plan};
 use std::collections::BTreeMap;
 use text::shell::ShellCommand;
+use text::time::local;
 
 /// The plan for people: what happens, and why the rest stays out.
 pub(super) fn shown(plan: &Plan, at: Option<Timestamp>) -> String {

@@ -8,9 +8,8 @@ use super::receipt::{self, Begun, Undoing};
 use super::write::{TRIES, Written, give_fields_back, status_of};
 use crate::cli::ask::report_step;
 use crate::cli::{exit_code, output};
-use crate::commands::objects::from_nodes::NodesArgs;
+use crate::commands::objects::in_cluster::NodesArgs;
 use crate::commands::objects::in_cluster::get_command;
-use crate::commands::objects::print::local;
 use crate::commands::objects::which::{WhenArgs, WhichArgs};
 use cluster_client::api_error_message;
 use kube::Client;
@@ -19,6 +18,7 @@ use object_restore::plan::{Action, Done, Id, Plan, needs, undone};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use text::time::local;
 
 const KEEPS_PODS: &str = "replica count left unchanged; adjust it with kubectl scale";
 

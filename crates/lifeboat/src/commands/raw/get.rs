@@ -1,16 +1,17 @@
 //! `etcd-lifeboat get --raw`.
 
-use super::select::{Keys, State, when_of};
+use super::select::{described, open, when_of};
 use super::text::{JsonArray, base64, shown};
 use crate::cli::{exit_code, output};
 use crate::commands::objects::print::ObjectFormat;
 use crate::commands::objects::which::{PlaceArgs, WhenArgs};
 use anyhow::ensure;
+use queries::raw::KeyRange;
 use serde_json::json;
 use std::io::Write;
 
 pub(crate) fn run(
-    keys: &Keys,
+    keys: &KeyRange,
     when: &WhenArgs,
     place: &PlaceArgs,
     (format, is_value_only): (&ObjectFormat, bool),
@@ -23,7 +24,7 @@ pub(crate) fn run(
         "with --raw, --output must be table, name or json"
     );
     let from = place.from.as_deref().map(|from| (from, &place.source));
-    let state = State::open(keys, when_of(when)?, &place.backup_path, from)?;
+    let (state, _download) = open(keys, when_of(when)?, &place.backup_path, from)?;
     let (mut array, mut count) = (JsonArray::default(), 0u64);
     let uncertain = state.each(keys, &mut |one| {
         count += 1;
@@ -39,17 +40,17 @@ pub(crate) fn run(
             ObjectFormat::Name => output::print(&format!("{}\n", shown(one.key))),
             _ => output::print(&format!("{}\n{}\n", shown(one.key), shown(one.value))),
         }
-        Ok(())
+        anyhow::Ok(())
     })?;
     std::io::stdout().flush()?;
     if *format == ObjectFormat::Json {
         array.finish();
     }
     if let Some(warning) = uncertain {
-        output::error(&warning);
+        output::error(&warning.to_string());
         return Ok(exit_code::FAILED);
     }
-    let (keys, state) = (keys.described(), state.described());
+    let (keys, state) = (described(keys), state.described());
     ensure!(count > 0, "no key {keys} found in {state}");
     output::note(&format!("read from {state}"));
     Ok(exit_code::DONE)

@@ -1,19 +1,14 @@
 //! `etcd-lifeboat log --raw`.
 
-use super::select::Keys;
 use super::text::{JsonArray, base64, shown};
 use crate::cli::{exit_code, output};
 use crate::commands::objects::log_table::LogFormat;
-use crate::commands::objects::now::catch_up;
-use crate::commands::objects::print::local;
-use anyhow::Context;
-use etcd_file::sorter::{Sorter, descending};
-use history::state_view::{Change, Changes};
+use crate::commands::objects::print::warnings;
 use jiff::Timestamp;
-use repository::directory::Repository;
-use serde_json::json;
-use std::ops::ControlFlow;
+use queries::raw::{KeyChange, KeyLog, KeyRange};
+use serde_json::{Value, json};
 use std::path::Path;
+use text::time::local;
 
 /// How changes are shown.
 pub(crate) struct Shown {
@@ -24,49 +19,27 @@ pub(crate) struct Shown {
 }
 
 /// Prints the newest changes first.
-pub(crate) fn run(keys: &Keys, root: &Path, how: &Shown) -> anyhow::Result<u8> {
-    let repository = Repository::open_own(root)?;
-    catch_up(&repository, None);
-    let changes = Changes::of(&repository)?;
-    let (first, last) = changes.reach().with_context(|| {
-        let root = root.display();
-        format!(
-            "no change log found in {root}; changes are recorded only while `etcd-lifeboat \
-             backup-server` is running"
-        )
-    })?;
+pub(crate) fn run(keys: &KeyRange, root: &Path, how: &Shown) -> anyhow::Result<u8> {
+    let mut log = KeyLog::open(root, keys, how.since, how.has_values, &warnings())?;
     let is_json = !matches!(how.format, LogFormat::Table);
-    let (mut sorter, mut failure) = (Sorter::of_all(changes.scratch()), Ok(()));
-    changes.each(&keys.start, (how.since, Timestamp::MAX), &mut |change| {
-        if !change.is_before && keys.contain(change.key) {
-            let order = [change.life as i64, change.revision].map(descending);
-            let line = line(&change, how.has_values, is_json);
-            failure = sorter.push(order.as_flattened(), line.as_bytes());
-        }
-        failure
-            .as_ref()
-            .map_or(ControlFlow::Break(()), |()| ControlFlow::Continue(()))
-    })?;
-    let sorted = failure.and_then(|()| sorter.finish());
-    let mut sorted = sorted.context("cannot sort changes in a temporary file")?;
     let (mut array, mut count) = (JsonArray::default(), 0u64);
-    while let Some((_, line)) = sorted.next()? {
+    while let Some(change) = log.next_change()? {
         count += 1;
         match count <= how.limit.into() {
-            true if is_json => array.print(&serde_json::from_slice(line)?),
-            true => output::print(&String::from_utf8_lossy(line)),
+            true if is_json => array.print(&item(&change)),
+            true => output::print(&line(&change)),
             false => {}
         }
     }
     if is_json {
         array.finish();
     }
-    let (first, last) = (local(first.max(how.since)), local(last));
+    let (first, last) = (local(log.period.0), local(log.period.1));
     let shown = count.min(how.limit.into());
     output::note(&format!(
         "showing {shown} of {count} changes from {first} to {last}"
     ));
-    for gap in changes.gaps().iter().filter(|gap| gap.to >= how.since) {
+    for gap in &log.gaps {
         let (from, to) = (local(gap.from), local(gap.to));
         output::note(&match gap.ended {
             Some(_) => format!("warning: etcd was reset or restored between {from} and {to}"),
@@ -76,24 +49,27 @@ pub(crate) fn run(keys: &Keys, root: &Path, how: &Shown) -> anyhow::Result<u8> {
     Ok(exit_code::DONE)
 }
 
-fn line(change: &Change<'_>, has_values: bool, is_json: bool) -> String {
-    let what = match change.version {
+fn what(change: &KeyChange<'_>) -> &'static str {
+    match change.version {
         _ if change.is_deletion => "deleted",
         1 => "created",
         _ => "changed",
-    };
-    let value = change.value.filter(|_| has_values && !change.is_deletion);
-    if is_json {
-        let item = json!({
-            "revision": change.revision,
-            "at": change.at,
-            "is_exact": change.is_exact,
-            "what": what,
-            "key": base64(change.key),
-            "value": value.map(base64),
-        });
-        return item.to_string();
     }
+}
+
+fn item(change: &KeyChange<'_>) -> Value {
+    json!({
+        "revision": change.revision,
+        "at": change.at,
+        "is_exact": change.is_exact,
+        "what": what(change),
+        "key": base64(change.key),
+        "value": change.value.map(base64),
+    })
+}
+
+fn line(change: &KeyChange<'_>) -> String {
+    let (what, value) = (what(change), change.value);
     let at = change.at.map_or_else(|| "at an unknown time".into(), local);
     let before = if change.is_exact { "" } else { "before " };
     let value = value.map_or_else(String::new, |value| format!("  {}\n", shown(value)));

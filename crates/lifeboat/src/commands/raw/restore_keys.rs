@@ -1,6 +1,6 @@
 //! `etcd-lifeboat restore-keys`.
 
-use super::select::{Keys, State, when_of};
+use super::select::{described, key_range, open, when_of};
 use super::text::shown;
 use crate::cli::ask::Consent;
 use crate::cli::flags::node::NodeArgs;
@@ -105,9 +105,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         output::error(&problem);
         return Ok(exit_code::USAGE);
     }
-    let keys = Keys::of(&[&args.name], args.prefix)?;
+    let keys = key_range(&[&args.name], args.prefix)?;
     let from = args.from.as_deref().map(|from| (from, &args.download));
-    let state = State::open(&keys, when_of(&args.when)?, &args.backup_path, from)?;
+    let (state, _download) = open(&keys, when_of(&args.when)?, &args.backup_path, from)?;
     let connection = args.node.runs(ON_DEMAND, Trigger::Command)?.main.connection;
     let runtime = runtime()?;
     let connect = || runtime.block_on(MemberClient::connect(&connection));
@@ -142,7 +142,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     if let Some(warning) = uncertain {
         output::note(&format!("warning: {warning}"));
     }
-    let (selected, at) = (keys.described(), state.described());
+    let (selected, at) = (described(&keys), state.described());
     ensure!(!counts.is_empty(), "no key {selected} found in {at}");
     let endpoint = etcd.endpoint().to_string();
     output::print(&plan_text(&counts, rows, &at, &endpoint));

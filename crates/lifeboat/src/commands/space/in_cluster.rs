@@ -7,11 +7,11 @@ use crate::cli::ask::Consent;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
-use crate::commands::objects::from_nodes::NodesArgs;
+use crate::commands::objects::in_cluster::NodesArgs;
 use anyhow::{Context, anyhow, bail, ensure};
 use cluster_client::names::REPOSITORY;
 use cluster_client::pods::exec;
-use cluster_client::pods::exec::Said;
+use cluster_client::pods::exec::{Said, Unsupported};
 use kube::Client;
 use std::time::Duration;
 use text::shell::ShellCommand;
@@ -94,7 +94,7 @@ fn report(said: Said) -> anyhow::Result<Report> {
     let report = serde_json::from_slice(&said.stdout);
     match said.complaint {
         Some(complaint) if report.is_err() => {
-            let is_old = complaint.contains("unrecognized subcommand");
+            let is_old = Unsupported::detect(&complaint) == Some(Unsupported::Command);
             ensure!(
                 !is_old,
                 "the backup server is too old to support this command; upgrade it to the same \
@@ -112,7 +112,7 @@ fn report(said: Said) -> anyhow::Result<Report> {
 /// The first node that can say how full etcd is.
 async fn look<'c>(args: &Args, client: &'c Client) -> anyhow::Result<(Asked<'c>, Report)> {
     let mut problems = Vec::new();
-    for node in args.nodes.nodes(client).await? {
+    for node in args.nodes.servers(client).nodes().await? {
         let asked = Asked { client, node };
         match asked.look(&args.how).await {
             Ok(report) => return Ok((asked, report)),

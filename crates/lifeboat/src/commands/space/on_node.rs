@@ -12,12 +12,12 @@ use crate::cli::flags::node::NodeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use crate::commands::cluster_restore::terminal::Terminal;
-use crate::commands::objects::line::Top;
-use crate::commands::objects::roots::PrefixArgs;
 use crate::commands::objects::top;
+use crate::commands::objects::which::PrefixArgs;
 #[cfg(feature = "kubernetes")]
 use host::host_root::HostRoot;
 use policy::metadata::{ON_DEMAND, Trigger};
+use queries::line::Top;
 use recovery::space::SpaceError;
 #[cfg(feature = "kubernetes")]
 use recovery::space::look_when_running;
@@ -179,7 +179,7 @@ fn is_of_live_data(error: &SpaceError) -> bool {
 /// What fills etcd, if there is a backup on this node.
 fn what_fills(place: &Place) -> Option<Top> {
     let repository = Repository::open(&place.backup_path).ok()?;
-    top::read(&repository, &PrefixArgs::default()).ok()
+    top::read(repository, &PrefixArgs::default()).ok()
 }
 
 /// What fills etcd is read from the newest backup and the change log, which takes a while if it is large.

@@ -2,16 +2,16 @@
 
 use crate::cli::exit_code;
 use crate::cli::output::{self, one_line};
-use crate::commands::objects::line::Used;
-use crate::commands::objects::print::local;
 use jiff::Timestamp;
 use policy::quota::advice::advice;
+use queries::line::Used;
 use recovery::space::plan::{
     Done, Facts, Limits, Refusal, Serving, State, Step, caveats, deletion, refusals, steps,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use text::shell::ShellCommand;
+use text::time::local;
 
 /// How many kinds of objects are named.
 const SHOWN: usize = 8;

@@ -1,0 +1,121 @@
+//! `etcd-lifeboat top`: what fills etcd, and who writes it.
+
+use super::log_table::LogFormat;
+use super::which::PrefixArgs;
+use crate::cli::exit_code;
+use crate::cli::output;
+use jiff::Timestamp;
+use kubernetes_objects::kubectl_name;
+use policy::quota::usage::{fullness, warning};
+use queries::History;
+use queries::line::{Fill, Line, Top, Used};
+use queries::local::LocalHistory;
+use repository::directory::{DEFAULT_ROOT, Repository};
+use std::path::PathBuf;
+use text::time::local;
+
+/// Rows of the table.
+const SHOWN: usize = 30;
+
+/// Show which resources use the most space in etcd and who writes them
+///
+/// Reads the most recent backup and the last 24 hours of the change log on this node. This puts no
+/// load on etcd.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  etcd-lifeboat top
+  etcd-lifeboat top --output json")]
+pub(crate) struct Args {
+    /// Backup directory
+    #[arg(long = "backup-dir", alias = "backup-path", value_name = "DIR", default_value = DEFAULT_ROOT)]
+    backup_path: PathBuf,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: LogFormat,
+    #[command(flatten)]
+    prefix: PrefixArgs,
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
+    let repository = Repository::open_own(&args.backup_path)?;
+    print(read(repository, &args.prefix)?, args.output)
+}
+
+pub(super) fn print(top: Top, format: LogFormat) -> anyhow::Result<u8> {
+    output::print(&match format {
+        LogFormat::Json => output::json(&top)?,
+        LogFormat::Table => table(&top),
+        LogFormat::Lines => serde_json::to_string(&Line::Top(top))? + "\n",
+    });
+    Ok(exit_code::DONE)
+}
+
+/// Runs the query once no other heavy command is running beside the server.
+pub(crate) fn read(repository: Repository, prefix: &PrefixArgs) -> anyhow::Result<Top> {
+    let history =
+        LocalHistory::from_directory(repository, prefix.options(), super::print::warnings());
+    history.catch_up(None);
+    let _turn = crate::memory::take_turn()?;
+    Ok(history.top()?)
+}
+
+fn table(top: &Top) -> String {
+    let or_dash =
+        |text: &Option<String>| text.as_deref().map_or_else(|| "-".into(), output::one_line);
+    // Most clusters have an etcd of their own.
+    let has_prefixes = top.all.iter().any(|used| used.etcd_prefix.is_some());
+    let skipped = usize::from(!has_prefixes);
+    let rows = top.all.iter().take(SHOWN).map(|used| {
+        let row = [
+            or_dash(&used.etcd_prefix),
+            output::one_line(&kubectl_name(&used.resource)),
+            or_dash(&used.namespace),
+            used.objects.to_string(),
+            output::bytes(used.bytes),
+            used.changes.to_string(),
+            output::bytes(used.changed_bytes),
+            or_dash(&used.writer),
+        ];
+        row.into_iter().skip(skipped)
+    });
+    let header = [
+        "ETCD PREFIX",
+        "RESOURCE",
+        "NAMESPACE",
+        "OBJECTS",
+        "SIZE",
+        "CHANGES",
+        "WRITTEN",
+        "TOP WRITER",
+    ];
+    let mut text = output::table(header.into_iter().skip(skipped), rows);
+    let sum = |bytes: fn(&Used) -> u64| output::bytes(top.all.iter().map(bytes).sum());
+    text += &format!(
+        "Total object size: {}. Data written from {} to {}: {}\n",
+        sum(|used| used.bytes),
+        local(top.since),
+        local(top.until),
+        sum(|used| used.changed_bytes)
+    );
+    text + &top.database.as_ref().map(database_text).unwrap_or_default()
+}
+
+fn database_text(fill: &Fill) -> String {
+    let mut text = fullness(fill.bytes, fill.space.as_ref());
+    if let Some(growth) = &fill.growth {
+        let since = local(growth.since);
+        text += &match growth.bytes_per_day {
+            0 => format!(". The database has not grown since {since}"),
+            bytes => format!(
+                ". The database has grown by {} per day since {since}",
+                output::bytes(bytes)
+            ),
+        };
+    }
+    text += ".\n";
+    if let Some(warning) = warning(fill.bytes, fill.space.as_ref(), Timestamp::now()) {
+        text += &format!("{warning}.\n");
+    }
+    text
+}

@@ -1,0 +1,81 @@
+//! `etcd-lifeboat upgrade-check`: what in a cluster breaks its next upgrade.
+
+use super::print::warnings;
+use super::upgrade_text;
+use super::which::PlaceArgs;
+use crate::cli::exit_code;
+use crate::cli::output;
+use queries::History;
+use queries::line::Line;
+use queries::local::{LocalHistory, LocalOptions, check_upgrade};
+use repository::directory::Repository;
+use std::path::Path;
+use upgrade_check::{Answer, Version};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum UpgradeFormat {
+    /// Human-readable report, suitable for a ticket
+    Text,
+    /// Machine-readable JSON
+    Json,
+    /// What `kubectl lifeboat` reads from a node.
+    #[value(hide = true)]
+    Lines,
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct ToArgs {
+    /// Kubernetes version to upgrade to. Use your distribution's format, such as 1.38,
+    /// v1.33.11+rke2r1, or 4.21 for OpenShift [default: the next minor release]
+    #[arg(long, value_name = "VERSION")]
+    pub(crate) to: Option<Version>,
+}
+
+/// Check the cluster for problems that would break its next upgrade
+///
+/// Reads the most recent backup, its control-plane archive and the change log on this node. Makes
+/// no changes and does not query etcd.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  etcd-lifeboat upgrade-check
+  etcd-lifeboat upgrade-check --to 1.37 --output json
+  etcd-lifeboat upgrade-check --from snapshot.db
+
+Exit codes: 0 no blockers, 1 blockers found or result unknown, 2 usage error.")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    to: ToArgs,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "text")]
+    output: UpgradeFormat,
+    #[command(flatten)]
+    place: PlaceArgs,
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
+    let (history, _download) = args.place.open()?;
+    print(history.upgrade_check(args.to.to)?, args.output)
+}
+
+/// What breaks the next upgrade, by the backups of this node.
+pub(crate) fn of_node(backup_path: &Path) -> anyhow::Result<Answer> {
+    let repository = Repository::open_own(backup_path)?;
+    let history = LocalHistory::from_directory(repository, LocalOptions::default(), warnings());
+    Ok(check_upgrade(&history, None)?)
+}
+
+pub(super) fn print(answer: Answer, format: UpgradeFormat) -> anyhow::Result<u8> {
+    let code = match answer.is_free() {
+        true => exit_code::DONE,
+        false => exit_code::FAILED,
+    };
+    output::print(&match format {
+        UpgradeFormat::Text => upgrade_text::text(&answer),
+        UpgradeFormat::Json => output::json(&answer)?,
+        UpgradeFormat::Lines => {
+            serde_json::to_string(&Line::UpgradeCheck(Box::new(answer)))? + "\n"
+        }
+    });
+    Ok(code)
+}

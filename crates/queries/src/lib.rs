@@ -1,0 +1,23 @@
+//! Answers queries about the past state of a cluster: `get`, `history`, `diff`, `top` and
+//! `upgrade-check`.
+//!
+//! - [`History`]: the queries. Results go to a [`Sink`], and warnings to an [`OnWarning`] callback.
+//! - [`local`]: reads a backup directory or one snapshot.
+//! - `remote` (feature `kubernetes`): runs the same queries in the pods of backup servers.
+//! - [`mod@line`]: the results, which are also the wire format between the two.
+//! - [`raw`]: queries for plain etcd keys.
+
+mod error;
+pub mod line;
+pub mod local;
+mod query;
+pub mod raw;
+#[cfg(feature = "kubernetes")]
+pub mod remote;
+mod warning;
+
+pub use error::QueryError;
+pub use query::{
+    BEFORE_DELETION, DiffQuery, GetQuery, History, LogQuery, ObjectSelector, PointInTime, Sink,
+};
+pub use warning::{OnWarning, Warning};

@@ -1,0 +1,89 @@
+//! Defines the queries and the interface that answers them.
+
+use crate::line::{Line, Top};
+use jiff::Timestamp;
+use kubernetes_objects::Selector;
+use std::ops::ControlFlow;
+use upgrade_check::{Answer, Version};
+
+/// How [`PointInTime::BeforeDeletion`] is written on the command line.
+pub const BEFORE_DELETION: &str = "before-deletion";
+
+/// Receives results one at a time. `Break` asks the query to stop.
+pub type Sink<'s> = &'s mut dyn FnMut(Line) -> ControlFlow<()>;
+
+/// A source of a cluster's history. All methods block.
+pub trait History {
+    type Error: std::error::Error + Send + Sync + 'static;
+
+    /// Sends a [`Line::AsOf`], and then the objects at that point in time.
+    fn get(&self, query: &GetQuery, sink: Sink<'_>) -> Result<(), Self::Error>;
+
+    /// Sends changes and gaps, the newest first, and then a [`Line::Reach`].
+    fn log(&self, query: &LogQuery, sink: Sink<'_>) -> Result<(), Self::Error>;
+
+    /// Sends gaps, the net change to each object in key order, and then a [`Line::Reach`].
+    fn diff(&self, query: &DiffQuery, sink: Sink<'_>) -> Result<(), Self::Error>;
+
+    /// Returns the space usage and writes by resource and namespace, the largest first.
+    fn top(&self) -> Result<Top, Self::Error>;
+
+    /// Finds what would break an upgrade to `to`, or to the next minor release.
+    fn upgrade_check(&self, to: Option<Version>) -> Result<Answer, Self::Error>;
+}
+
+/// Selects objects as the arguments of `kubectl get` do.
+#[derive(Debug, Clone)]
+pub struct ObjectSelector {
+    /// Resource types and names, such as `configmap web`, `configmap/web` or `all`.
+    pub what: Vec<String>,
+    /// `None` selects all namespaces.
+    pub namespace: Option<String>,
+    pub selector: Option<Selector>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PointInTime {
+    /// The most recent known state.
+    Newest,
+    Time(Timestamp),
+    Revision(i64),
+    /// Just before the selected objects or their namespace were deleted.
+    BeforeDeletion,
+}
+
+impl PointInTime {
+    pub fn time(self) -> Option<Timestamp> {
+        match self {
+            PointInTime::Time(time) => Some(time),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct GetQuery {
+    pub objects: ObjectSelector,
+    pub at: PointInTime,
+}
+
+#[derive(Debug, Clone)]
+pub struct LogQuery {
+    pub objects: ObjectSelector,
+    pub since: Option<Timestamp>,
+    /// The maximum number of changes.
+    pub limit: u16,
+    /// Whether to include changes to the status.
+    pub status: bool,
+    /// Whether to answer as for a [`DiffQuery`], ignoring `limit` and `status`.
+    pub sum: bool,
+    /// Used only with `sum`.
+    pub until: Option<Timestamp>,
+}
+
+#[derive(Debug, Clone)]
+pub struct DiffQuery {
+    pub objects: ObjectSelector,
+    pub since: Option<Timestamp>,
+    pub until: Option<Timestamp>,
+}

@@ -1,0 +1,88 @@
+//! Answers queries by running them in the pods of a cluster's backup servers.
+
+pub mod command;
+mod error;
+mod merge;
+mod servers;
+
+pub use error::{NodeError, NodeFailure, RemoteError};
+pub use servers::Servers;
+
+use crate::line::{Line, Top};
+use crate::query::{DiffQuery, GetQuery, History, LogQuery, Sink};
+use crate::warning::Warning;
+use text::causes::with_causes;
+use tokio::runtime::Runtime;
+use upgrade_check::{Answer, Version};
+
+/// The history that a cluster's backup servers hold. Asynchronous code calls it on a blocking
+/// thread, or passes a [`command`] to [`Servers::ask`].
+pub struct RemoteHistory<'r> {
+    pub servers: Servers,
+    /// The runtime on which the client was created.
+    pub runtime: &'r Runtime,
+}
+
+impl RemoteHistory<'_> {
+    fn send_best(&self, command: &[String], sink: Sink<'_>) -> Result<(), RemoteError> {
+        let lines = self.runtime.block_on(self.servers.ask(command))?;
+        let _ = lines.into_iter().try_for_each(sink);
+        Ok(())
+    }
+}
+
+impl History for RemoteHistory<'_> {
+    type Error = RemoteError;
+
+    fn get(&self, query: &GetQuery, sink: Sink<'_>) -> Result<(), RemoteError> {
+        self.send_best(&command::get(query), sink)
+    }
+
+    fn log(&self, query: &LogQuery, sink: Sink<'_>) -> Result<(), RemoteError> {
+        let command = command::log(query);
+        if query.sum {
+            return self.send_best(&command, sink);
+        }
+        let (histories, failures) = self.runtime.block_on(self.servers.ask_all(&command))?;
+        for NodeFailure { node, error } in failures {
+            let reason = with_causes(&error);
+            (self.servers.warn)(Warning::NodeSkipped { node, reason });
+        }
+        let lines = merge::merge(histories, usize::from(query.limit));
+        let _ = lines.into_iter().try_for_each(sink);
+        Ok(())
+    }
+
+    fn diff(&self, query: &DiffQuery, sink: Sink<'_>) -> Result<(), RemoteError> {
+        self.send_best(&command::diff(query), sink)
+    }
+
+    fn top(&self) -> Result<Top, RemoteError> {
+        let lines = self.runtime.block_on(self.servers.ask(&command::top()))?;
+        let found = lines.into_iter().find_map(|line| match line {
+            Line::Top(top) => Some(top),
+            _ => None,
+        });
+        found.ok_or(RemoteError::NoUsageData)
+    }
+
+    fn upgrade_check(&self, to: Option<Version>) -> Result<Answer, RemoteError> {
+        let command = command::upgrade_check(to);
+        let (answers, problems) = self.runtime.block_on(self.servers.ask_all(&command))?;
+        let answers = answers.into_iter().flatten().filter_map(|line| match line {
+            Line::UpgradeCheck(answer) => Some(*answer),
+            _ => None,
+        });
+        let answer = upgrade_check::merged(answers.collect());
+        let mut answer = answer.ok_or(RemoteError::NoUpgradeData)?;
+        let files = problems.iter();
+        let files = files.map(|problem| {
+            format!(
+                "control-plane files and etcd status on a node that could not be queried \
+             ({problem})"
+            )
+        });
+        answer.not_checked.extend(files);
+        Ok(answer)
+    }
+}

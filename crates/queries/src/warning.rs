@@ -1,0 +1,74 @@
+//! Defines the warnings and progress messages that queries report while they run.
+
+use crate::line::earlier_state;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use text::escape::one_line;
+use text::shell::ShellCommand;
+
+/// Receives each warning as it occurs.
+pub type OnWarning = Arc<dyn Fn(Warning) + Send + Sync>;
+
+/// A message for the user that is not part of the result.
+#[derive(Debug)]
+pub enum Warning {
+    /// The API server uses an unusual key prefix.
+    DetectedPrefix(String),
+    /// The change log lacks the newest changes. The text is that of `outdated` in `Line::AsOf`.
+    Outdated(String),
+    UnreadableArchive {
+        backup: PathBuf,
+        error: Box<restore::RestoreError>,
+    },
+    /// The backup's metadata gives this reason why it must not be restored.
+    NotRestorable(String),
+    /// The requested state was not recorded, for this reason.
+    EarlierState(String),
+    /// The data is from this earlier incarnation of the cluster.
+    EarlierIncarnation(String),
+    /// Raw keys were read near a gap in the change log.
+    UncertainKeys { state: String },
+    /// A backup server is still waiting or working.
+    Progress { node: String, message: String },
+    /// A node is missing from a merged history.
+    NodeSkipped { node: String, reason: String },
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Warning::DetectedPrefix(prefix) => {
+                let flag = ShellCommand::fragment().option("--etcd-prefix", prefix);
+                write!(f, "auto-detected {flag}")
+            }
+            Warning::Outdated(text) => f.write_str(text),
+            Warning::UnreadableArchive { backup, error } => write!(
+                f,
+                "cannot read the encryption keys from the control-plane archive of {}: {error}",
+                backup.display()
+            ),
+            Warning::NotRestorable(reason) => write!(
+                f,
+                "warning: this backup is not suitable for a full restore, and the keys read \
+                 from it may be incorrect: {}",
+                one_line(reason)
+            ),
+            Warning::EarlierState(why) => f.write_str(&earlier_state(why)),
+            Warning::EarlierIncarnation(incarnation) => write!(
+                f,
+                "warning: this data is from before etcd was reset or restored ({incarnation})"
+            ),
+            Warning::UncertainKeys { state } => write!(
+                f,
+                "keys may be missing or outdated because the change log has a gap near {state}; \
+                 use --from to read from a complete backup instead"
+            ),
+            Warning::Progress { node, message } => write!(f, "{node}: {message}"),
+            Warning::NodeSkipped { node, reason } => write!(
+                f,
+                "{node}: {reason}. Changes recorded only on that node are not shown"
+            ),
+        }
+    }
+}
