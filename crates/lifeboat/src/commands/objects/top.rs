@@ -1,25 +1,19 @@
 //! `etcd-lifeboat top`: what fills etcd, and who writes it.
 
-use super::keys::{Archives, Reader};
-use super::line::{Fill, Line, Top, Used};
 use super::log_table::LogFormat;
-use super::now::catch_up;
-use super::print::last_writer;
-use super::roots::{PrefixArgs, name};
-use super::tally::{Counts, Group, OTHERS, Tally};
+use super::which::PrefixArgs;
 use crate::cli::exit_code;
 use crate::cli::output;
-use anyhow::Context;
-use disk::scratch_file::ScratchDir;
-use history::state_view::{About, Changes, Past, When};
-use jiff::{SignedDuration, Timestamp};
-use kubernetes_objects::selection::{Part, Selection, USUAL_ROOTS, root_of};
-use kubernetes_objects::{kubectl_name, object_of};
+use jiff::Timestamp;
+use kubernetes_objects::kubectl_name;
+use policy::quota::usage::{fullness, warning};
+use queries::History;
+use queries::line::{Fill, Line, Top, Used};
+use queries::local::LocalHistory;
 use repository::directory::{DEFAULT_ROOT, Repository};
-use std::ops::ControlFlow;
 use std::path::PathBuf;
+use text::time::local;
 
-const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// Rows of the table.
 const SHOWN: usize = 30;
 
@@ -43,30 +37,9 @@ pub(crate) struct Args {
     prefix: PrefixArgs,
 }
 
-/// `chosen` has the objects of the API server that the user named.
-fn group_of(key: &[u8], chosen: Option<&Selection>) -> Group {
-    let root = match chosen {
-        Some(chosen) => chosen.roots.first().map(String::as_str),
-        None => root_of(key),
-    };
-    let root = root.filter(|root| !USUAL_ROOTS.contains(root));
-    let object = match chosen {
-        Some(chosen) => chosen.selects(key),
-        None => object_of(key, ""),
-    };
-    let (resource, namespace) = object.map_or((OTHERS.into(), None), |object| {
-        (object.resource, object.namespace)
-    });
-    Group {
-        etcd_prefix: root.map(name),
-        resource,
-        namespace,
-    }
-}
-
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let repository = Repository::open_own(&args.backup_path)?;
-    print(read(&repository, &args.prefix)?, args.output)
+    print(read(repository, &args.prefix)?, args.output)
 }
 
 pub(super) fn print(top: Top, format: LogFormat) -> anyhow::Result<u8> {
@@ -78,69 +51,13 @@ pub(super) fn print(top: Top, format: LogFormat) -> anyhow::Result<u8> {
     Ok(exit_code::DONE)
 }
 
-/// What fills etcd, by the newest backup and the change log. What has most is first.
-pub(crate) fn read(repository: &Repository, prefix: &PrefixArgs) -> anyhow::Result<Top> {
-    catch_up(repository, None);
+/// Runs the query once no other heavy command is running beside the server.
+pub(crate) fn read(repository: Repository, prefix: &PrefixArgs) -> anyhow::Result<Top> {
+    let history =
+        LocalHistory::from_directory(repository, prefix.options(), super::print::warnings());
+    history.catch_up(None);
     let _turn = crate::memory::take_turn()?;
-    let scratch = ScratchDir::new(repository.root());
-    let mut tally = Tally::new(&scratch);
-    let chosen = prefix.root().map(|root| Selection {
-        roots: vec![root],
-        parts: vec![Part {
-            resource: None,
-            name: None,
-        }],
-        namespace: None,
-    });
-    let chosen = chosen.as_ref();
-    let everything = chosen.map_or_else(|| vec![Vec::new()], Selection::prefixes);
-    let past = Past::open(repository, When::Newest, About::Prefixes(&everything))?;
-    past.each(&everything, &|_| true, &mut |one| {
-        let counts = Counts {
-            objects: 1,
-            bytes: (one.key.len() + one.value.len()) as u64,
-            ..Counts::default()
-        };
-        tally.add(group_of(one.key, chosen), None, counts);
-        ControlFlow::Continue(())
-    })?;
-    let changes = Changes::of(repository)?;
-    let at = past.at.unwrap_or(Timestamp::UNIX_EPOCH);
-    let (first, until) = changes.reach().unwrap_or((at, at));
-    let since = until.checked_sub(DAY).unwrap_or(first).max(first);
-    let reader = Reader::new(None, Archives::of(repository)?)?;
-    let root = everything.first().map_or(&[][..], Vec::as_slice);
-    changes.each(root, (since, Timestamp::MAX), &mut |change| {
-        if change.is_before {
-            return ControlFlow::Continue(());
-        }
-        let value = change.value.unwrap_or_default();
-        let counts = Counts {
-            changes: 1,
-            changed_bytes: (change.key.len() + value.len()) as u64,
-            ..Counts::default()
-        };
-        let read = reader.read(change.key, value, change.revision).ok();
-        let writer = read.as_ref().and_then(|read| last_writer(&read.object));
-        tally.add(
-            group_of(change.key, chosen),
-            writer.map(|(by, _)| by),
-            counts,
-        );
-        ControlFlow::Continue(())
-    })?;
-    let all = tally
-        .finish()
-        .context("cannot store usage totals in a temporary file")?;
-    if let Some(chosen) = chosen.filter(|_| all.is_empty()) {
-        prefix.look_elsewhere(&past, &chosen.roots, false)?;
-    }
-    Ok(Top {
-        since,
-        until,
-        database: Fill::of(repository)?,
-        all,
-    })
+    Ok(history.top()?)
 }
 
 fn table(top: &Top) -> String {
@@ -177,9 +94,28 @@ fn table(top: &Top) -> String {
     text += &format!(
         "Total object size: {}. Data written from {} to {}: {}\n",
         sum(|used| used.bytes),
-        super::print::local(top.since),
-        super::print::local(top.until),
+        local(top.since),
+        local(top.until),
         sum(|used| used.changed_bytes)
     );
-    text + &top.database.as_ref().map(Fill::text).unwrap_or_default()
+    text + &top.database.as_ref().map(database_text).unwrap_or_default()
+}
+
+fn database_text(fill: &Fill) -> String {
+    let mut text = fullness(fill.bytes, fill.space.as_ref());
+    if let Some(growth) = &fill.growth {
+        let since = local(growth.since);
+        text += &match growth.bytes_per_day {
+            0 => format!(". The database has not grown since {since}"),
+            bytes => format!(
+                ". The database has grown by {} per day since {since}",
+                output::bytes(bytes)
+            ),
+        };
+    }
+    text += ".\n";
+    if let Some(warning) = warning(fill.bytes, fill.space.as_ref(), Timestamp::now()) {
+        text += &format!("{warning}.\n");
+    }
+    text
 }

@@ -9,6 +9,7 @@ use object_restore::cluster::{Event, Manifest, Outcome, UndoPlan, counted_kind};
 use object_restore::plan::{Action, Id, Item, Plan};
 use std::collections::BTreeMap;
 use text::shell::ShellCommand;
+use text::time::local;
 
 /// The plan for people: what happens, and why the rest stays out.
 pub(super) fn restore_plan(plan: &Plan, at: Option<Timestamp>) -> String {

@@ -10,8 +10,6 @@ use crate::cli::flags::node::NodeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use crate::commands::cluster_restore::terminal::Terminal;
-use crate::commands::objects::line::Top;
-use crate::commands::objects::roots::PrefixArgs;
 use crate::commands::objects::top;
 use etcd_space::SpaceError;
 #[cfg(feature = "kubernetes")]
@@ -182,7 +180,7 @@ fn is_of_live_data(error: &SpaceError) -> bool {
 /// What fills etcd, if there is a backup on this node.
 fn what_fills(place: &Place) -> Option<Top> {
     let repository = Repository::open(&place.backup_path).ok()?;
-    top::read(&repository, &PrefixArgs::default()).ok()
+    top::read(repository, &PrefixArgs::default()).ok()
 }
 
 /// What fills etcd is read from the newest backup and the change log, which takes a while if it is large.
