@@ -9,6 +9,7 @@
 //! backups in the same way. Long operations ask their monitor whether to continue, which is how
 //! SIGTERM ends them.
 //!
+//! - [`node`]: discovers what to back up on this node.
 //! - `runner`: runs the stages in order.
 //! - `reclaim`, `space_guard`: free disk space beforehand, and protect the reserve while writing.
 //! - `source`, `snapshot_writer`, `base_snapshot`: write the snapshot, sharing unchanged pages with
@@ -24,6 +25,7 @@ mod commit;
 mod error;
 mod events;
 mod logbook;
+pub mod node;
 mod notes;
 pub mod quota;
 mod read_back;

@@ -4,7 +4,6 @@
 //! keeps its released name as a hidden alias.
 //!
 //! - `cli`: shared flags, grouped help, output, color and prompts.
-//! - `server`, `http`: the backup server's main loop, metrics, `NodeBackup` and HTTP listener.
 //! - `memory`: keeps commands in the backup server's container within its memory limit.
 //! - `sandbox`: system call and file access restrictions.
 //! - `document`: the printable runbook, in Markdown and HTML.
@@ -13,10 +12,8 @@ mod cli;
 mod commands;
 #[cfg(feature = "kubernetes")]
 mod document;
-mod http;
 mod memory;
 mod sandbox;
-mod server;
 #[cfg(feature = "kubernetes")]
 mod volume_pod;
 

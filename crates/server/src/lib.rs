@@ -1,39 +1,40 @@
-//! What runs for a long time: the loop of a backup server, its state, and the reports of the server and the operator.
+//! The long-running processes: the backup server, the volume server and the operator's endpoints.
+//!
+//! Each has a `run` function that takes plain options and logs through `tracing`. The caller sets up
+//! the runtime, logging, signal handling and the sandbox.
+//!
+//! - `main_loop`, `plan`, `run_failure`: take backups on a schedule and retry failed ones.
+//! - `tasks`, `upload`: background work, which `supervisor` restarts after a panic.
+//! - `state`: the state that the main loop and the tasks share.
+//! - `cluster`, `metrics`, `http`: report that state to Kubernetes and Prometheus.
 
-pub(crate) mod beside;
-mod catch_up_limit;
-pub(crate) mod change_log;
+pub mod backup_server;
 #[cfg(feature = "kubernetes")]
-pub(crate) mod credential;
-mod defragment;
-mod defragment_state;
-mod failed;
+mod cluster;
+mod http;
+mod main_loop;
+mod metrics;
 #[cfg(feature = "kubernetes")]
-pub(crate) mod follow;
-mod former;
-mod fullness;
-pub(crate) mod kept;
-pub(crate) mod metrics;
-pub(crate) mod next_upgrade;
-mod next_upgrade_state;
-#[cfg(feature = "kubernetes")]
-pub(crate) mod node_backup;
-pub(crate) mod observed;
+pub mod operator_server;
+mod plan;
+mod run_failure;
+mod state;
+mod supervisor;
+mod tasks;
 #[cfg(feature = "offsite")]
-pub(crate) mod offsite;
-#[cfg(feature = "offsite")]
-pub(crate) mod offsite_plan;
-#[cfg_attr(not(feature = "offsite"), allow(dead_code))]
-pub(crate) mod offsite_state;
-#[cfg(all(feature = "kubernetes", feature = "offsite"))]
-pub(crate) mod offsite_target;
+mod upload;
 #[cfg(feature = "kubernetes")]
-pub(crate) mod operator_metrics;
-pub(crate) mod origin;
-pub(crate) mod plan;
-pub(crate) mod scrub;
-pub(crate) mod serve;
-#[cfg(feature = "offsite")]
-mod upload_pause;
+pub mod volume_server;
+
 #[cfg(feature = "kubernetes")]
-pub(crate) mod volume_report;
+pub use cluster::backup_watch::raise_oom_score;
+#[cfg(feature = "kubernetes")]
+pub use cluster::credential::{Credential, CredentialError};
+#[cfg(feature = "kubernetes")]
+pub use http::secure::{CertificateFiles, SecureListener};
+pub use plan::{Plan, Settings};
+pub use tasks::upgrade_readiness::UpgradeCheck;
+#[cfg(feature = "offsite")]
+pub use upload::config::{
+    PublicKeys, UploadConfig, UploadPlan, UploadScheduleError, parse_upload_schedule,
+};

@@ -1,15 +1,14 @@
-//! The main loop: waits until a run is due, lets other members go first, makes the backup, tries again after a failure.
+//! Waits until a backup is due, staggers it with other members, takes it, and retries after a failure.
 
-use super::beside;
-use super::change_log::{ChangeLogKeeper, LAST_FLUSH_WITHIN};
-use super::defragment::Defragmenter;
-use super::failed::{Failed, explained};
-use super::kept::has_come;
-use super::observed::Observed;
-use super::origin::ORIGIN;
-use super::plan::{Plan, Settings};
-use super::scrub::Scrub;
-use crate::cli::flags::node::{NodeArgs, NodeRuns};
+use crate::plan::{ORIGIN, Plan, Settings};
+use crate::run_failure::{RunFailure, classify};
+use crate::state::ServerState;
+use crate::state::inventory::has_come;
+use crate::supervisor;
+use crate::tasks::change_log::{ChangeLogTask, FINAL_FLUSH_TIMEOUT};
+use crate::tasks::defrag::Defragmenter;
+use crate::tasks::scrub::Scrub;
+use backup::node::{NodeOptions, NodeRuns};
 use backup::stop::{Stop, UntilStopped};
 use backup::{RunError, RunEvent, RunSettings, Runner};
 use disk::Disk;
@@ -37,8 +36,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-pub(crate) struct Server {
-    pub(crate) node: NodeArgs,
+pub(crate) struct MainLoop {
+    pub(crate) node: NodeOptions,
     pub(crate) backup_path: PathBuf,
     /// Whether this server is in a pod. A service of the same node gives way to it, because only a pod reports to the cluster.
     pub(crate) is_in_pod: bool,
@@ -48,7 +47,7 @@ pub(crate) struct Server {
     pub(crate) disk: Disk,
     /// The repositories whose disk did not respond in their last run.
     pub(crate) hung: Mutex<BTreeSet<PathBuf>>,
-    pub(crate) observed: Arc<Observed>,
+    pub(crate) state: Arc<ServerState>,
     /// Held by what changes the repository: a run, or the repair of a backup.
     pub(crate) writes: Arc<tokio::sync::Mutex<()>>,
     /// When the member may be defragmented.
@@ -65,9 +64,9 @@ async fn changed<T>(receiver: &mut watch::Receiver<T>) {
     }
 }
 
-impl Server {
+impl MainLoop {
     /// Works by the plan until a signal.
-    pub(crate) async fn serve(&self, mut plan: watch::Receiver<Plan>) {
+    pub(crate) async fn run(&self, mut plan: watch::Receiver<Plan>) {
         let mut seat = None;
         let mut requests = self.requests.clone();
         while !self.stop.wanted() {
@@ -77,36 +76,37 @@ impl Server {
                     let scrub = Scrub {
                         backup_path: &self.backup_path,
                         stop: &self.stop,
-                        is_ours: &|| self.observed.reports(),
-                        on_read: &|| self.observed.look_again(),
+                        is_ours: &|| self.state.reports(),
+                        on_read: &|| self.state.look_again(),
                         writes: &self.writes,
-                        max_bytes_per_s: self.node.max_bytes_per_s(),
+                        max_bytes_per_s: self.node.max_bytes_per_s,
                     };
-                    let change_log = ChangeLogKeeper {
+                    let change_log = ChangeLogTask {
                         node: &self.node,
                         backup_path: &self.backup_path,
                         stop: &self.stop,
-                        observed: &self.observed,
+                        state: &self.state,
                         writes: &self.writes,
                         finish: Notify::new(),
                     };
-                    let mut logging = pin!(beside::go_on("change log", || change_log.run()));
+                    let mut logging =
+                        pin!(supervisor::supervise("change log", || change_log.run()));
                     let defragmenter = Defragmenter {
                         node: &self.node,
                         backup_path: &self.backup_path,
-                        observed: &self.observed,
+                        state: &self.state,
                         writes: &self.writes,
                         window: self.defragment_between,
                         zone: &settings.zone,
                     };
                     tokio::select! {
                         () = self.follow(&settings, &mut plan, &mut requests, &mut seat) => {}
-                        () = beside::go_on("backup scrub", || scrub.run()) => {}
+                        () = supervisor::supervise("backup scrub", || scrub.run()) => {}
                         () = &mut logging => {}
-                        () = beside::go_on("defragmentation", || defragmenter.run()) => {}
+                        () = supervisor::supervise("defragmentation", || defragmenter.run()) => {}
                     }
                     change_log.finish.notify_one();
-                    let _ = tokio::time::timeout(LAST_FLUSH_WITHIN, logging).await;
+                    let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, logging).await;
                 }
                 Plan::Reading => tokio::select! {
                     () = self.stop.wait() => {}
@@ -132,7 +132,7 @@ impl Server {
             let path = self.backup_path.clone();
             let asking = move || Seat::is_taken(&path);
             let is_taken = self.disk.run("opening the backup directory", asking).await;
-            self.observed.set_standby(matches!(is_taken, Ok(Ok(true))));
+            self.state.set_standby(matches!(is_taken, Ok(Ok(true))));
             tokio::time::sleep(SEAT_AGAIN).await;
         }
     }
@@ -153,11 +153,11 @@ impl Server {
             let taken = self.disk.run("opening the backup directory", taking).await;
             match taken {
                 Ok(Ok(Some(seat))) => {
-                    self.observed.set_standby(false);
+                    self.state.set_standby(false);
                     return Some(seat);
                 }
                 Ok(Ok(None)) => {
-                    self.observed.set_standby(true);
+                    self.state.set_standby(true);
                     if !reported {
                         tracing::warn!(
                             repository = %self.backup_path.display(),
@@ -188,7 +188,7 @@ impl Server {
                 Err(_) => break,
             }
         }
-        self.observed.set_standby(false);
+        self.state.set_standby(false);
         None
     }
 
@@ -328,7 +328,7 @@ impl Server {
         let names = others
             .iter()
             .map(|other| other.etcd.clone().unwrap_or_default());
-        self.observed.others_are(&names.collect());
+        self.state.others_are(&names.collect());
         for settings in others {
             self.run_other(settings, keep).await;
         }
@@ -353,7 +353,7 @@ impl Server {
             );
             error.to_string()
         });
-        self.observed.other_ended(&name, problem);
+        self.state.other_ended(&name, problem);
     }
 
     /// Makes a backup. After a failure, tries again until it succeeds or the next run is due. Returns the other etcds of the node, if its files
@@ -368,7 +368,7 @@ impl Server {
         let mut plan = plan.clone();
         let period = agenda.period(Timestamp::now());
         // The first run uses what is found here. A retry reads the node's files again, because they may be the cause of the failure.
-        let node = self.look_at_node(trigger.clone()).await;
+        let node = self.discover(trigger.clone()).await;
         let delay = match &node {
             Ok(node) => self.turn(node, period).await,
             Err(_) => Duration::ZERO,
@@ -388,10 +388,10 @@ impl Server {
         let mut others = None;
         let mut failures = 0;
         while !self.stop.wanted() {
-            self.observed.attempt(Timestamp::now());
+            self.state.attempt(Timestamp::now());
             let node = match found.take() {
                 Some(node) => node,
-                None => self.look_at_node(trigger.clone()).await,
+                None => self.discover(trigger.clone()).await,
             };
             let made = match node {
                 Ok(mut node) => {
@@ -405,11 +405,11 @@ impl Server {
             };
             match made {
                 Ok(()) => {
-                    self.observed.success();
+                    self.state.success();
                     return others;
                 }
                 Err(_) if self.stop.wanted() => return None,
-                Err(Failed {
+                Err(RunFailure {
                     reason,
                     problem,
                     waits_for_the_next_run: true,
@@ -418,26 +418,26 @@ impl Server {
                         reason = reason.name(),
                         "backup failed: {problem}; will retry at the next scheduled time"
                     );
-                    self.observed.failure(reason, problem);
+                    self.state.failure(reason, problem);
                     return others;
                 }
-                Err(Failed {
+                Err(RunFailure {
                     reason, problem, ..
                 }) => {
                     failures += 1;
                     let retry = retry_delay(failures, period);
-                    if reason != Reason::NoEtcd || self.observed.has_backup() {
+                    if reason != Reason::NoEtcd || self.state.has_backup() {
                         tracing::error!(
                             failures,
                             reason = reason.name(),
                             retry_s = retry.as_secs(),
                             "backup failed: {problem}"
                         );
-                    } else if self.observed.last_failure() != Some(reason) {
+                    } else if self.state.last_failure() != Some(reason) {
                         // Once: some machines never have an etcd, such as those with the plugin of kubectl.
                         tracing::warn!("{problem}; waiting for etcd to appear");
                     }
-                    self.observed.failure(reason, problem);
+                    self.state.failure(reason, problem);
                     tokio::select! {
                         () = self.stop.sleep(retry) => {}
                         () = changed(&mut plan) => return None,
@@ -485,12 +485,12 @@ impl Server {
     }
 
     /// Reads the node's files.
-    async fn look_at_node(&self, trigger: Trigger) -> Result<NodeRuns, Failed> {
+    async fn discover(&self, trigger: Trigger) -> Result<NodeRuns, RunFailure> {
         let node = self.node.clone();
         let reading = move || node.runs(ORIGIN, trigger);
         let read = self.disk.run("reading the node's files", reading).await;
         let read = read.map_err(RunError::DiskHangs)?;
-        read.map_err(|problem| Failed {
+        read.map_err(|problem| RunFailure {
             reason: problem.reason,
             problem: problem.short,
             waits_for_the_next_run: false,
@@ -498,7 +498,7 @@ impl Server {
     }
 
     /// Writes a failure before the run into the logbook. The run writes its own.
-    async fn log(&self, failed: &Failed) {
+    async fn log(&self, failed: &RunFailure) {
         // Such a node has no backups either.
         if failed.reason == Reason::NoEtcd {
             return;
@@ -514,10 +514,10 @@ impl Server {
         }
     }
 
-    async fn run_once(&self, mut node: NodeRuns, keep: Keep) -> Result<(), Failed> {
-        node.main.source = self.observed.source.borrow().clone().or(node.main.source);
+    async fn run_once(&self, mut node: NodeRuns, keep: Keep) -> Result<(), RunFailure> {
+        node.main.source = self.state.source.borrow().clone().or(node.main.source);
         let made = self.run_in(&self.backup_path, &node.main, keep).await;
-        made.map_err(|error| explained(error, node.is_guessed))
+        made.map_err(|error| classify(error, node.is_guessed))
     }
 
     fn hung(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
@@ -537,14 +537,14 @@ impl Server {
         let repository = repository
             .map_err(RunError::DiskHangs)?
             .map_err(RunError::Repository)?;
-        let observed = self.observed.clone();
+        let state = self.state.clone();
         let runner = Runner {
             repository,
             has_hung: self.hung().contains(path),
             disk: self.disk.clone(),
             now: Timestamp::now,
             monitor: Arc::new(UntilStopped(self.stop.clone(), Silent)),
-            on_event: Arc::new(move |event: RunEvent| observed.record_event(&event)),
+            on_event: Arc::new(move |event: RunEvent| state.record_event(&event)),
         };
         let _turn = tokio::select! {
             turn = self.writes.lock() => turn,

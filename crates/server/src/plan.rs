@@ -1,29 +1,31 @@
-//! What a server does: by fixed flags, or by a `Backup` that can change at any time.
+//! Defines the backup schedule and retention policy, which come from flags or from a `Backup` resource.
 
 use jiff::tz::TimeZone;
 use policy::retention::tiers::Keep;
 use policy::schedule::cron::Schedule;
 
+/// The origin of the backups that a server takes on its own schedule.
+pub(crate) const ORIGIN: &str = "default";
+
 /// What a server does at the moment.
 #[derive(Debug, Clone)]
-pub(crate) enum Plan {
+pub enum Plan {
     /// It makes backups.
     On(Settings),
     /// It makes no backups, and why.
     Off(String),
     /// It has not read yet what it is to do.
-    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     Reading,
 }
 
 /// When backups are made, and which are kept.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// The schedule as the user wrote it.
-    pub(crate) schedule_text: String,
-    pub(crate) schedule: Schedule,
-    pub(crate) zone: TimeZone,
-    pub(crate) keep: Keep,
+    pub schedule_text: String,
+    pub schedule: Schedule,
+    pub zone: TimeZone,
+    pub keep: Keep,
 }
 
 impl Plan {

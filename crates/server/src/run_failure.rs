@@ -1,11 +1,11 @@
-//! Why a run made no backup.
+//! Classifies the error of a failed backup run.
 
 use backup::RunError;
 use etcd_client::MemberError;
 use policy::failure_reason::Reason;
 
 /// Why a run made no backup.
-pub(super) struct Failed {
+pub(super) struct RunFailure {
     /// The label value in the metrics.
     pub(super) reason: Reason,
     /// The message for people.
@@ -14,9 +14,9 @@ pub(super) struct Failed {
     pub(super) waits_for_the_next_run: bool,
 }
 
-impl From<RunError> for Failed {
+impl From<RunError> for RunFailure {
     fn from(error: RunError) -> Self {
-        Failed {
+        RunFailure {
             reason: error.reason(),
             problem: error.to_string(),
             waits_for_the_next_run: error.waits_for_the_next_run(),
@@ -25,7 +25,7 @@ impl From<RunError> for Failed {
 }
 
 /// A node has no etcd only if no file names one and nothing listens on the default endpoint. Otherwise it is unknown.
-pub(super) fn explained(error: RunError, guessed: bool) -> Failed {
+pub(super) fn classify(error: RunError, guessed: bool) -> RunFailure {
     let (reason, problem) = match error {
         RunError::Member(MemberError::Dial {
             refused: true,
@@ -47,7 +47,7 @@ pub(super) fn explained(error: RunError, guessed: bool) -> Failed {
         ),
         other => return other.into(),
     };
-    Failed {
+    RunFailure {
         reason,
         problem,
         waits_for_the_next_run: false,

@@ -1,4 +1,4 @@
-//! What a server does beside its backups: copies, reports, the change log. A bug there ends only that work, and it begins again. Backups go on.
+//! Restarts a background task after a panic, so that a bug in it does not stop backups.
 
 use futures::FutureExt;
 use std::future::Future;
@@ -14,11 +14,14 @@ pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
     what: &'static str,
     work: impl FnMut() -> F + Send + 'static,
 ) -> JoinHandle<()> {
-    tokio::spawn(go_on(what, work))
+    tokio::spawn(supervise(what, work))
 }
 
 /// Does work to its end. After a bug, it begins again.
-pub(crate) async fn go_on<F: Future<Output = ()>>(what: &'static str, mut work: impl FnMut() -> F) {
+pub(crate) async fn supervise<F: Future<Output = ()>>(
+    what: &'static str,
+    mut work: impl FnMut() -> F,
+) {
     loop {
         let once = async {
             fail_in_test(what).await;

@@ -8,8 +8,6 @@ pub(crate) mod duration;
 pub(crate) mod exit_code;
 pub(crate) mod flags;
 pub(crate) mod help;
-#[cfg(feature = "offsite")]
-pub(crate) mod logged_copy;
 pub(crate) mod logging;
 #[cfg(feature = "offsite")]
 mod newer_copies;

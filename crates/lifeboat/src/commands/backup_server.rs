@@ -1,4 +1,4 @@
-//! `etcd-lifeboat backup-server`: makes proven backups of the node's etcd member on a schedule.
+//! `etcd-lifeboat backup-server`: takes verified backups of the node's etcd member on a schedule.
 
 use crate::cli::exit_code;
 use crate::cli::flags::node::NodeArgs;
@@ -10,26 +10,11 @@ use crate::cli::flags::secure_metrics::SecureMetricsArgs;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use crate::http::listener;
-#[cfg(feature = "kubernetes")]
-use crate::http::secure;
+use crate::commands::objects::upgrade_check;
 use crate::sandbox;
-use crate::server::beside;
-use crate::server::next_upgrade;
-use crate::server::observed::{Fixed, Observed};
-#[cfg(feature = "offsite")]
-use crate::server::offsite::Copies;
-#[cfg(feature = "offsite")]
-use crate::server::offsite_plan::Wanted;
-#[cfg(all(feature = "kubernetes", feature = "offsite"))]
-use crate::server::offsite_target::FollowedTarget;
-use crate::server::plan::{Plan, Settings};
-use crate::server::serve::Server;
-#[cfg(feature = "kubernetes")]
-use crate::server::{follow, node_backup};
 use anyhow::Context;
+use backup::node::NodeOptions;
 use backup::stop::Stop;
-use disk::Disk;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 #[cfg(feature = "kubernetes")]
@@ -39,12 +24,14 @@ use policy::schedule::cron;
 use policy::schedule::cron::Schedule;
 use policy::schedule::defrag_window::Window;
 use repository::directory::DEFAULT_ROOT;
+#[cfg(feature = "offsite")]
+use server::UploadConfig;
+use server::backup_server::Options;
+use server::{Plan, Settings};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::watch;
 
 const DEFAULT_NUMBER: u64 = 3;
 /// A loopback address. The port is from a range of OpenShift's registry of host ports (29000 to 29999), below the ephemeral
@@ -137,109 +124,55 @@ pub(crate) struct Args {
 /// Runs until a signal.
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let checked = args.check();
-    let plan = match checked {
-        Ok(plan) => plan,
+    let (plan, node) = match checked {
+        Ok(checked) => checked,
         Err(problem) => {
             output::error(&problem);
             return Ok(exit_code::USAGE);
         }
     };
     #[cfg(feature = "offsite")]
-    let copies = match args.copies() {
-        Ok(copies) => copies,
+    let uploads = match args.uploads() {
+        Ok(uploads) => uploads,
         Err(problem) => {
             output::error(&problem);
             return Ok(exit_code::USAGE);
         }
     };
     if args.dry_run {
-        return dry_run(&args);
+        return dry_run(&args, &node);
     }
     logging::start(args.log_format);
     #[cfg(feature = "kubernetes")]
     if args.follow_backup.is_some() {
-        follow::give_way_if_memory_runs_out();
+        server::raise_oom_score();
     }
     if let Err(problem) = sandbox::write_only_below(&args.backup_path) {
         tracing::warn!("cannot enable the filesystem sandbox: {problem}; continuing without it");
     }
+    let options = Options {
+        node,
+        backup_path: args.backup_path,
+        plan,
+        defragment_between: args.defragment_between,
+        listen: args.listen,
+        check_upgrade: |backup_path| Ok(upgrade_check::of_node(backup_path)?),
+        #[cfg(feature = "kubernetes")]
+        secure_listener: args.secure_metrics.listener(),
+        #[cfg(feature = "kubernetes")]
+        follow_backup: args.follow_backup,
+        #[cfg(feature = "offsite")]
+        uploads,
+        #[cfg(all(feature = "kubernetes", feature = "offsite"))]
+        follow_offsite_target: args.offsite.follow_offsite_target,
+        #[cfg(all(feature = "kubernetes", feature = "offsite"))]
+        offsite_credentials: args.offsite.offsite_credentials,
+    };
     let runtime = runtime()?;
     let serving = AssertUnwindSafe(|| {
         runtime.block_on(async {
             let stop = Stop::on_signals().context("cannot install signal handlers")?;
-            let plan = watch::Sender::new(plan);
-            let requests = watch::Sender::new(0);
-            let fixed = Fixed {
-                repository: args.backup_path.clone(),
-                reserve_bytes: args.node.reserve_bytes(),
-                host_root: args.node.host_root().into(),
-            };
-            let observed = Arc::new(Observed::new(fixed, plan.subscribe()));
-            let (watched, shown) = (observed.clone(), observed.clone());
-            beside::spawn("backup directory scan", move || watched.clone().watch());
-            let checked = observed.clone();
-            beside::spawn("upgrade check", move || {
-                next_upgrade::watch(checked.clone())
-            });
-            beside::spawn("health and metrics endpoint", move || {
-                listener::serve(args.listen, shown.clone())
-            });
-            #[cfg(feature = "kubernetes")]
-            if let Some(listener) = args.secure_metrics.listener() {
-                match node_backup::client_of_pod() {
-                    Some(client) => {
-                        let shown = observed.clone();
-                        beside::spawn("TLS metrics endpoint", move || {
-                            secure::serve(listener.clone(), client.clone(), shown.clone())
-                        });
-                    }
-                    None => tracing::error!(
-                        "cannot serve metrics over TLS: --secure-listen-address requires a \
-                         Kubernetes service account to authorize requests. Continuing \
-                         without the TLS endpoint"
-                    ),
-                }
-            }
-            let writes = Arc::<tokio::sync::Mutex<()>>::default();
-            #[cfg(feature = "offsite")]
-            let wanted_copies = watch::Sender::new(copies);
-            #[cfg(feature = "offsite")]
-            let copies = Copies {
-                wanted: wanted_copies.subscribe(),
-                backup_path: args.backup_path.clone(),
-                stop: stop.clone(),
-                observed: observed.clone(),
-                writes: writes.clone(),
-            };
-            #[cfg(feature = "offsite")]
-            beside::spawn("off-site uploads", move || copies.clone().run());
-            let server = Server {
-                node: args.node.clone(),
-                backup_path: args.backup_path.clone(),
-                is_in_pod: args.is_in_pod(),
-                stop,
-                requests: requests.subscribe(),
-                disk: Disk::default(),
-                hung: Mutex::default(),
-                observed: observed.clone(),
-                writes,
-                defragment_between: args.defragment_between,
-            };
-            let following = plan.subscribe();
-            #[cfg(all(feature = "kubernetes", feature = "offsite"))]
-            let also = args.follow_target(wanted_copies);
-            #[cfg(all(feature = "kubernetes", not(feature = "offsite")))]
-            let also = None;
-            #[cfg(feature = "kubernetes")]
-            follow::start(
-                args.follow_backup.as_deref(),
-                &args.node.node_name(),
-                &observed,
-                plan,
-                requests,
-                also,
-            );
-            server.serve(following).await;
+            server::backup_server::run(options, stop).await;
             anyhow::Ok(exit_code::DONE)
         })
     });
@@ -250,51 +183,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
 }
 
 impl Args {
-    fn is_in_pod(&self) -> bool {
-        // The kubelet may start a static pod before it knows the service of the API server.
-        #[cfg(feature = "kubernetes")]
-        if self.follow_backup.is_some() {
-            return true;
-        }
-        std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
-    }
-
     #[cfg(feature = "offsite")]
-    fn copies(&self) -> Result<Wanted, String> {
+    fn uploads(&self) -> Result<UploadConfig, String> {
         self.offsite
-            .wanted(&TimeZone::get(&self.timezone).unwrap_or(TimeZone::UTC))
-    }
-
-    /// Follows the `OffsiteTarget`. In a static pod, that begins when there is a client.
-    #[cfg(all(feature = "kubernetes", feature = "offsite"))]
-    fn follow_target(&self, wanted: watch::Sender<Wanted>) -> Option<follow::WithClient> {
-        if !self.offsite.follow_offsite_target {
-            return None;
-        }
-        let node = self.node.node_name();
-        let credentials = self.offsite.offsite_credentials.clone();
-        let target = FollowedTarget {
-            node,
-            credentials,
-            wanted,
-        };
-        let start = move |client: kube::Client| {
-            let target = target.clone();
-            beside::spawn("OffsiteTarget/default", move || {
-                target.clone().follow(client.clone())
-            })
-        };
-        if self.follow_backup.is_some() {
-            return Some(Box::new(start));
-        }
-        if let Some(client) = node_backup::client_of_pod() {
-            start(client);
-        }
-        None
+            .config(&TimeZone::get(&self.timezone).unwrap_or(TimeZone::UTC))
     }
 
     /// Checks the flags. The error names the wrong flag and a correct value.
-    fn check(&self) -> Result<Plan, String> {
+    fn check(&self) -> Result<(Plan, NodeOptions), String> {
         #[cfg(feature = "kubernetes")]
         if let Some(name) = &self.follow_backup {
             if !is_origin(name) {
@@ -303,8 +199,7 @@ impl Args {
                      name such as \"default\""
                 ));
             }
-            self.node.check()?;
-            return Ok(Plan::Reading);
+            return Ok((Plan::Reading, self.node.options()?));
         }
         let schedule = Schedule::parse(&self.schedule).map_err(|error| error.to_string())?;
         let zone = TimeZone::get(&self.timezone).map_err(|_| {
@@ -327,22 +222,23 @@ impl Args {
                 daily: self.keep_daily,
             },
         };
-        self.node.check()?;
+        let node = self.node.options()?;
         if !self.enabled {
             let why = "backups are disabled on this node (--enabled=false)";
-            return Ok(Plan::Off(why.into()));
+            return Ok((Plan::Off(why.into()), node));
         }
-        Ok(Plan::On(Settings {
+        let settings = Settings {
             schedule_text: self.schedule.clone(),
             schedule,
             zone,
             keep,
-        }))
+        };
+        Ok((Plan::On(settings), node))
     }
 }
 
-fn dry_run(args: &Args) -> anyhow::Result<u8> {
-    let found = match args.node.find() {
+fn dry_run(args: &Args, node: &NodeOptions) -> anyhow::Result<u8> {
+    let found = match node.find() {
         Ok(found) => found,
         Err(problem) => {
             output::error(&problem.to_string());

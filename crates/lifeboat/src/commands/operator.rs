@@ -5,18 +5,14 @@ use crate::cli::flags::secure_metrics::SecureMetricsArgs;
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use crate::http::{listener, secure};
-use crate::server::operator_metrics::OperatorMetrics;
 use anyhow::Context;
 use backup::stop::Stop;
 use cluster_api::annotations::placement::Storage;
 use cluster_client::cluster_info::FEATURE_GATE;
 use cluster_client::node_layout::node_directory;
 use operator::options::{Controllers, Options};
-use operator::state::SharedState;
 use platform::NodeLayout;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 /// Back up etcd on every control-plane node of a Kubernetes cluster
 ///
@@ -140,13 +136,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let ended = runtime.block_on(async {
         let stop = Stop::on_signals().context("cannot install signal handlers")?;
         let client = connect().await?;
-        let state = Arc::new(SharedState::default());
-        let metrics = Arc::new(OperatorMetrics(state.clone()));
-        tokio::spawn(listener::serve(args.listen, metrics.clone()));
-        if let Some(listener) = secure_listener {
-            tokio::spawn(secure::serve(listener, client.clone(), metrics));
-        }
-        operator::run::run(client, options, state, stop.wait())
+        server::operator_server::run(client, options, args.listen, secure_listener, &stop)
             .await
             .context("the operator is shutting down")?;
         anyhow::Ok(stop.wanted())

@@ -4,14 +4,10 @@ use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use crate::server::credential::{Credential, State};
-use anyhow::Context;
 use cluster_client::names::default_namespace;
-use repository::directory::{DEFAULT_ROOT, Repository};
+use repository::directory::DEFAULT_ROOT;
+use server::Credential;
 use std::path::PathBuf;
-use std::time::Duration;
-
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 /// Create the credential for the backup server sidecar on this node
 ///
@@ -42,29 +38,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let credential = runtime.block_on(async {
         let (config, client) = args.cluster.config_and_client().await?;
         let namespace = default_namespace(false);
-        let creating = Credential::create(&config, &client, namespace, &args.node_name);
-        tokio::time::timeout(ANSWER_WITHIN, creating)
-            .await
-            .context("the API server is not responding")?
-            .map_err(anyhow::Error::msg)
+        anyhow::Ok(Credential::create(&config, &client, namespace, &args.node_name).await?)
     })?;
     // The backup server connects directly, also if this command has used a proxy.
-    let direct = runtime.block_on(async {
-        let version = credential.client()?.apiserver_version().await;
-        version.map_err(|error| cluster_client::api_error_message(&error))
-    });
-    if let Err(problem) = direct {
+    if let Err(problem) = runtime.block_on(credential.check_connection()) {
         output::note(&format!(
             "warning: cannot connect to the API server directly: {problem}. The backup \
              server does not use a proxy, so it may be unable to connect"
         ));
     }
-    Repository::create(&args.backup_path)?;
-    let state = State::beside(&args.backup_path);
-    let path = state.credential_path();
-    state
-        .store_credential(&credential)
-        .with_context(|| format!("cannot write {}", path.display()))?;
+    let path = credential.install(&args.backup_path)?;
     output::print(&format!(
         "saved a token for node {} to {} (valid until {}); the backup server will renew it \
          automatically\n",

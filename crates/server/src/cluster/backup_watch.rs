@@ -1,14 +1,13 @@
-//! Follows a `Backup` of the cluster: its specification, for a server in a static pod, and requests for a backup now, for every server.
+//! Watches a `Backup` resource: every server for annotations and backup requests, and a sidecar also for its spec.
 //!
 //! Without the API server the last known specification counts. It is kept beside the backups, so it also survives a restart.
 
-use super::beside;
-use super::credential::{Credential, State};
-use super::kept::has_come;
-use super::node_backup;
-use super::observed::Observed;
-use super::origin::ORIGIN;
-use super::plan::{Plan, Settings};
+use crate::cluster::credential::{Credential, SidecarDir};
+use crate::cluster::node_backup;
+use crate::plan::{ORIGIN, Plan, Settings};
+use crate::state::ServerState;
+use crate::state::inventory::has_come;
+use crate::supervisor;
 use cluster_api::annotations::change_log::changes_without;
 use cluster_api::annotations::defragmentation::defragment_between;
 use cluster_api::annotations::snapshot_source::source;
@@ -31,7 +30,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// How often a missing credential is looked for.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often it is checked whether the credential needs to be renewed.
 const RENEW_CHECK: Duration = Duration::from_secs(600);
 /// Priority for the kernel when memory runs out, from -1000 (last) to 1000 (first). etcd's own pod has -997.
@@ -43,7 +42,7 @@ fn no_backup(name: &str) -> String {
 }
 
 /// In etcd's own pod, all processes are protected like etcd. This one must go first.
-pub(crate) fn give_way_if_memory_runs_out() {
+pub fn raise_oom_score() {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ) {
         tracing::warn!(
             "cannot set the OOM score adjustment for this process: {error}. If memory runs out, \
@@ -60,14 +59,14 @@ type StartWithClient = dyn Fn(Client) -> JoinHandle<()> + Send + Sync;
 pub(crate) fn start(
     follow_backup: Option<&str>,
     node: &str,
-    observed: &Arc<Observed>,
+    state: &Arc<ServerState>,
     plan: watch::Sender<Plan>,
     requests: watch::Sender<u64>,
     also: Option<WithClient>,
 ) {
-    let follower = Follower {
+    let watcher = BackupWatcher {
         name: follow_backup.unwrap_or(ORIGIN).to_string(),
-        observed: observed.clone(),
+        state: state.clone(),
         plan,
         requests,
         requested_at: None,
@@ -77,22 +76,22 @@ pub(crate) fn start(
     let node = node.to_string();
     match follow_backup {
         Some(_) => {
-            let state = State::beside(observed.repository());
+            let dir = SidecarDir::new(state.repository());
             let also = also.map(Arc::from);
-            beside::spawn("Backup watch", move || {
-                let (follower, also) = (follower.clone(), also.clone());
-                follower.follow_with_credential(state.clone(), node.clone(), also)
+            supervisor::spawn("Backup watch", move || {
+                let (watcher, also) = (watcher.clone(), also.clone());
+                watcher.follow_with_credential(dir.clone(), node.clone(), also)
             });
         }
         None => {
-            if let Some(client) = node_backup::client_of_pod() {
-                report_status(client.clone(), &node, observed);
-                beside::spawn("backup request watch", move || {
-                    follower.clone().follow_requests(client.clone())
+            if let Some(client) = node_backup::in_cluster_client() {
+                report_status(client.clone(), &node, state);
+                supervisor::spawn("backup request watch", move || {
+                    watcher.clone().follow_requests(client.clone())
                 });
             } else {
                 // The senders must live as long as the server.
-                tokio::spawn(follower.keep());
+                tokio::spawn(watcher.keep());
             }
         }
     }
@@ -115,18 +114,18 @@ impl Drop for WithOneClient {
 }
 
 /// Writes the `NodeBackup` until the task is ended.
-fn report_status(client: Client, node: &str, observed: &Arc<Observed>) -> JoinHandle<()> {
-    let (node, observed) = (node.to_string(), observed.clone());
-    beside::spawn("NodeBackup status updates", move || {
-        node_backup::report_status(client.clone(), node.clone(), observed.clone())
+fn report_status(client: Client, node: &str, state: &Arc<ServerState>) -> JoinHandle<()> {
+    let (node, state) = (node.to_string(), state.clone());
+    supervisor::spawn("NodeBackup status updates", move || {
+        node_backup::report_status(client.clone(), node.clone(), state.clone())
     })
 }
 
 #[derive(Clone)]
-struct Follower {
+struct BackupWatcher {
     /// The name of the `Backup`.
     name: String,
-    observed: Arc<Observed>,
+    state: Arc<ServerState>,
     plan: watch::Sender<Plan>,
     requests: watch::Sender<u64>,
     /// The last request that was seen.
@@ -145,7 +144,7 @@ enum Ended {
     Other,
 }
 
-impl Follower {
+impl BackupWatcher {
     async fn keep(self) {
         std::future::pending::<()>().await;
     }
@@ -173,11 +172,11 @@ impl Follower {
     /// For a server in a static pod: everything, with the credential of the node.
     async fn follow_with_credential(
         mut self,
-        state: State,
+        dir: SidecarDir,
         node: String,
         also: Option<Arc<StartWithClient>>,
     ) {
-        let last_known = match self.on_disk(&state, State::last_known).await {
+        let last_known = match self.on_disk(&dir, SidecarDir::last_known).await {
             Ok(Ok(spec)) => spec,
             Ok(Err(problem)) | Err(problem) => {
                 tracing::warn!("{problem}");
@@ -187,26 +186,26 @@ impl Follower {
         if last_known.is_some() {
             tracing::info!("using the cached copy of Backup/{}", self.name);
         }
-        let annotations = self.on_disk(&state, State::last_known_history).await;
+        let annotations = self.on_disk(&dir, SidecarDir::last_known_history).await;
         let known = history(&annotations.unwrap_or_default()).unwrap_or(History::DEFAULT);
         self.apply(last_known.as_ref(), known);
         let mut renewal = tokio::time::interval(RENEW_CHECK);
         let mut with_client = WithOneClient::default();
         loop {
-            let read = self.on_disk(&state, State::credential).await;
+            let read = self.on_disk(&dir, SidecarDir::credential).await;
             let (credential, client) = match read.and_then(|read| connect(read, &node)) {
                 Ok(connected) => connected,
                 Err(problem) => {
                     self.report(&problem);
-                    tokio::time::sleep(LOOK_AGAIN).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
             };
-            let report = report_status(client.clone(), &node, &self.observed);
+            let report = report_status(client.clone(), &node, &self.state);
             let also = also.as_ref().map(|also| also(client.clone()));
             with_client.replace([report].into_iter().chain(also));
             let ended = self
-                .follow_until_renewed(&state, &credential, client, &mut renewal)
+                .follow_until_renewed(&dir, &credential, client, &mut renewal)
                 .await;
             // A renewed credential is looked at again later, so that an API server with short tokens is not asked all the time.
             if matches!(ended, Ended::Other) {
@@ -218,18 +217,18 @@ impl Follower {
     /// Follows until there is a new credential.
     async fn follow_until_renewed(
         &mut self,
-        state: &State,
+        dir: &SidecarDir,
         credential: &Credential,
         client: Client,
         renewal: &mut tokio::time::Interval,
     ) -> Ended {
         let mut changes = watch_backup(client.clone(), &self.name).boxed();
-        let mut look_again = tokio::time::interval(LOOK_AGAIN);
+        let mut look_again = tokio::time::interval(POLL_INTERVAL);
         loop {
             tokio::select! {
                 change = changes.next() => match change {
                     None => {
-                        tokio::time::sleep(LOOK_AGAIN).await;
+                        tokio::time::sleep(POLL_INTERVAL).await;
                         return Ended::Other;
                     }
                     Some(BackupChange::Is(backup)) => {
@@ -241,10 +240,10 @@ impl Follower {
                             self.current_history()
                         });
                         if self.apply(Some(&backup.spec), history) {
-                            self.store(state, Some(backup.spec.clone())).await;
+                            self.store(dir, Some(backup.spec.clone())).await;
                         }
                         if wanted.is_ok() {
-                            self.store_history(state, &backup.annotations).await;
+                            self.store_history(dir, &backup.annotations).await;
                         }
                         self.follow_annotations(&backup).await;
                     }
@@ -252,7 +251,7 @@ impl Follower {
                         self.reported.clear();
                         self.requested_at = None;
                         self.apply(None, History::DEFAULT);
-                        self.store(state, None).await;
+                        self.store(dir, None).await;
                     }
                     Some(BackupChange::Failed(problem)) => {
                         let problem = format!(
@@ -267,7 +266,7 @@ impl Follower {
                         continue;
                     }
                     match credential.renew(&client).await {
-                        Ok(new) => match self.on_disk(state, move |state| state.store_credential(&new)).await {
+                        Ok(new) => match self.on_disk(dir, move |dir| dir.store_credential(&new)).await {
                             Ok(Ok(())) => {
                                 tracing::info!("renewed this node's credential");
                                 return Ended::Renewed;
@@ -280,7 +279,7 @@ impl Follower {
                 }
                 // A person may have written a new one.
                 _ = look_again.tick() => {
-                    let read = self.on_disk(state, State::credential).await;
+                    let read = self.on_disk(dir, SidecarDir::credential).await;
                     if read.is_ok_and(|read| read.is_ok_and(|now| now != *credential)) {
                         return Ended::Other;
                     }
@@ -297,9 +296,9 @@ impl Follower {
         }
     }
 
-    async fn store(&self, state: &State, spec: Option<BackupSpec>) {
-        let storing = move |state: &State| state.store_last_known(spec.as_ref());
-        let stored = self.on_disk(state, storing).await;
+    async fn store(&self, dir: &SidecarDir, spec: Option<BackupSpec>) {
+        let storing = move |dir: &SidecarDir| dir.store_last_known(spec.as_ref());
+        let stored = self.on_disk(dir, storing).await;
         if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
             tracing::warn!("cannot cache Backup/{} on disk: {problem}", self.name);
         }
@@ -312,11 +311,11 @@ impl Follower {
             .map_or(History::DEFAULT, |settings| settings.keep.history)
     }
 
-    async fn store_history(&self, state: &State, annotations: &BTreeMap<String, String>) {
+    async fn store_history(&self, dir: &SidecarDir, annotations: &BTreeMap<String, String>) {
         let mut own = annotations.clone();
         own.retain(|key, _| [KEEP_HOURLY, KEEP_DAILY].contains(&key.as_str()));
-        let storing = move |state: &State| state.store_history(&own);
-        let stored = self.on_disk(state, storing).await;
+        let storing = move |dir: &SidecarDir| dir.store_history(&own);
+        let stored = self.on_disk(dir, storing).await;
         if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
             tracing::warn!("cannot save the hourly and daily retention settings: {problem}");
         }
@@ -325,13 +324,13 @@ impl Follower {
     /// Reads or writes the state, without waiting for a disk that hangs.
     async fn on_disk<T: Send + 'static>(
         &self,
-        state: &State,
-        work: impl FnOnce(&State) -> T + Send + 'static,
+        dir: &SidecarDir,
+        work: impl FnOnce(&SidecarDir) -> T + Send + 'static,
     ) -> Result<T, String> {
-        let state = state.clone();
+        let dir = dir.clone();
         let done = self
             .disk
-            .run("accessing the sidecar's state", move || work(&state));
+            .run("accessing the sidecar's state", move || work(&dir));
         done.await.map_err(|hangs| hangs.to_string())
     }
 
@@ -368,19 +367,19 @@ impl Follower {
     /// backup.
     async fn follow_annotations(&mut self, backup: &FollowedBackup) {
         match changes_without(&backup.annotations) {
-            Ok(prefixes) => self.observed.leave_out_of_changes(prefixes),
+            Ok(prefixes) => self.state.leave_out_of_changes(prefixes),
             Err(problem) => self.report(&format!(
                 "{problem}; keeping the current change log exclusions"
             )),
         }
         match defragment_between(&backup.annotations) {
-            Ok(window) => self.observed.defragment.set_window(window),
+            Ok(window) => self.state.defragment.set_window(window),
             Err(problem) => self.report(&format!(
                 "{problem}; keeping the current maintenance window"
             )),
         }
         match source(&backup.annotations) {
-            Ok(source) => self.observed.source.send_modify(|old| *old = source),
+            Ok(source) => self.state.source.send_modify(|old| *old = source),
             Err(problem) => self.report(&format!("{problem}; keeping the current snapshot source")),
         }
         let requested_at = backup.annotations.get(REQUESTED_AT);
@@ -409,8 +408,8 @@ impl Follower {
             return;
         }
         // Until then it is unknown whether a backup was made since.
-        self.observed.first_look().await;
-        let view = self.observed.view(Timestamp::now());
+        self.state.first_look().await;
+        let view = self.state.view(Timestamp::now());
         let newest = view.kept.newest.as_ref().map(|record| record.started_at);
         if newest.is_none_or(|newest| newest < requested) {
             self.requests.send_modify(|number| *number += 1);
@@ -424,7 +423,7 @@ fn connect(read: Result<Credential, String>, node: &str) -> Result<(Credential, 
             ShellCommand::new("etcd-lifeboat sidecar-credential").option("--node-name", node);
         format!("{problem}; to create the credential, run the following on the node: {command}")
     })?;
-    let client = credential.client()?;
+    let client = credential.client().map_err(|error| error.to_string())?;
     Ok((credential, client))
 }
 

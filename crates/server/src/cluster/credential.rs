@@ -1,4 +1,4 @@
-//! What a server in a static pod keeps beside the backups: the credential of its node for the API server, and the last known `Backup`.
+//! Stores a sidecar's API server credential and the last known `Backup` next to the backups.
 //!
 //! A static pod can have no service account. So a person creates a token that the API server accepts for one node, and the server renews
 //! it. The token is bound to the Node object: it ends when the Node is deleted.
@@ -6,8 +6,8 @@
 //! It is not a certificate, because that cannot be revoked, and a person would have to approve each renewal.
 
 use cluster_api::resources::BackupSpec;
-use cluster_client::api_error_message;
 use cluster_client::names::SIDECAR_ACCOUNT;
+use cluster_client::{ConnectError, api_error_message};
 use disk::durable_file;
 use disk::regular_file::read_small;
 use jiff::{SignedDuration, Timestamp};
@@ -17,15 +17,19 @@ use k8s_openapi::api::core::v1::{Node, ServiceAccount};
 use kube::api::{Api, PostParams};
 use kube::config::AuthInfo;
 use kube::{Client, Config, ResourceExt};
+use repository::directory::{Repository, RepositoryError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::error::Elapsed;
 
 const DIRECTORY: &str = ".sidecar";
 const CREDENTIAL: &str = "credential.json";
 const LAST_KNOWN: &str = "backup.json";
 const HISTORY: &str = "history.json";
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BYTES: u64 = 1 << 20;
 /// How long a token is valid. A node that was off for longer needs a new one from a person.
 const VALID: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -34,11 +38,11 @@ const RENEWED_AFTER: i32 = 30;
 
 /// The directory with the state of a server in a static pod.
 #[derive(Debug, Clone)]
-pub(crate) struct State(PathBuf);
+pub(crate) struct SidecarDir(PathBuf);
 
 /// The credential of a node.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Credential {
+pub struct Credential {
     /// The URL of the API server.
     server: String,
     /// The name that the certificate of the API server must have, if it is not that of the URL.
@@ -56,14 +60,14 @@ pub(crate) struct Credential {
     expires_at: Timestamp,
 }
 
-impl State {
+impl SidecarDir {
     /// The state beside the backups in this directory.
-    pub(crate) fn beside(backups: &Path) -> State {
-        State(backups.join(DIRECTORY))
+    pub(crate) fn new(backups: &Path) -> SidecarDir {
+        SidecarDir(backups.join(DIRECTORY))
     }
 
     /// Where the credential is.
-    pub(crate) fn credential_path(&self) -> PathBuf {
+    fn credential_path(&self) -> PathBuf {
         self.0.join(CREDENTIAL)
     }
 
@@ -147,38 +151,77 @@ impl State {
 /// pkg/features/kube_features.go). Their API server names it in its refusal (pkg/registry/core/serviceaccount/storage/token.go).
 const NODE_BINDING: &str = "ServiceAccountTokenNodeBinding";
 
-fn why_refused(namespace: &str, error: &kube::Error) -> String {
-    let why = api_error_message(error);
-    if why.contains(NODE_BINDING) {
-        return format!(
-            "this API server does not issue node-bound tokens, which the sidecar requires. \
-             Upgrade to Kubernetes 1.31 or later, or start every API server with \
-             --feature-gates={NODE_BINDING}=true. Alternatively, run the backup server as a \
-             DaemonSet, which does not need these tokens"
-        );
+/// Why a credential cannot be created, stored or used.
+#[derive(Debug, thiserror::Error)]
+pub enum CredentialError {
+    #[error("the API server is not responding")]
+    Timeout(#[from] Elapsed),
+    #[error("{}", api_error_message(.0))]
+    Api(Box<kube::Error>),
+    #[error("cannot read Node {node}: {}", api_error_message(.error))]
+    ReadNode {
+        node: String,
+        error: Box<kube::Error>,
+    },
+    #[error("Node {0} not found: specify this node's name as shown by `kubectl get nodes`")]
+    NodeNotFound(String),
+    #[error(
+        "this API server does not issue node-bound tokens, which the sidecar requires. \
+         Upgrade to Kubernetes 1.31 or later, or start every API server with \
+         --feature-gates={NODE_BINDING}=true. Alternatively, run the backup server as a \
+         DaemonSet, which does not need these tokens"
+    )]
+    NodeBindingDisabled,
+    #[error(
+        "cannot create a token for ServiceAccount {SIDECAR_ACCOUNT} in namespace {namespace}: {reason}"
+    )]
+    TokenRefused { namespace: String, reason: String },
+    #[error("the API server's response contains no token")]
+    NoToken,
+    #[error("invalid API server URL {0:?} in the credential file")]
+    InvalidUrl(String),
+    #[error("cannot use the credential: {0}")]
+    Unusable(Box<ConnectError>),
+    #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    #[error("cannot write {}", path.display())]
+    Write { path: PathBuf, source: io::Error },
+}
+
+fn token_error(namespace: &str, error: &kube::Error) -> CredentialError {
+    let reason = api_error_message(error);
+    if reason.contains(NODE_BINDING) {
+        return CredentialError::NodeBindingDisabled;
     }
-    format!(
-        "cannot create a token for ServiceAccount {SIDECAR_ACCOUNT} in namespace {namespace}: {why}"
-    )
+    let namespace = namespace.into();
+    CredentialError::TokenRefused { namespace, reason }
 }
 
 impl Credential {
-    /// Creates the credential of a node, with the rights of a person.
-    pub(crate) async fn create(
+    /// Creates the credential of a node, with the permissions of `client`.
+    pub async fn create(
         config: &Config,
         client: &Client,
         namespace: &str,
         node: &str,
-    ) -> Result<Credential, String> {
+    ) -> Result<Credential, CredentialError> {
+        let request = Self::request(config, client, namespace, node);
+        tokio::time::timeout(CREATE_TIMEOUT, request).await?
+    }
+
+    async fn request(
+        config: &Config,
+        client: &Client,
+        namespace: &str,
+        node: &str,
+    ) -> Result<Credential, CredentialError> {
         let nodes: Api<Node> = Api::all(client.clone());
         let found = nodes.get_opt(node).await;
-        let found = found
-            .map_err(|error| format!("cannot read Node {node}: {}", api_error_message(&error)))?;
-        let found = found.ok_or_else(|| {
-            format!(
-                "Node {node} not found: specify this node's name as shown by `kubectl get nodes`"
-            )
+        let found = found.map_err(|error| CredentialError::ReadNode {
+            node: node.into(),
+            error: error.into(),
         })?;
+        let found = found.ok_or_else(|| CredentialError::NodeNotFound(node.into()))?;
         let authorities = config.root_cert.iter().flatten();
         let new = Credential {
             server: config.cluster_url.to_string(),
@@ -194,8 +237,27 @@ impl Credential {
         new.renew(client).await
     }
 
-    /// When the token ends.
-    pub(crate) fn expires_at(&self) -> Timestamp {
+    /// Checks that the API server is reachable without a proxy, which is how the backup server connects.
+    pub async fn check_connection(&self) -> Result<(), CredentialError> {
+        let version = self.client()?.apiserver_version().await;
+        version
+            .map(drop)
+            .map_err(|error| CredentialError::Api(error.into()))
+    }
+
+    /// Stores the credential in the backup directory, which is created if necessary. Returns the file's path.
+    pub fn install(&self, backup_path: &Path) -> Result<PathBuf, CredentialError> {
+        Repository::create(backup_path)?;
+        let dir = SidecarDir::new(backup_path);
+        let path = dir.credential_path();
+        match dir.store_credential(self) {
+            Ok(()) => Ok(path),
+            Err(source) => Err(CredentialError::Write { path, source }),
+        }
+    }
+
+    /// When the token expires.
+    pub fn expires_at(&self) -> Timestamp {
         self.expires_at
     }
 
@@ -206,7 +268,7 @@ impl Credential {
     }
 
     /// Asks for a new token for the same node.
-    pub(crate) async fn renew(&self, client: &Client) -> Result<Credential, String> {
+    pub(crate) async fn renew(&self, client: &Client) -> Result<Credential, CredentialError> {
         let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &self.namespace);
         let request = TokenRequest {
             spec: TokenRequestSpec {
@@ -224,10 +286,8 @@ impl Credential {
         let made = accounts
             .create_token_request(SIDECAR_ACCOUNT, &PostParams::default(), &request)
             .await;
-        let made = made.map_err(|error| why_refused(&self.namespace, &error))?;
-        let status = made
-            .status
-            .ok_or("the API server's response contains no token")?;
+        let made = made.map_err(|error| token_error(&self.namespace, &error))?;
+        let status = made.status.ok_or(CredentialError::NoToken)?;
         Ok(Credential {
             token: status.token,
             issued_at: Timestamp::now(),
@@ -236,13 +296,11 @@ impl Credential {
         })
     }
 
-    pub(crate) fn client(&self) -> Result<Client, String> {
-        let url = self.server.parse().map_err(|_| {
-            format!(
-                "invalid API server URL {:?} in the credential file",
-                self.server
-            )
-        })?;
+    pub(crate) fn client(&self) -> Result<Client, CredentialError> {
+        let url = self
+            .server
+            .parse()
+            .map_err(|_| CredentialError::InvalidUrl(self.server.clone()))?;
         let mut config = Config::new(url);
         // Without any, those of the system count, as for the kubeconfig that this is made from.
         let authorities = self.certificate_authorities.iter();
@@ -253,8 +311,7 @@ impl Credential {
             token: Some(self.token.clone().into()),
             ..AuthInfo::default()
         };
-        cluster_client::connect(config)
-            .map_err(|error| format!("cannot use the credential: {error}"))
+        cluster_client::connect(config).map_err(|error| CredentialError::Unusable(error.into()))
     }
 }
 
@@ -269,7 +326,7 @@ mod tests {
             "BadRequest",
         );
         let error = kube::Error::Api(refused.with_code(400).boxed());
-        let why = why_refused("etcd-lifeboat", &error);
+        let why = token_error("etcd-lifeboat", &error).to_string();
         assert!(why.contains("Upgrade to Kubernetes 1.31"), "{why}");
     }
 

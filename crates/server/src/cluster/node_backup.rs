@@ -1,9 +1,9 @@
 //! In a cluster, writes the state of the server to the `NodeBackup` of its node, and Events for failures and recoveries. Backups
 //! continue without the API server. When it is available again, the current state is written.
 
-use super::kept::{KeptBackup, NEWEST_KEPT};
-use super::observed::{Observed, OtherEtcd, View};
-use super::plan::Plan;
+use crate::plan::Plan;
+use crate::state::inventory::{MAX_LISTED_BACKUPS, RetainedBackup};
+use crate::state::{OtherEtcd, ServerState, ServerStatus};
 use cluster_api::conditions::StatusReason;
 use cluster_api::resources::{
     Attempt, ChangeLogStatus, FormerClusterStatus, HistoryStatus, NODE_BACKUP_ENTRIES, NodeBackup,
@@ -27,13 +27,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 // The CRD does not allow more entries.
-const _: () = assert!(NEWEST_KEPT <= NODE_BACKUP_ENTRIES);
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const _: () = assert!(MAX_LISTED_BACKUPS <= NODE_BACKUP_ENTRIES);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
 /// The API server, with the service account of this pod. `None` outside of a pod, and in a pod without a service account.
-pub(crate) fn client_of_pod() -> Option<Client> {
+pub(crate) fn in_cluster_client() -> Option<Client> {
     let config = Config::incluster().ok()?;
     cluster_client::connect(config)
         .inspect_err(|error| {
@@ -46,7 +46,7 @@ pub(crate) fn client_of_pod() -> Option<Client> {
 }
 
 /// Writes the `NodeBackup` until the process ends.
-pub(crate) async fn report_status(client: Client, node: String, observed: Arc<Observed>) {
+pub(crate) async fn report_status(client: Client, node: String, state: Arc<ServerState>) {
     let mut writer = Writer {
         api: Api::all(client.clone()),
         events: Events::new(&client, SERVER_MANAGER, &node, "Backup"),
@@ -55,24 +55,24 @@ pub(crate) async fn report_status(client: Client, node: String, observed: Arc<Ob
         object: None,
         published_given_up: 0,
     };
-    let mut looks = observed.repository_reads();
+    let mut looks = state.repository_reads();
     let mut retry = FIRST_RETRY;
     loop {
-        if !observed.reports() {
+        if !state.reports() {
             writer.written = None;
             if looks.changed().await.is_err() {
                 return;
             }
             continue;
         }
-        let status = status(&observed);
-        let (given_up, news) = observed.given_up();
+        let status = status(&state);
+        let (given_up, news) = state.given_up();
         let writing = async {
             writer.write(status).await?;
             writer.publish_removals(given_up, news).await;
             Ok::<_, kube::Error>(())
         };
-        match tokio::time::timeout(ANSWER_WITHIN, writing).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, writing).await {
             Ok(Ok(())) => {
                 retry = FIRST_RETRY;
                 if looks.changed().await.is_err() {
@@ -248,8 +248,8 @@ fn news_of_lost(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Op
     Some(News::Failed(lost(now)?)).filter(|_| is_new)
 }
 
-fn status(observed: &Observed) -> NodeBackupStatus {
-    let view = observed.view(Timestamp::now());
+fn status(state: &ServerState) -> NodeBackupStatus {
+    let view = state.view(Timestamp::now());
     let kept: u64 = view.kept.lineages.values().sum();
     let settings = view.plan.settings();
     NodeBackupStatus {
@@ -283,7 +283,7 @@ fn status(observed: &Observed) -> NodeBackupStatus {
     }
 }
 
-fn offsite(view: &View) -> Option<OffsiteStatus> {
+fn offsite(view: &ServerStatus) -> Option<OffsiteStatus> {
     let (offsite, stale_at) = view.offsite.as_ref()?;
     let last_copied = offsite.last.as_ref().map(|last| OffsiteCopy {
         name: last.name.clone(),
@@ -307,7 +307,7 @@ fn offsite(view: &View) -> Option<OffsiteStatus> {
     })
 }
 
-fn history(view: &View) -> Option<HistoryStatus> {
+fn history(view: &ServerStatus) -> Option<HistoryStatus> {
     let off = view.history_off();
     (view.kept.history > 0 || off.is_some()).then(|| HistoryStatus {
         kept: signed(view.kept.history),
@@ -316,7 +316,7 @@ fn history(view: &View) -> Option<HistoryStatus> {
     })
 }
 
-fn change_log(view: &View) -> Option<ChangeLogStatus> {
+fn change_log(view: &ServerStatus) -> Option<ChangeLogStatus> {
     let (reach, problem) = (view.kept.changes, view.change_log_problem.clone());
     (reach.is_some() || problem.is_some()).then(|| ChangeLogStatus {
         since: reach.map(|reach| to_the_second(reach.since)),
@@ -342,7 +342,7 @@ fn other_etcd(etcd: &OtherEtcd) -> OtherEtcdStatus {
 }
 
 /// The role of the node's etcd member, from the result of the last run.
-fn member(view: &View) -> NodeMember {
+fn member(view: &ServerStatus) -> NodeMember {
     match view.attempts.reason {
         Some(Reason::Learner) => NodeMember::Learner,
         Some(Reason::NoEtcd) => NodeMember::None,
@@ -351,7 +351,7 @@ fn member(view: &View) -> NodeMember {
     }
 }
 
-fn attempt(view: &View) -> Option<Attempt> {
+fn attempt(view: &ServerStatus) -> Option<Attempt> {
     let attempts = &view.attempts;
     Some(Attempt {
         started_at: to_the_second(attempts.last_ended?),
@@ -366,7 +366,7 @@ fn attempt(view: &View) -> Option<Attempt> {
 const FORMER_CLUSTERS: usize = 8;
 
 /// Everything else is more urgent.
-fn cluster_changed(view: &View) -> Option<String> {
+fn cluster_changed(view: &ServerStatus) -> Option<String> {
     let former = view.kept.cluster_changed(Timestamp::now())?;
     Some(format!(
         "etcd was reset or restored. If this was unintended, run `etcd-lifeboat cluster-restore` \
@@ -376,7 +376,7 @@ fn cluster_changed(view: &View) -> Option<String> {
     ))
 }
 
-fn former_clusters(view: &View) -> Vec<FormerClusterStatus> {
+fn former_clusters(view: &ServerStatus) -> Vec<FormerClusterStatus> {
     let former = view.kept.former.iter().take(FORMER_CLUSTERS);
     let former = former.map(|former| FormerClusterStatus {
         newest_backup: former.backup.clone(),
@@ -386,7 +386,7 @@ fn former_clusters(view: &View) -> Vec<FormerClusterStatus> {
     former.collect()
 }
 
-fn problem(view: &View) -> Option<String> {
+fn problem(view: &ServerStatus) -> Option<String> {
     if let Plan::Off(why) = &view.plan {
         return Some(short(why.clone()));
     }
@@ -410,7 +410,7 @@ fn problem(view: &View) -> Option<String> {
         .map(short)
 }
 
-fn other_etcd_problem(view: &View) -> Option<String> {
+fn other_etcd_problem(view: &ServerStatus) -> Option<String> {
     let mut failing = view.others.iter().filter_map(|etcd| {
         let problem = etcd.problem.as_ref()?;
         Some(format!("etcd instance {}: {problem}", etcd.name))
@@ -423,7 +423,7 @@ fn other_etcd_problem(view: &View) -> Option<String> {
 }
 
 /// What can stay for weeks must not hide anything else.
-fn lasting_problem(view: &View) -> Option<String> {
+fn lasting_problem(view: &ServerStatus) -> Option<String> {
     let found = view.next_upgrade.as_ref();
     let wrong_token = found.and_then(|found| found.wrong_token.clone());
     wrong_token.or_else(|| {
@@ -432,13 +432,13 @@ fn lasting_problem(view: &View) -> Option<String> {
     })
 }
 
-fn copies_problem(view: &View) -> Option<String> {
+fn copies_problem(view: &ServerStatus) -> Option<String> {
     let (offsite, _) = view.offsite.as_ref()?;
     let problem = offsite.problem.as_ref()?;
     Some(format!("off-site upload failed: {problem}"))
 }
 
-fn next_upgrade(view: &View) -> Option<UpgradeStatus> {
+fn next_upgrade(view: &ServerStatus) -> Option<UpgradeStatus> {
     let found = view.next_upgrade.as_ref()?;
     Some(UpgradeStatus {
         to: found.to.clone(),
@@ -447,7 +447,7 @@ fn next_upgrade(view: &View) -> Option<UpgradeStatus> {
     })
 }
 
-fn archive_problem(view: &View) -> Option<String> {
+fn archive_problem(view: &ServerStatus) -> Option<String> {
     let missing = &view.kept.newest.as_ref()?.archive_missing;
     let first = missing.first()?;
     Some(format!(
@@ -456,12 +456,12 @@ fn archive_problem(view: &View) -> Option<String> {
     ))
 }
 
-fn not_restorable_problem(view: &View) -> Option<String> {
+fn not_restorable_problem(view: &ServerStatus) -> Option<String> {
     let (name, reason) = view.kept.not_restorable.first()?;
     Some(format!("backup {name} is not restorable: {reason}"))
 }
 
-fn unreadable_problem(view: &View) -> Option<String> {
+fn unreadable_problem(view: &ServerStatus) -> Option<String> {
     let (name, problem) = view.kept.unreadable.first()?;
     let corrupt = match view.kept.unreadable.len() {
         1 => format!("backup {name} is corrupt"),
@@ -488,7 +488,7 @@ pub(crate) fn newest_entries(entries: &[Entry]) -> (Vec<NodeBackupEntry>, i64) {
         entries.iter().filter(proven)
     };
     let newest = proven().take(NODE_BACKUP_ENTRIES).filter_map(|found| {
-        Some(entry(&KeptBackup {
+        Some(entry(&RetainedBackup {
             name: found.name.clone(),
             held: found.held,
             record: found.record()?.clone(),
@@ -497,7 +497,7 @@ pub(crate) fn newest_entries(entries: &[Entry]) -> (Vec<NodeBackupEntry>, i64) {
     (newest.collect(), signed(proven().count() as u64))
 }
 
-fn entry(kept: &KeptBackup) -> NodeBackupEntry {
+fn entry(kept: &RetainedBackup) -> NodeBackupEntry {
     // Records are read from a disk, so their strings could have any length.
     const MAX_CHARS: usize = 253;
     let short = |text: &str| text.chars().take(MAX_CHARS).collect::<String>();

@@ -1,4 +1,4 @@
-//! Writes what is on the volume of a node to its `NodeBackup`, beside what the backup server of the node writes there.
+//! Reports the status of a node's volume in its `NodeBackup`.
 
 use cluster_api::resources::{NodeBackup, VolumeStatus};
 use cluster_client::api_error_message;
@@ -9,7 +9,7 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const TRY_AGAIN: Duration = Duration::from_secs(10);
 /// How often an unchanged status is written again, as a sign of life.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(120);
@@ -42,7 +42,7 @@ pub(crate) async fn report_status(
         }));
         let params = PatchParams::apply(VOLUME_MANAGER).force();
         let writing = all.patch_status(&node, &params, &patch);
-        let problem = match tokio::time::timeout(ANSWER_WITHIN, writing).await {
+        let problem = match tokio::time::timeout(REQUEST_TIMEOUT, writing).await {
             Ok(Ok(_)) => {
                 written = Some((status, Instant::now()));
                 continue;

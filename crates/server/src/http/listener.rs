@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 /// Provides the answers to HTTP requests.
-pub(crate) trait Answers: Send + Sync + 'static {
+pub(crate) trait Endpoints: Send + Sync + 'static {
     /// All metrics, as text.
     fn metrics(&self) -> Result<String, fmt::Error>;
     /// Why the process is not ready, or `None` if it is ready.
@@ -35,7 +35,7 @@ const CONNECTION_LASTS: Duration = Duration::from_secs(60);
 const LISTEN_AGAIN: Duration = Duration::from_secs(60);
 
 /// Serves until the process ends.
-pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Answers>) {
+pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Endpoints>) {
     let listener = bind(address, "--listen").await;
     let listens_on = listener.local_addr().unwrap_or(address);
     tracing::info!("serving metrics on http://{listens_on}/metrics");
@@ -106,7 +106,7 @@ fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-fn answer(request: &Request<Incoming>, answers: &impl Answers) -> Response<Full<Bytes>> {
+fn answer(request: &Request<Incoming>, answers: &impl Endpoints) -> Response<Full<Bytes>> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return text(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -127,7 +127,7 @@ fn answer(request: &Request<Incoming>, answers: &impl Answers) -> Response<Full<
     }
 }
 
-pub(crate) fn metrics(answers: &impl Answers) -> Response<Full<Bytes>> {
+pub(crate) fn metrics(answers: &impl Endpoints) -> Response<Full<Bytes>> {
     match answers.metrics() {
         Ok(metrics) => response(StatusCode::OK, openmetrics::MEDIA_TYPE, metrics),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),

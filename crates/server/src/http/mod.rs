@@ -1,4 +1,4 @@
-//! The HTTP listener of the server and the operator, and the metrics that it answers with.
+//! Serves the health and metrics endpoints of the backup server and the operator.
 
 pub(crate) mod listener;
 pub(crate) mod openmetrics;

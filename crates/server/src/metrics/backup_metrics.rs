@@ -3,8 +3,8 @@
 //! When the backups become stale is a time and not a verdict: Prometheus compares it with its own clock, so a server that hangs is noticed,
 //! too.
 
-use super::observed::View;
 use crate::http::openmetrics::{Metrics, flag, number, seconds};
+use crate::state::ServerStatus;
 use jiff::Timestamp;
 use policy::failure_reason::Reason;
 use policy::schedule::freshness::Freshness;
@@ -20,7 +20,7 @@ fn reasons() -> impl Iterator<Item = Reason> {
     all.filter(|reason| *reason != Reason::Stopped)
 }
 
-impl Collector for View {
+impl Collector for ServerStatus {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let mut out = Metrics::new(encoder);
         let version = [("version", env!("CARGO_PKG_VERSION"))];
@@ -61,7 +61,7 @@ fn stale_at(freshness: Freshness) -> Option<f64> {
     }
 }
 
-impl View {
+impl ServerStatus {
     fn encode_attempts(&self, out: &mut Metrics<'_>) -> fmt::Result {
         let attempts = &self.attempts;
         let failures = attempts.failures.values().sum::<u64>();

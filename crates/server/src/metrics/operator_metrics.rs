@@ -1,6 +1,6 @@
 //! The operator's metrics. `docs/reference/metrics.md` explains each.
 
-use crate::http::listener::Answers;
+use crate::http::listener::Endpoints;
 use crate::http::openmetrics::{self, Metrics, flag, number, seconds};
 use operator::options::Controllers;
 use operator::state::{OperatorState, SharedState};
@@ -14,9 +14,9 @@ use std::sync::Arc;
 /// Serves the last state of the controllers.
 pub(crate) struct OperatorMetrics(pub(crate) Arc<SharedState>);
 
-impl Answers for OperatorMetrics {
+impl Endpoints for OperatorMetrics {
     fn metrics(&self) -> Result<String, fmt::Error> {
-        openmetrics::text(View(self.0.snapshot()))
+        openmetrics::text(ServerStatus(self.0.snapshot()))
     }
 
     // A replica that waits for the lease is ready.
@@ -30,13 +30,13 @@ impl Answers for OperatorMetrics {
 }
 
 #[derive(Debug)]
-struct View(OperatorState);
+struct ServerStatus(OperatorState);
 
 fn gauge(value: bool) -> ConstGauge<u64> {
     ConstGauge::new(u64::from(value))
 }
 
-impl Collector for View {
+impl Collector for ServerStatus {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let state = &self.0;
         let mut out = Metrics::new(encoder);

@@ -1,7 +1,7 @@
-//! How full etcd is, by the newest proven backup, for metrics and the `NodeBackup`.
+//! Reports how close etcd is to its quota, based on the newest verified backup.
 
-use super::observed::View;
 use crate::http::openmetrics::{Metrics, flag, number, seconds};
+use crate::state::ServerStatus;
 use policy::metadata::SpaceRecord;
 #[cfg(feature = "kubernetes")]
 use policy::quota::usage::warning;
@@ -9,7 +9,7 @@ use policy::schedule::freshness::Freshness;
 use prometheus_client::metrics::gauge::ConstGauge;
 use std::fmt;
 
-impl View {
+impl ServerStatus {
     /// The size of the database, and what is known of its space. What a stale backup says may be over.
     fn space(&self) -> Option<(u64, &SpaceRecord)> {
         let newest = self.kept.newest.as_ref()?;
@@ -20,7 +20,7 @@ impl View {
 
     /// What to do, if an etcd of the node is full or will be.
     #[cfg(feature = "kubernetes")]
-    pub(super) fn space_warning(&self) -> Option<String> {
+    pub(crate) fn space_warning(&self) -> Option<String> {
         let now = jiff::Timestamp::now();
         let own = self.space();
         let own = own.and_then(|(bytes, space)| warning(bytes, Some(space), now));
@@ -34,7 +34,7 @@ impl View {
         })
     }
 
-    pub(super) fn encode_space(&self, out: &mut Metrics<'_>) -> fmt::Result {
+    pub(crate) fn encode_space(&self, out: &mut Metrics<'_>) -> fmt::Result {
         let space = self.space().map(|(_, space)| space);
         let quota = space.and_then(|space| space.quota_bytes);
         out.gauge(

@@ -1,4 +1,4 @@
-//! When members may be defragmented without a person, and how it went.
+//! Holds the defragmentation window and the result of the last attempt.
 
 use crate::http::openmetrics::{Metrics, flag, seconds};
 use jiff::Timestamp;
@@ -71,7 +71,7 @@ impl DefragmentState {
 }
 
 impl LastDefragmentation {
-    pub(super) fn encode(&self, out: &mut Metrics<'_>) -> fmt::Result {
+    pub(crate) fn encode(&self, out: &mut Metrics<'_>) -> fmt::Result {
         out.gauge(
             "last_defragmentation_timestamp_seconds",
             "Time when the backup server last defragmented the etcd member on this node, or 0 if \

@@ -1,7 +1,7 @@
-//! The content of the repository, as the server last saw it.
+//! Summarizes the contents of the repository as of the last scan.
 
-use super::former::FormerCluster;
-use super::origin::ORIGIN;
+use super::previous_clusters::PreviousCluster;
+use crate::plan::ORIGIN;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::Record;
@@ -15,13 +15,13 @@ use repository::prune::history_cost;
 use std::collections::BTreeMap;
 
 /// How many of the newest backups are kept in memory, for a `NodeBackup`.
-pub(crate) const NEWEST_KEPT: usize = 20;
+pub(crate) const MAX_LISTED_BACKUPS: usize = 20;
 
 /// A proven backup.
 // Only a `NodeBackup` shows all fields.
 #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
 #[derive(Debug, Clone)]
-pub(crate) struct KeptBackup {
+pub(crate) struct RetainedBackup {
     pub(crate) name: String,
     pub(crate) held: bool,
     pub(crate) record: Record,
@@ -29,13 +29,13 @@ pub(crate) struct KeptBackup {
 
 /// The content of the repository, made by any process.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Kept {
+pub(crate) struct Inventory {
     /// The newest proven backup.
     pub(crate) newest: Option<Record>,
     /// The newest proven backups, by name.
-    pub(crate) entries: Vec<KeptBackup>,
+    pub(crate) entries: Vec<RetainedBackup>,
     /// The newest verified backups that this node did not make. They count for nothing else here.
-    pub(crate) imported: Vec<KeptBackup>,
+    pub(crate) imported: Vec<RetainedBackup>,
     /// Names the imported backups, if there are any.
     pub(crate) imported_summary: Option<String>,
     /// When this server's newest backup was complete.
@@ -64,9 +64,9 @@ pub(crate) struct Kept {
     pub(crate) waits: Option<String>,
     /// From when to when the change log reaches.
     pub(crate) changes: Option<Reach>,
-    pub(crate) former: Vec<FormerCluster>,
+    pub(crate) former: Vec<PreviousCluster>,
     /// The content of the repositories of other etcds, by the name of the etcd.
-    pub(super) others: BTreeMap<String, Box<Kept>>,
+    pub(crate) others: BTreeMap<String, Box<Inventory>>,
 }
 
 /// A time that is further in the future is wrong, or this clock is wrong.
@@ -78,23 +78,23 @@ pub(crate) fn has_come(time: Timestamp, now: Timestamp) -> bool {
 }
 
 /// The content of the repository of another etcd. If it cannot be read, that is its problem.
-pub(super) fn content_of_other(repository: &Repository, now: Timestamp) -> Kept {
+pub(crate) fn content_of_other(repository: &Repository, now: Timestamp) -> Inventory {
     match repository.entries() {
         Ok(entries) => kept(&entries, None, now),
-        Err(error) => Kept {
+        Err(error) => Inventory {
             problem: Some(error.to_string()),
-            ..Kept::default()
+            ..Inventory::default()
         },
     }
 }
 
 /// The content of a repository by its list of backups, the newest first.
-pub(super) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> Kept {
-    let mut kept = Kept {
+pub(crate) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> Inventory {
+    let mut kept = Inventory {
         history_cost: space.map(|space| history_cost(entries, ORIGIN, space)),
         space,
         imported_summary: describe_imported(entries),
-        ..Kept::default()
+        ..Inventory::default()
     };
     for entry in entries {
         if let Kind::Unreadable(problem) = &entry.kind {
@@ -117,13 +117,13 @@ pub(super) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> K
         if !candidate.verified {
             continue;
         }
-        let backup = || KeptBackup {
+        let backup = || RetainedBackup {
             name: entry.name.clone(),
             held: entry.held,
             record: record.clone(),
         };
         if entry.is_imported() {
-            if kept.imported.len() < NEWEST_KEPT {
+            if kept.imported.len() < MAX_LISTED_BACKUPS {
                 kept.imported.push(backup());
             }
             continue;
@@ -143,23 +143,23 @@ pub(super) fn kept(entries: &[Entry], space: Option<Space>, now: Timestamp) -> K
             }
             kept.newest.get_or_insert_with(|| record.clone());
         }
-        if kept.entries.len() < NEWEST_KEPT {
+        if kept.entries.len() < MAX_LISTED_BACKUPS {
             kept.entries.push(backup());
         }
     }
     kept
 }
 
-impl Kept {
+impl Inventory {
     /// The backups that a `NodeBackup` lists. Readers take the first one as the node's newest, so
     /// imported backups only follow local ones. `export` finds them there by name.
     #[cfg(feature = "kubernetes")]
-    pub(crate) fn listed(&self) -> impl Iterator<Item = &KeptBackup> {
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &RetainedBackup> {
         let imported = self.imported.iter().filter(|_| !self.entries.is_empty());
-        self.entries.iter().chain(imported).take(NEWEST_KEPT)
+        self.entries.iter().chain(imported).take(MAX_LISTED_BACKUPS)
     }
 
-    pub(super) fn freshness(
+    pub(crate) fn freshness(
         &self,
         schedule: &Schedule,
         zone: &TimeZone,
@@ -170,7 +170,7 @@ impl Kept {
     }
 
     /// The former cluster that ended not long ago.
-    pub(crate) fn cluster_changed(&self, now: Timestamp) -> Option<&FormerCluster> {
+    pub(crate) fn cluster_changed(&self, now: Timestamp) -> Option<&PreviousCluster> {
         self.former.iter().find(|former| former.is_news(now))
     }
 }

@@ -1,14 +1,20 @@
-//! The state of the runs and of the repository, for metrics, health checks and the `NodeBackup`.
+//! Holds the state of the backup runs and the repository, for metrics, health checks and the `NodeBackup`.
 
-use super::defragment_state::{DefragmentState, LastDefragmentation};
-use super::former::FormerClusters;
-use super::kept::{Kept, KeptBackup, content_of_other, kept};
-use super::next_upgrade_state::NextUpgrade;
-use super::offsite_state::OffsiteState;
-use super::origin::ORIGIN;
-use super::plan::{Plan, Settings};
-use crate::http::listener::Answers;
+mod defrag;
+pub(crate) mod inventory;
+mod previous_clusters;
+pub(crate) mod upgrade_readiness;
+#[cfg_attr(not(feature = "offsite"), allow(dead_code))]
+pub(crate) mod uploads;
+
+use self::defrag::{DefragmentState, LastDefragmentation};
+use self::inventory::{Inventory, RetainedBackup, content_of_other, kept};
+use self::previous_clusters::PreviousClusters;
+use self::upgrade_readiness::UpgradeReadiness;
+use self::uploads::OffsiteState;
+use crate::http::listener::Endpoints;
 use crate::http::openmetrics;
+use crate::plan::{ORIGIN, Plan, Settings};
 use backup::RunEvent;
 use jiff::Timestamp;
 use policy::failure_reason::Reason;
@@ -34,10 +40,10 @@ const LOOK_WITHIN: Duration = Duration::from_secs(10);
 /// Maximum number of messages about backups removed for space that wait for an event.
 const NEWS: usize = 16;
 /// How often the repository is read. It is also read after each run.
-const LOOK_AGAIN: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Settings that do not change while the server runs.
-pub(crate) struct Fixed {
+pub(crate) struct StaticConfig {
     pub(crate) repository: PathBuf,
     /// Bytes to keep free, if set.
     pub(crate) reserve_bytes: Option<u64>,
@@ -71,7 +77,7 @@ pub(crate) struct Attempts {
 #[derive(Debug, Clone)]
 pub(crate) struct OtherEtcd {
     pub(crate) name: String,
-    pub(crate) newest: Option<KeptBackup>,
+    pub(crate) newest: Option<RetainedBackup>,
     /// Number of its proven backups.
     pub(crate) kept: u64,
     /// What is wrong, if something is.
@@ -90,12 +96,12 @@ struct Used {
 
 /// The complete state at one moment.
 #[derive(Debug, Clone)]
-pub(crate) struct View {
+pub(crate) struct ServerStatus {
     pub(crate) plan: Plan,
     /// Whether another server works on the repository, and this one waits.
     pub(crate) standby: bool,
     pub(crate) attempts: Attempts,
-    pub(crate) kept: Kept,
+    pub(crate) kept: Inventory,
     /// The disk space that all backups use together.
     pub(crate) used_bytes: Option<u64>,
     pub(crate) reserve_bytes: Option<u64>,
@@ -109,18 +115,18 @@ pub(crate) struct View {
     /// Why the change log cannot be continued.
     pub(crate) change_log_problem: Option<String>,
     pub(crate) defragmentation: LastDefragmentation,
-    pub(crate) next_upgrade: Option<NextUpgrade>,
+    pub(crate) next_upgrade: Option<UpgradeReadiness>,
 }
 
-pub(crate) struct Observed {
-    fixed: Fixed,
+pub(crate) struct ServerState {
+    fixed: StaticConfig,
     plan: watch::Receiver<Plan>,
     standby: AtomicBool,
     /// Whether it was asked if another server works on the repository.
     seat_is_known: AtomicBool,
-    state: Mutex<(Attempts, Kept)>,
+    state: Mutex<(Attempts, Inventory)>,
     used: Mutex<Option<Used>>,
-    former: FormerClusters,
+    former: PreviousClusters,
     /// Why the last run failed, if it did, for each other etcd that was found since the start.
     other_runs: Mutex<BTreeMap<String, Option<String>>>,
     offsite: Mutex<Option<OffsiteState>>,
@@ -132,22 +138,22 @@ pub(crate) struct Observed {
     /// The source that the annotation of the `Backup` requests. It overrides the flag.
     pub(crate) source: watch::Sender<Option<policy::metadata::SnapshotSource>>,
     /// `None` as long as it is not known.
-    next_upgrade: Mutex<Option<NextUpgrade>>,
+    next_upgrade: Mutex<Option<UpgradeReadiness>>,
     changed: Notify,
     /// Whether the repository was read, or could not be.
     looked: watch::Sender<bool>,
 }
 
-impl Observed {
-    pub(crate) fn new(fixed: Fixed, plan: watch::Receiver<Plan>) -> Self {
-        Observed {
+impl ServerState {
+    pub(crate) fn new(fixed: StaticConfig, plan: watch::Receiver<Plan>) -> Self {
+        ServerState {
             fixed,
             plan,
             standby: AtomicBool::new(false),
             seat_is_known: AtomicBool::new(false),
             state: Mutex::default(),
             used: Mutex::default(),
-            former: FormerClusters::default(),
+            former: PreviousClusters::default(),
             other_runs: Mutex::default(),
             offsite: Mutex::default(),
             left_out_of_changes: Mutex::default(),
@@ -194,7 +200,7 @@ impl Observed {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, (Attempts, Kept)> {
+    fn state(&self) -> MutexGuard<'_, (Attempts, Inventory)> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -271,20 +277,20 @@ impl Observed {
         *self.change_log_problem() = problem;
     }
 
-    fn next_upgrade(&self) -> MutexGuard<'_, Option<NextUpgrade>> {
+    fn next_upgrade(&self) -> MutexGuard<'_, Option<UpgradeReadiness>> {
         let found = self.next_upgrade.lock();
         found.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes what breaks the next upgrade. Returns whether that is news.
-    pub(crate) fn next_upgrade_is(&self, found: NextUpgrade) -> bool {
+    pub(crate) fn next_upgrade_is(&self, found: UpgradeReadiness) -> bool {
         let before = self.next_upgrade().replace(found.clone());
         self.changed.notify_one();
         before.is_none_or(|before| !before.says_the_same(&found))
     }
 
     /// The newest proven backup of the main etcd.
-    pub(crate) fn newest_backup(&self) -> Option<KeptBackup> {
+    pub(crate) fn newest_backup(&self) -> Option<RetainedBackup> {
         self.state().1.entries.first().cloned()
     }
 
@@ -324,8 +330,8 @@ impl Observed {
         let mut measuring: Option<JoinHandle<()>> = None;
         loop {
             let mut look = looking.take().unwrap_or_else(|| {
-                let observed = self.clone();
-                tokio::task::spawn_blocking(move || observed.read_repository())
+                let state = self.clone();
+                tokio::task::spawn_blocking(move || state.read_repository())
             });
             // The last known content stays and becomes older. The problem is reported with it.
             match tokio::time::timeout(LOOK_WITHIN, &mut look).await {
@@ -348,10 +354,10 @@ impl Observed {
             }
             self.looked.send_replace(true);
             if measuring.as_ref().is_none_or(JoinHandle::is_finished) {
-                let observed = self.clone();
-                measuring = Some(tokio::task::spawn_blocking(move || observed.measure()));
+                let state = self.clone();
+                measuring = Some(tokio::task::spawn_blocking(move || state.measure()));
             }
-            let _ = tokio::time::timeout(LOOK_AGAIN, self.changed.notified()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, self.changed.notified()).await;
         }
     }
 
@@ -422,12 +428,12 @@ impl Observed {
             let of_others = all.other_etcds()?.into_iter();
             let of_others =
                 of_others.map(|(name, all)| (name, Box::new(content_of_other(&all, now))));
-            Ok::<_, RepositoryError>(Kept {
+            Ok::<_, RepositoryError>(Inventory {
                 others: of_others.collect(),
                 waits: self.restore_that_waits(),
                 changes: ChangeLog::of(&all).reach().ok().flatten(),
                 in_memory: all.memory_warning(),
-                former: self.former.of(&all, &entries),
+                former: self.former.load(&all, &entries),
                 ..kept(&entries, Some(all.space()?), now)
             })
         });
@@ -435,10 +441,10 @@ impl Observed {
             Ok(kept) => kept,
             // The first run creates it.
             Err(RepositoryError::NotADirectory { .. }) if !self.fixed.repository.exists() => {
-                Kept::default()
+                Inventory::default()
             }
             // What was known stays and becomes older, as with a disk that hangs.
-            Err(error) => Kept {
+            Err(error) => Inventory {
                 problem: Some(error.to_string()),
                 ..self.state().1.clone()
             },
@@ -472,7 +478,7 @@ impl Observed {
         left_out.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn view(&self, now: Timestamp) -> View {
+    pub(crate) fn view(&self, now: Timestamp) -> ServerStatus {
         let (attempts, kept) = self.state().clone();
         let plan = self.plan();
         let settings = plan.settings();
@@ -480,7 +486,7 @@ impl Observed {
             .fixed
             .reserve_bytes
             .or(kept.space.map(|space| space.default_reserve_bytes()));
-        View {
+        ServerStatus {
             reserve_bytes,
             next_due: settings.and_then(|set| set.schedule.next_after(now, &set.zone)),
             freshness: settings.map(|set| kept.freshness(&set.schedule, &set.zone, now)),
@@ -501,14 +507,19 @@ impl Observed {
     }
 }
 
-impl Observed {
+impl ServerState {
     /// The other etcds: those that were found, and those that have backups.
-    fn others(&self, kept: &Kept, settings: Option<&Settings>, now: Timestamp) -> Vec<OtherEtcd> {
+    fn others(
+        &self,
+        kept: &Inventory,
+        settings: Option<&Settings>,
+        now: Timestamp,
+    ) -> Vec<OtherEtcd> {
         let runs = self.other_runs();
         let names: BTreeSet<_> = runs.keys().chain(kept.others.keys()).collect();
         let others = names.into_iter().map(|name| {
             let run = runs.get(name);
-            let nothing = Kept::default();
+            let nothing = Inventory::default();
             let kept = kept.others.get(name).map_or(&nothing, |kept| kept);
             let problem = kept.problem.clone();
             OtherEtcd {
@@ -526,7 +537,7 @@ impl Observed {
     }
 }
 
-impl Answers for Observed {
+impl Endpoints for ServerState {
     fn metrics(&self) -> Result<String, fmt::Error> {
         openmetrics::text(self.view(Timestamp::now()))
     }
@@ -536,7 +547,7 @@ impl Answers for Observed {
     }
 }
 
-impl View {
+impl ServerStatus {
     /// Whether the token in the newest backup does not fit it.
     pub(crate) fn has_wrong_token(&self) -> bool {
         let found = self.next_upgrade.as_ref();

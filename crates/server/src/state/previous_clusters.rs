@@ -1,4 +1,4 @@
-//! The former clusters of which backups are kept.
+//! Tracks the previous clusters whose backups are retained.
 
 use jiff::{SignedDuration, Timestamp};
 use repository::directory::{Entry, Repository};
@@ -10,7 +10,7 @@ const NEWS: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// A former cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FormerCluster {
+pub(crate) struct PreviousCluster {
     /// Its newest backup.
     pub(crate) backup: String,
     /// For people.
@@ -18,7 +18,7 @@ pub(crate) struct FormerCluster {
     pub(crate) ended: Timestamp,
 }
 
-impl FormerCluster {
+impl PreviousCluster {
     pub(crate) fn is_news(&self, now: Timestamp) -> bool {
         now.duration_since(self.ended) < NEWS
     }
@@ -26,11 +26,11 @@ impl FormerCluster {
 
 /// What was found out, and for which backups. Another answer needs another backup.
 #[derive(Default)]
-pub(super) struct FormerClusters(Mutex<(Vec<String>, Vec<FormerCluster>)>);
+pub(crate) struct PreviousClusters(Mutex<(Vec<String>, Vec<PreviousCluster>)>);
 
-impl FormerClusters {
+impl PreviousClusters {
     /// Those of a repository. What cannot be read now stays as it was known.
-    pub(super) fn of(&self, repository: &Repository, entries: &[Entry]) -> Vec<FormerCluster> {
+    pub(crate) fn load(&self, repository: &Repository, entries: &[Entry]) -> Vec<PreviousCluster> {
         // An imported backup does not mean that etcd was restored or reset on this node.
         let local = entries.iter().filter(|entry| !entry.is_imported());
         let entries = &local.cloned().collect::<Vec<_>>();
@@ -43,7 +43,7 @@ impl FormerClusters {
             let former = timeline.lives().into_iter().filter_map(|(_, life)| {
                 let backup = life.newest.clone().filter(|_| !life.is_running)?;
                 let (ended, life) = (life.until, life.to_string());
-                Some(FormerCluster {
+                Some(PreviousCluster {
                     backup,
                     life,
                     ended,

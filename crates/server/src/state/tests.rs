@@ -9,7 +9,7 @@ fn at(text: &str) -> Timestamp {
 
 #[test]
 fn a_server_without_a_proven_backup_is_not_ready_and_says_why() {
-    let fixed = Fixed {
+    let fixed = StaticConfig {
         repository: "/no/such/directory".into(),
         reserve_bytes: None,
         host_root: "/no/such/directory".into(),
@@ -20,10 +20,10 @@ fn a_server_without_a_proven_backup_is_not_ready_and_says_why() {
         zone: TimeZone::UTC,
         keep: Keep::newest(Policy::Number(3)),
     };
-    let observed = Observed::new(fixed, watch::Sender::new(Plan::On(settings)).subscribe());
-    observed.read_repository();
-    observed.failure(Reason::Member, "refused".into());
-    let view = observed.view(at("2026-11-23T03:00:00Z"));
+    let state = ServerState::new(fixed, watch::Sender::new(Plan::On(settings)).subscribe());
+    state.read_repository();
+    state.failure(Reason::Member, "refused".into());
+    let view = state.view(at("2026-11-23T03:00:00Z"));
     assert_eq!(
         view.not_ready().as_deref(),
         Some("no verified backup exists: refused")

@@ -1,4 +1,4 @@
-//! What the server knows of the next upgrade of its cluster.
+//! Holds the result of the last upgrade check.
 
 use jiff::Timestamp;
 use upgrade_check::{Answer, BOOTSTRAP_TOKEN, DISRUPTION_BUDGETS};
@@ -9,7 +9,7 @@ const NAMED: usize = 10;
 /// What was found.
 #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NextUpgrade {
+pub(crate) struct UpgradeReadiness {
     pub(crate) checked_at: Timestamp,
     /// The next minor release.
     pub(crate) to: String,
@@ -19,7 +19,7 @@ pub(crate) struct NextUpgrade {
     pub(crate) wrong_token: Option<String>,
 }
 
-impl NextUpgrade {
+impl UpgradeReadiness {
     /// Whether a person has something to do.
     pub(crate) fn is_bad(&self) -> bool {
         self.wrong_token.is_some() || !self.blocked_by.is_empty()
@@ -31,7 +31,7 @@ impl NextUpgrade {
             == (&other.to, &other.blocked_by, &other.wrong_token)
     }
 
-    pub(crate) fn of(answer: &Answer) -> Self {
+    pub(crate) fn new(answer: &Answer) -> Self {
         // Many clusters have a pod that must not be away. That only matters when its node is drained.
         let blocking = answer
             .findings
@@ -42,7 +42,7 @@ impl NextUpgrade {
             .findings
             .iter()
             .find(|one| one.check == BOOTSTRAP_TOKEN);
-        NextUpgrade {
+        UpgradeReadiness {
             checked_at: Timestamp::now(),
             to: answer.to.clone(),
             blocked_by: blocking.take(NAMED).collect(),

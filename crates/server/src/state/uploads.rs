@@ -1,8 +1,8 @@
-//! What a server knows of the copies off its node, for its metrics and the `NodeBackup`.
+//! Holds the state of off-site uploads, for metrics and the `NodeBackup`.
 
-use super::kept::Kept;
-use super::plan::Settings;
+use super::inventory::Inventory;
 use crate::http::openmetrics::{Metrics, seconds};
+use crate::plan::Settings;
 use jiff::Timestamp;
 use policy::schedule::uploads::{Times, stale_at};
 use prometheus_client::metrics::counter::ConstCounter;
@@ -75,7 +75,7 @@ impl OffsiteState {
     }
 
     /// Notes which backups wait for a copy.
-    pub(crate) fn look_at(&mut self, kept: &Kept) {
+    pub(crate) fn look_at(&mut self, kept: &Inventory) {
         let last = self.last.as_ref();
         let without_copy = kept
             .entries
@@ -101,7 +101,7 @@ impl OffsiteState {
         )
     }
 
-    pub(super) fn encode(&self, stale_at: Option<Timestamp>, out: &mut Metrics<'_>) -> fmt::Result {
+    pub(crate) fn encode(&self, stale_at: Option<Timestamp>, out: &mut Metrics<'_>) -> fmt::Result {
         let zero_if_never = |time: Option<Timestamp>| Some(time.map_or(0.0, seconds));
         out.gauge(
             "offsite_last_copied_timestamp_seconds",

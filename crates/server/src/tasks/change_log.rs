@@ -3,11 +3,11 @@
 //!
 //! No backup fails because of the change log.
 
-use super::catch_up_limit::CatchUpLimit;
-use super::observed::Observed;
-use super::origin::ORIGIN;
-use crate::cli::flags::node::NodeArgs;
+use crate::plan::ORIGIN;
+use crate::state::ServerState;
+use crate::tasks::catch_up_limit::CatchUpLimit;
 use backup::change_feed::follower::{Connected, Follower};
+use backup::node::NodeOptions;
 use backup::stop::{Stop, UntilStopped};
 use disk::Disk;
 use disk::progress::{SharedMonitor, Silent};
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Each flush creates a segment and syncs four times on a disk that etcd may share.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the change log has to write its pending changes when the server stops.
-pub(super) const LAST_FLUSH_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// No further merge begins after this time, so that changes do not wait for long.
 const MERGE_TIME: Duration = Duration::from_secs(10);
 /// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
@@ -43,11 +43,11 @@ fn flush_interval() -> Duration {
     FLUSH_INTERVAL
 }
 
-pub(crate) struct ChangeLogKeeper<'s> {
-    pub(crate) node: &'s NodeArgs,
+pub(crate) struct ChangeLogTask<'s> {
+    pub(crate) node: &'s NodeOptions,
     pub(crate) backup_path: &'s Path,
     pub(crate) stop: &'s Stop,
-    pub(crate) observed: &'s Observed,
+    pub(crate) state: &'s ServerState,
     /// Held while a snapshot is read, because the disk may have room for only one at a time.
     pub(crate) writes: &'s Mutex<()>,
     /// Asks [`Self::run`] to write the pending changes and return.
@@ -98,7 +98,7 @@ fn text_of(problem: &ChangeLogError) -> String {
     }
 }
 
-impl ChangeLogKeeper<'_> {
+impl ChangeLogTask<'_> {
     /// Runs until `finish` is notified.
     pub(crate) async fn run(&self) {
         let mut state = State::default();
@@ -108,14 +108,14 @@ impl ChangeLogKeeper<'_> {
             () = self.stop.wait() => false,
             () = self.finish.notified() => true,
         };
-        let _ = tokio::time::timeout(LAST_FLUSH_WITHIN, close(&mut state)).await;
+        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, close(&mut state)).await;
         if !is_finished {
             self.finish.notified().await;
         }
     }
 
     async fn keep(&self, state: &mut State) {
-        self.observed.first_look().await;
+        self.state.first_look().await;
         loop {
             state.is_current = false;
             let Err(interruption) = self.follow(state).await;
@@ -150,7 +150,7 @@ impl ChangeLogKeeper<'_> {
                     (delay, text_of(&error))
                 }
             };
-            if self.observed.reports() {
+            if self.state.reports() {
                 answer(self.wishes(state).await, Some(problem), &state.disk).await;
             }
             self.wait(state, delay).await;
@@ -160,12 +160,12 @@ impl ChangeLogKeeper<'_> {
     /// Waits until the delay has passed, there is a new backup, or a command asks for the newest changes.
     async fn wait(&self, state: &mut State, delay: Duration) {
         let until = Instant::now() + delay;
-        let mut reads = self.observed.repository_reads();
+        let mut reads = self.state.repository_reads();
         while Instant::now() < until {
             let _ = tokio::time::timeout(POLL_INTERVAL, reads.changed()).await;
-            let newest = self.observed.newest_backup().map(|newest| newest.name);
+            let newest = self.state.newest_backup().map(|newest| newest.name);
             let is_new = newest.is_some() && newest != state.backup;
-            if self.observed.reports() && (is_new || !self.wishes(state).await.is_empty()) {
+            if self.state.reports() && (is_new || !self.wishes(state).await.is_empty()) {
                 return;
             }
         }
@@ -175,13 +175,13 @@ impl ChangeLogKeeper<'_> {
         let log = self.start(state).await?;
         let mut flushed_at: Option<Instant> = None;
         let mut stalled_since: Option<Instant> = None;
-        while self.observed.reports() {
+        while self.state.reports() {
             // A command is waiting for the changes that were made before it asked, so this comes first.
             let wishes = self.wishes(state).await;
             let Some(follower) = &mut state.follower else {
                 break;
             };
-            follower.leave_out(self.observed.left_out_of_changes());
+            follower.leave_out(self.state.left_out_of_changes());
             let stall = match follower.sync().await {
                 Ok(()) => None,
                 // The watch stays open. If the member is gone, the connection times out.
@@ -207,7 +207,7 @@ impl ChangeLogKeeper<'_> {
                 match stall.filter(|_| is_lasting).map_or(tidied, Err) {
                     Ok(()) => {
                         state.logged = None;
-                        self.observed.change_log_ended(None);
+                        self.state.change_log_ended(None);
                     }
                     Err(ChangeLogError::Stopped) => {}
                     Err(error) => self.report_problem(state, &error),
@@ -222,10 +222,10 @@ impl ChangeLogKeeper<'_> {
 
     /// Opens the log, and reads the newest backup into it if that is new.
     async fn open(&self, state: &mut State) -> Result<(Repository, ChangeLog), Interruption> {
-        if !self.observed.reports() {
+        if !self.state.reports() {
             return Err(Interruption::NotReady);
         }
-        let newest = self.observed.newest_backup();
+        let newest = self.state.newest_backup();
         let has_backup = newest.is_some();
         let unread = newest.filter(|newest| state.backup.as_ref() != Some(&newest.name));
         if let Some(unread) = &unread {
@@ -242,10 +242,10 @@ impl ChangeLogKeeper<'_> {
         let repository = disk.run("opening the backup directory", open).await?;
         let repository = repository.ok_or(Interruption::NotReady)?;
         let log = ChangeLog::of(&repository)
-            .without(self.observed.left_out_of_changes())
+            .without(self.state.left_out_of_changes())
             .reporting_to(Arc::new(|event| tracing::warn!("{event}")));
         if let Some(unread) = unread {
-            let (backup, reserve) = ((&*unread.name, &unread.record), self.node.reserve_bytes());
+            let (backup, reserve) = ((&*unread.name, &unread.record), self.node.reserve_bytes);
             let (monitor, now) = (self.monitor(), Timestamp::now);
             match read_backup(&log, &repository, backup, reserve, now, &disk, &monitor).await {
                 Ok(taken) if taken.records == 0 => state.lasting_problem = None,
@@ -292,8 +292,8 @@ impl ChangeLogKeeper<'_> {
             Err(_) => {
                 let turn = self.writes.lock().await;
                 // The backup that has just ended may have changes that etcd has compacted since.
-                let mut reads = self.observed.repository_reads();
-                self.observed.look_again();
+                let mut reads = self.state.repository_reads();
+                self.state.look_again();
                 let _ = tokio::time::timeout(MAX_SILENT_DELAY, reads.changed()).await;
                 self.open(state).await?;
                 turn
@@ -312,8 +312,8 @@ impl ChangeLogKeeper<'_> {
     }
 
     async fn tidy(&self, log: &ChangeLog, disk: &Disk) -> Result<(), ChangeLogError> {
-        let log = log.clone().without(self.observed.left_out_of_changes());
-        let (reserve, until) = (self.node.reserve_bytes(), Instant::now() + MERGE_TIME);
+        let log = log.clone().without(self.state.left_out_of_changes());
+        let (reserve, until) = (self.node.reserve_bytes, Instant::now() + MERGE_TIME);
         tidy(&log, reserve, Timestamp::now, until, disk, &self.monitor()).await
     }
 
@@ -337,7 +337,7 @@ impl ChangeLogKeeper<'_> {
             );
         }
         state.logged = Some(problem.clone());
-        self.observed.change_log_ended(Some(problem));
+        self.state.change_log_ended(Some(problem));
     }
 }
 

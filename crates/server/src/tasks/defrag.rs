@@ -1,9 +1,8 @@
-//! Defragments the member of this node by itself, if a person wants that, in the hours that they name.
+//! Defragments the local member during the configured maintenance window.
 
-use super::observed::Observed;
-use super::origin::ORIGIN;
-use crate::cli::flags::node::{NodeArgs, NodeProblem};
-use crate::cli::output::with_causes;
+use crate::plan::ORIGIN;
+use crate::state::ServerState;
+use backup::node::{NodeOptions, NodeProblem};
 use disk::Disk;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -14,6 +13,7 @@ use recovery::space::{OwnTurn, Place, defragment_own};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use text::causes::with_causes;
 use text::escape::size;
 use tokio::sync::Mutex;
 
@@ -32,9 +32,9 @@ fn part_s() -> u32 {
 }
 
 pub(crate) struct Defragmenter<'s> {
-    pub(crate) node: &'s NodeArgs,
+    pub(crate) node: &'s NodeOptions,
     pub(crate) backup_path: &'s Path,
-    pub(crate) observed: &'s Arc<Observed>,
+    pub(crate) state: &'s Arc<ServerState>,
     /// Held while the repository is changed.
     pub(crate) writes: &'s Arc<Mutex<()>>,
     /// By the flag. The annotation of the cluster comes first.
@@ -58,10 +58,10 @@ impl Defragmenter<'_> {
                 continue;
             };
             let (node, backup_path) = (self.node.clone(), self.backup_path.to_path_buf());
-            let observed = self.observed.clone();
+            let state = self.state.clone();
             // etcd goes on with it, also if the plan of this server changes.
             let work = tokio::spawn(async move {
-                take_turn(node, backup_path, &observed, part_s).await;
+                take_turn(node, backup_path, &state, part_s).await;
                 drop(turn);
             });
             let _ = work.await;
@@ -69,25 +69,25 @@ impl Defragmenter<'_> {
     }
 
     fn is_time(&self) -> bool {
-        let state = &self.observed.defragment;
+        let state = &self.state.defragment;
         let Some(window) = state.window().or(self.window) else {
             state.has_room();
             return false;
         };
         let now = Timestamp::now();
         let is_calm = || {
-            let view = self.observed.view(now);
+            let view = self.state.view(now);
             // Whatever happens to a database, there is a backup. And a restore on this node comes first.
             matches!(view.freshness, Some(Freshness::Fresh { .. })) && view.kept.waits.is_none()
         };
         window.contains(now.to_zoned(self.zone.clone()).time())
             && !state.rests()
-            && self.observed.reports()
+            && self.state.reports()
             && is_calm()
     }
 }
 
-async fn take_turn(node: NodeArgs, backup_path: PathBuf, observed: &Observed, part_s: u32) {
+async fn take_turn(node: NodeOptions, backup_path: PathBuf, state: &ServerState, part_s: u32) {
     let reading = move || {
         Ok::<_, NodeProblem>(Place {
             platform: node.platform()?,
@@ -103,10 +103,10 @@ async fn take_turn(node: NodeArgs, backup_path: PathBuf, observed: &Observed, pa
     };
     let failed = |problem: String| {
         let problem = format!("cannot defragment this node's etcd member: {problem}");
-        if observed.defragment.last().problem.as_ref() != Some(&problem) {
+        if state.defragment.last().problem.as_ref() != Some(&problem) {
             tracing::warn!("{problem}");
         }
-        observed.defragment.failed(problem);
+        state.defragment.failed(problem);
     };
     let mut work = std::pin::pin!(defragment_own(&place, part_s));
     let done = match tokio::time::timeout(ENDS_WITHIN, &mut work).await {
@@ -122,7 +122,7 @@ async fn take_turn(node: NodeArgs, backup_path: PathBuf, observed: &Observed, pa
     };
     match done {
         Ok(OwnTurn::NotNow) => {}
-        Ok(OwnTurn::NothingToDo) => observed.defragment.has_room(),
+        Ok(OwnTurn::NothingToDo) => state.defragment.has_room(),
         Ok(OwnTurn::Forbidden(obstacles)) => {
             let obstacles: Vec<_> = obstacles.iter().map(ToString::to_string).collect();
             failed(obstacles.join("; "));
@@ -134,11 +134,11 @@ async fn take_turn(node: NodeArgs, backup_path: PathBuf, observed: &Observed, pa
                 size(shrunk.after_bytes),
                 size(shrunk.before_bytes)
             );
-            observed.defragment.ended();
+            state.defragment.ended();
         }
         Err(problem) => {
-            failed(with_causes(&problem.into()));
-            observed.defragment.rest();
+            failed(with_causes(&problem));
+            state.defragment.rest();
         }
     }
 }

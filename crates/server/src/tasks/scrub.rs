@@ -1,4 +1,4 @@
-//! Reads kept backups again, one a day, beside the runs.
+//! Rereads one retained backup per day to detect corruption.
 
 use backup::stop::{Stop, UntilStopped};
 use disk::Disk;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 /// How often the server looks whether a backup is due.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// After an error the disk has a rest.
 const AFTER_ERROR: Duration = Duration::from_secs(3600);
 /// Another process can use the repository, such as a command of a person.
@@ -34,7 +34,7 @@ impl Scrub<'_> {
     /// Never ends.
     pub(crate) async fn run(&self) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if !(self.is_ours)() {
                 continue;
             }

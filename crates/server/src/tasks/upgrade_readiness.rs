@@ -1,51 +1,56 @@
-//! Once a day, looks in the newest backup for what breaks the next upgrade, and whether a server could start from it at all.
+//! Checks the newest backup daily for upgrade blockers and for a mismatched bootstrap token.
 
-use super::next_upgrade_state::NextUpgrade;
-use super::observed::Observed;
-use crate::commands::objects::upgrade_check::of_node;
-use std::path::PathBuf;
+use crate::state::ServerState;
+use crate::state::upgrade_readiness::UpgradeReadiness;
+use std::error::Error;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use text::causes::with_causes;
 use tokio::sync::oneshot;
+use upgrade_check::Answer;
 
 /// How often the server asks whether it is time.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
-const EACH: Duration = Duration::from_secs(24 * 3600);
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
+const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// After an error, what was known stays until then.
 const AFTER_ERROR: Duration = Duration::from_secs(3600);
 /// What a person mends must not be called broken for a day. So then it looks again after each backup, if that takes at most this part of the time.
 const PART_OF_TIME: u32 = 20;
 /// Each look that finds the same doubles the pause until the next one.
-const MOST_DOUBLED: u32 = 16;
+const MAX_DOUBLINGS: u32 = 16;
+
+/// Runs the upgrade check on the newest backup in a backup directory.
+pub type UpgradeCheck = fn(&Path) -> Result<Answer, Box<dyn Error + Send + Sync>>;
 
 /// Never ends.
-pub(crate) async fn watch(observed: Arc<Observed>) {
-    let mut looked: Option<Look> = None;
+pub(crate) async fn watch(state: Arc<ServerState>, check: UpgradeCheck) {
+    let mut looked: Option<LastCheck> = None;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        let newest = observed.newest_backup().map(|backup| backup.name);
-        let is_due = |look: &Look| look.is_over(newest.as_deref());
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let newest = state.newest_backup().map(|backup| backup.name);
+        let is_due = |look: &LastCheck| look.is_over(newest.as_deref());
         let Some(name) = newest
             .clone()
             .filter(|_| looked.as_ref().is_none_or(is_due))
         else {
             continue;
         };
-        if !observed.reports() {
+        if !state.reports() {
             continue;
         }
         let looks = looked.as_ref().map_or(0, |look| look.looks);
         let began = Instant::now();
-        let found = look(observed.repository().to_path_buf()).await;
-        looked = Some(Look {
+        let found = run_check(check, state.repository().to_path_buf()).await;
+        looked = Some(LastCheck {
             backup: name,
             at: began,
             took: began.elapsed(),
-            is_bad: found.as_ref().map(NextUpgrade::is_bad),
+            is_bad: found.as_ref().map(UpgradeReadiness::is_bad),
             looks: looks.saturating_add(1),
         });
         let Some(found) = found else { continue };
-        if observed.next_upgrade_is(found.clone()) {
+        if state.next_upgrade_is(found.clone()) {
             log(&found);
             if let Some(look) = &mut looked {
                 look.looks = 0;
@@ -54,7 +59,7 @@ pub(crate) async fn watch(observed: Arc<Observed>) {
     }
 }
 
-struct Look {
+struct LastCheck {
     backup: String,
     at: Instant,
     took: Duration,
@@ -64,43 +69,43 @@ struct Look {
     looks: u32,
 }
 
-impl Look {
+impl LastCheck {
     fn is_over(&self, newest: Option<&str>) -> bool {
         let since = self.at.elapsed();
         match self.is_bad {
             None => since >= AFTER_ERROR,
             Some(true) if newest != Some(&self.backup) => {
                 // What nobody mends in the first hours is probably known.
-                let pause = self.took * PART_OF_TIME * 2u32.pow(self.looks.min(MOST_DOUBLED));
-                since >= pause.min(EACH)
+                let pause = self.took * PART_OF_TIME * 2u32.pow(self.looks.min(MAX_DOUBLINGS));
+                since >= pause.min(CHECK_INTERVAL)
             }
-            Some(_) => since >= EACH,
+            Some(_) => since >= CHECK_INTERVAL,
         }
     }
 }
 
 /// Reads the whole backup, on a thread that lets everything else go first.
-async fn look(path: PathBuf) -> Option<NextUpgrade> {
+async fn run_check(check: UpgradeCheck, path: PathBuf) -> Option<UpgradeReadiness> {
     const LOWEST_PRIORITY: i32 = 19;
     let (done, found) = oneshot::channel();
     let looking = move || {
         // On Linux, this is the priority of the calling thread alone.
         let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
-        let _ = done.send(of_node(&path));
+        let _ = done.send(check(&path));
     };
     std::thread::Builder::new().spawn(looking).ok()?;
     match found.await {
-        Ok(Ok(answer)) => Some(NextUpgrade::of(&answer)),
+        Ok(Ok(answer)) => Some(UpgradeReadiness::new(&answer)),
         Ok(Err(error)) => {
             // Not every etcd has nodes of Kubernetes.
-            tracing::debug!("cannot run the upgrade check: {error:#}");
+            tracing::debug!("cannot run the upgrade check: {}", with_causes(&*error));
             None
         }
         Err(_) => None,
     }
 }
 
-fn log(found: &NextUpgrade) {
+fn log(found: &UpgradeReadiness) {
     if let Some(problem) = &found.wrong_token {
         tracing::error!("{problem}");
     }

@@ -1,23 +1,22 @@
-//! Where a server copies backups: fixed by flags, or as the `OffsiteTarget` of the cluster says it.
+//! Defines the upload configuration, which comes from flags or from the `OffsiteTarget`.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use offsite::encryption::{KeyError, Recipients};
 use offsite::format::Keep;
 use offsite::store::{StoreSettings, StoreUrl};
-use policy::schedule::cron::Schedule;
+use policy::schedule::cron::{Schedule, ScheduleError};
 use policy::schedule::uploads::Times;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// What a server does about copies at the moment.
 #[derive(Debug, Clone, Default)]
-pub(crate) enum Wanted {
+pub enum UploadConfig {
     #[default]
-    Nothing,
-    Copies(Arc<CopyPlan>),
+    Disabled,
+    Enabled(Arc<UploadPlan>),
     /// The `OffsiteTarget` cannot be used, and why.
-    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     Invalid {
         place: String,
         problem: String,
@@ -25,25 +24,24 @@ pub(crate) enum Wanted {
 }
 
 #[derive(Debug)]
-pub(crate) struct CopyPlan {
-    pub(crate) place: StoreUrl,
-    pub(crate) store: StoreSettings,
-    pub(crate) keys: PublicKeys,
-    pub(crate) times: Times,
-    pub(crate) keep: Keep,
+pub struct UploadPlan {
+    pub place: StoreUrl,
+    pub store: StoreSettings,
+    pub keys: PublicKeys,
+    pub times: Times,
+    pub keep: Keep,
 }
 
 /// Where the public keys are, for which copies are encrypted.
 #[derive(Debug)]
-pub(crate) enum PublicKeys {
+pub enum PublicKeys {
     /// In a file, which is read again for each copy.
     File(PathBuf),
-    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     Given(Vec<String>),
 }
 
 impl PublicKeys {
-    pub(crate) fn recipients(&self) -> Result<Recipients, KeyError> {
+    pub fn recipients(&self) -> Result<Recipients, KeyError> {
         match self {
             PublicKeys::File(path) => Recipients::read(path),
             PublicKeys::Given(keys) => {
@@ -57,13 +55,20 @@ impl PublicKeys {
     }
 }
 
-/// Reads a schedule, which must have a due time.
-pub(crate) fn times(schedule: &str, zone: TimeZone) -> Result<Times, String> {
-    let parsed = Schedule::parse(schedule).map_err(|error| error.to_string())?;
+/// Why an upload schedule cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum UploadScheduleError {
+    #[error(transparent)]
+    Invalid(#[from] ScheduleError),
+    #[error("{0:?} does not match any time in the next five years; use a different schedule")]
+    NeverDue(String),
+}
+
+/// Parses an upload schedule, which must have a due time.
+pub fn parse_upload_schedule(schedule: &str, zone: TimeZone) -> Result<Times, UploadScheduleError> {
+    let parsed = Schedule::parse(schedule)?;
     if parsed.next_after(Timestamp::now(), &zone).is_none() {
-        return Err(format!(
-            "{schedule:?} does not match any time in the next five years; use a different schedule"
-        ));
+        return Err(UploadScheduleError::NeverDue(schedule.into()));
     }
     Ok(Times {
         schedule: parsed,

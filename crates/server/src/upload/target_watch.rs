@@ -1,6 +1,6 @@
-//! Follows the `OffsiteTarget` of the cluster. The server reads it itself, so that no other component can send backups elsewhere.
+//! Watches the `OffsiteTarget`. The server reads it directly, so that no other component can redirect backups.
 
-use super::offsite_plan::{CopyPlan, PublicKeys, Wanted, times};
+use crate::upload::config::{PublicKeys, UploadConfig, UploadPlan, parse_upload_schedule};
 use cluster_api::offsite_target::{CopyLock, DEFAULT_COPY_SCHEDULE, OffsiteTargetSpec};
 use cluster_client::watch::offsite_target::watch_target;
 use cluster_client::watch::single_object::Change;
@@ -15,14 +15,14 @@ use tokio::sync::watch;
 
 /// What this node takes from the target.
 #[derive(Clone)]
-pub(crate) struct FollowedTarget {
+pub(crate) struct TargetWatcher {
     pub(crate) node: String,
     /// Where the Secret with the credentials is mounted.
     pub(crate) credentials: Option<PathBuf>,
-    pub(crate) wanted: watch::Sender<Wanted>,
+    pub(crate) wanted: watch::Sender<UploadConfig>,
 }
 
-impl FollowedTarget {
+impl TargetWatcher {
     /// Never ends.
     pub(crate) async fn follow(self, client: Client) {
         let mut changes = watch_target(client).boxed();
@@ -49,16 +49,16 @@ impl FollowedTarget {
         *last = Some(spec);
     }
 
-    fn plan(&self, spec: &OffsiteTargetSpec) -> Wanted {
+    fn plan(&self, spec: &OffsiteTargetSpec) -> UploadConfig {
         if !spec.nodes.is_empty() && !spec.nodes.contains(&self.node) {
-            return Wanted::Nothing;
+            return UploadConfig::Disabled;
         }
         match plan(spec, self.credentials.clone()) {
-            Ok(plan) => Wanted::Copies(Arc::new(plan)),
+            Ok(plan) => UploadConfig::Enabled(Arc::new(plan)),
             Err(problem) => {
                 let problem = format!("OffsiteTarget/default is invalid: {problem}");
                 tracing::error!("{problem}; local backups are not affected");
-                Wanted::Invalid {
+                UploadConfig::Invalid {
                     place: spec.url.clone(),
                     problem,
                 }
@@ -67,7 +67,7 @@ impl FollowedTarget {
     }
 }
 
-fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<CopyPlan, String> {
+fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<UploadPlan, String> {
     let place: StoreUrl = spec
         .url
         .parse()
@@ -83,7 +83,7 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<CopyPl
     let zone = TimeZone::get(&zone).map_err(|_| {
         format!("spec.timeZone {zone:?} is not an IANA time zone; use a name such as Europe/Berlin")
     })?;
-    let times = times(&or(&spec.schedule, DEFAULT_COPY_SCHEDULE), zone)
+    let times = parse_upload_schedule(&or(&spec.schedule, DEFAULT_COPY_SCHEDULE), zone)
         .map_err(|error| format!("spec.schedule: {error}"))?;
     let keys = PublicKeys::Given(spec.recipients.clone());
     keys.recipients().map_err(|error| error.to_string())?;
@@ -117,7 +117,7 @@ fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<CopyPl
     let bandwidth = spec
         .max_bandwidth_mib
         .and_then(|mib| u64::try_from(mib).ok());
-    Ok(CopyPlan {
+    Ok(UploadPlan {
         place,
         store: StoreSettings {
             credentials,
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn only_another_specification_ends_a_copy_that_is_being_made() {
-        let followed = FollowedTarget {
+        let followed = TargetWatcher {
             node: "a".into(),
             credentials: None,
             wanted: watch::Sender::default(),

@@ -1,11 +1,10 @@
 //! Copies the newest proven backup off the node, on a schedule of its own. A store that does not answer cannot delay or fail a backup: only this
 //! waits for it, on a thread of its own.
 
-use super::observed::Observed;
-use super::offsite_plan::{CopyPlan, Wanted};
-use super::offsite_state::{CheckedCopies, CopiedBackup, OffsiteState};
-use super::upload_pause::UploadPause;
-use crate::cli::logged_copy::log_copy;
+use crate::state::ServerState;
+use crate::state::uploads::{CheckedCopies, CopiedBackup, OffsiteState};
+use crate::upload::config::{UploadConfig, UploadPlan};
+use crate::upload::pause::UploadPause;
 use backup::stop::Stop;
 use disk::progress::Monitor;
 use jiff::{SignedDuration, Timestamp};
@@ -14,6 +13,7 @@ use offsite::encryption::Recipients;
 use offsite::format::Key;
 use offsite::upload::health::Health;
 use offsite::upload::latest_backup::{FormerCopies, NodeCopies, Signed};
+use offsite::upload::logbook::log_copy;
 use offsite::upload_error::CopyError;
 use policy::schedule::scheduler::retry_delay;
 use policy::schedule::uploads::is_due;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, watch};
 
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A backup whose name is this much later than its start was named after one that a wrong clock had named.
 const NAMES_DIFFER: SignedDuration = SignedDuration::from_hours(1);
 const FIRST_LOOK: Duration = Duration::from_secs(1);
@@ -34,25 +34,25 @@ const CHECK_EACH: SignedDuration = SignedDuration::from_hours(24);
 const SHORTEST_TURN: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Clone)]
-pub(crate) struct Copies {
-    pub(crate) wanted: watch::Receiver<Wanted>,
+pub(crate) struct Uploader {
+    pub(crate) wanted: watch::Receiver<UploadConfig>,
     pub(crate) backup_path: PathBuf,
     pub(crate) stop: Stop,
-    pub(crate) observed: Arc<Observed>,
+    pub(crate) state: Arc<ServerState>,
     /// Held by a run, for which a copy waits: both read the same disk.
     pub(crate) writes: Arc<Mutex<()>>,
 }
 
 /// Pauses an upload while a backup runs, and ends it after a signal or when the settings change.
-struct Between {
+struct UploadMonitor {
     stop: Stop,
     pause: UploadPause,
-    wanted: watch::Receiver<Wanted>,
+    wanted: watch::Receiver<UploadConfig>,
     /// When something else is more important.
     until: Option<Instant>,
 }
 
-impl Between {
+impl UploadMonitor {
     fn must_end(&self) -> bool {
         self.stop.wanted()
             || self.wanted.has_changed().unwrap_or(false)
@@ -60,7 +60,7 @@ impl Between {
     }
 }
 
-impl Monitor for Between {
+impl Monitor for UploadMonitor {
     fn step(&self, _: &'static str, _: u64) {}
 
     fn advance(&self, _: u64) -> ControlFlow<()> {
@@ -91,19 +91,19 @@ impl Due {
     }
 }
 
-impl Copies {
+impl Uploader {
     /// Works until a signal.
     pub(crate) async fn run(mut self) {
         while !self.stop.wanted() {
             let wanted = self.wanted.borrow_and_update().clone();
             match wanted {
-                Wanted::Nothing => self.observed.update_offsite(|state| *state = None),
-                Wanted::Invalid { place, problem } => {
+                UploadConfig::Disabled => self.state.update_offsite(|state| *state = None),
+                UploadConfig::Invalid { place, problem } => {
                     let mut state = OffsiteState::new(place, None);
                     state.problem = Some(problem);
-                    self.observed.update_offsite(|now| *now = Some(state));
+                    self.state.update_offsite(|now| *now = Some(state));
                 }
-                Wanted::Copies(plan) => self.copy_by(&plan).await,
+                UploadConfig::Enabled(plan) => self.copy_by(&plan).await,
             }
             tokio::select! {
                 () = self.stop.wait() => {}
@@ -116,9 +116,9 @@ impl Copies {
     }
 
     /// Copies until a signal, or until something else is wanted.
-    async fn copy_by(&self, plan: &Arc<CopyPlan>) {
+    async fn copy_by(&self, plan: &Arc<UploadPlan>) {
         let state = OffsiteState::new(plan.place.to_string(), Some(plan.times.clone()));
-        self.observed.update_offsite(|now| *now = Some(state));
+        self.state.update_offsite(|now| *now = Some(state));
         let (known, path) = (plan.clone(), self.backup_path.clone());
         let mut wanted = self.wanted.clone();
         // The disk with the state can hang.
@@ -141,7 +141,7 @@ impl Copies {
                 () = self.stop.wait() => return,
                 Ok(()) = wanted.changed() => return,
             }
-            wait = LOOK_AGAIN;
+            wait = POLL_INTERVAL;
             let Some(due) = self.due(plan) else {
                 continue;
             };
@@ -189,8 +189,8 @@ impl Copies {
         }
     }
 
-    fn between(&self, until: Option<Instant>) -> Between {
-        Between {
+    fn between(&self, until: Option<Instant>) -> UploadMonitor {
+        UploadMonitor {
             stop: self.stop.clone(),
             pause: UploadPause::new(self.writes.clone()),
             wanted: self.wanted.clone(),
@@ -199,7 +199,7 @@ impl Copies {
     }
 
     /// Copies the last backups of former lives of the cluster, until the next copy of the running one is due. Then it goes on after that.
-    async fn copy_former(&self, plan: &Arc<CopyPlan>) {
+    async fn copy_former(&self, plan: &Arc<UploadPlan>) {
         let now = Timestamp::now();
         let due = plan.times.schedule.next_after(now, &plan.times.zone);
         let wait = due.and_then(|due| Duration::try_from(due.duration_since(now)).ok());
@@ -248,16 +248,16 @@ impl Copies {
     }
 
     fn change(&self, change: impl FnOnce(&mut OffsiteState)) {
-        self.observed.update_offsite(|state| {
+        self.state.update_offsite(|state| {
             if let Some(state) = state {
                 change(state);
             }
         });
     }
 
-    fn due(&self, plan: &CopyPlan) -> Option<Due> {
+    fn due(&self, plan: &UploadPlan) -> Option<Due> {
         let now = Timestamp::now();
-        let view = self.observed.view(now);
+        let view = self.state.view(now);
         self.change(|state| state.look_at(&view.kept));
         let newest = view.kept.entries.first();
         let started_at = newest.map(|backup| backup.record.started_at);
@@ -267,7 +267,7 @@ impl Copies {
         let copied = state.and_then(|state| state.last);
         let copied_at = copied.as_ref().map(|copied| copied.copied_at);
         let copied = copied.and_then(|copied| time_of_name(&copied.name));
-        let newest = newest.filter(|_| self.observed.reports())?;
+        let newest = newest.filter(|_| self.state.reports())?;
         // After a clock was ahead, the names of backups stay ahead until then.
         let (newest, copied) = match started_at {
             Some(started_at) if newest.duration_since(started_at) > NAMES_DIFFER => {
@@ -278,7 +278,7 @@ impl Copies {
         Due::of(is_due(&plan.times, newest, copied, now), listed_at, now)
     }
 
-    fn succeeded(&self, signed: Signed, plan: &CopyPlan) {
+    fn succeeded(&self, signed: Signed, plan: &UploadPlan) {
         let Signed {
             copied,
             signer,
@@ -332,13 +332,13 @@ impl Copies {
     }
 
     /// Reports a failure, and returns when to try again.
-    fn failed(&self, failure: Failure, failures: u32, plan: &CopyPlan) -> Duration {
+    fn failed(&self, failure: Failure, failures: u32, plan: &UploadPlan) -> Duration {
         let Failure { problem, last } = failure;
         let period = plan
             .times
             .schedule
             .period(Timestamp::now(), &plan.times.zone);
-        let retry = retry_delay(failures, period.unwrap_or(LOOK_AGAIN));
+        let retry = retry_delay(failures, period.unwrap_or(POLL_INTERVAL));
         tracing::error!(
             failures,
             retry_s = retry.as_secs(),
@@ -362,7 +362,7 @@ struct Failure {
 }
 
 fn node<'n>(
-    plan: &CopyPlan,
+    plan: &UploadPlan,
     backup_path: &'n Path,
     recipients: Option<&'n Recipients>,
 ) -> NodeCopies<'n> {
@@ -374,7 +374,7 @@ fn node<'n>(
 }
 
 /// The last copy, as the state on the disk knows it, and what that knows of all.
-fn last(plan: &CopyPlan, backup_path: &Path) -> Option<(CopiedBackup, Health)> {
+fn last(plan: &UploadPlan, backup_path: &Path) -> Option<(CopiedBackup, Health)> {
     let (last, key, health) = node(plan, backup_path, None).last(&plan.place)?;
     Some((copied_backup(last, &key, None), health))
 }
@@ -392,7 +392,7 @@ fn checked(health: &Health) -> CheckedCopies {
 /// Reads the keys and credentials again each time, because a person may have changed them.
 fn copy_newest(
     due: Due,
-    plan: &CopyPlan,
+    plan: &UploadPlan,
     backup_path: &Path,
     monitor: &dyn Monitor,
 ) -> Result<Signed, String> {
@@ -410,7 +410,7 @@ fn copy_newest(
 }
 
 fn copy_former(
-    plan: &CopyPlan,
+    plan: &UploadPlan,
     backup_path: &Path,
     monitor: &dyn Monitor,
 ) -> Result<FormerCopies, String> {

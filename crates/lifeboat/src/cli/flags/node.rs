@@ -1,26 +1,10 @@
-//! Finds this node's etcd from flags or from the node's files.
+//! The flags that describe the node and its etcd.
 
 use crate::cli::flags::connection::ConnectionArgs;
-use backup::RunSettings;
-use etcd_client::Connection;
-use host::addresses::is_here;
-use host::host_root::HostRoot;
-use platform::{FoundEtcd, Platform, PlatformError};
-use policy::failure_reason::Reason;
+use backup::node::{NodeOptions, NodeProblem, NodeRuns};
+use platform::Platform;
 use policy::metadata::{SnapshotSource, Trigger};
-use std::fmt;
 use std::path::{Path, PathBuf};
-use text::shell::ShellCommand;
-
-/// What to back up on a node.
-pub(crate) struct NodeRuns {
-    /// The etcd with all objects of Kubernetes.
-    pub(crate) main: RunSettings,
-    /// Other etcds, each with a part of the objects.
-    pub(crate) others: Vec<RunSettings>,
-    /// Whether neither a flag nor a file names an endpoint, so that the default endpoint is used.
-    pub(crate) is_guessed: bool,
-}
 
 /// Flags that describe the node and its etcd.
 #[derive(Debug, Clone, clap::Args)]
@@ -79,266 +63,41 @@ impl From<Source> for Option<SnapshotSource> {
     }
 }
 
-/// Why nothing is backed up on a node.
-#[derive(Debug)]
-pub(crate) struct NodeProblem {
-    text: String,
-    /// The message where it is already said that the node has no etcd.
-    pub(crate) short: String,
-    /// Whether the node has no etcd, or something is wrong.
-    pub(crate) reason: Reason,
-}
-
-impl fmt::Display for NodeProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for NodeProblem {}
-
-impl From<String> for NodeProblem {
-    fn from(text: String) -> Self {
-        NodeProblem {
-            short: text.clone(),
-            text,
-            reason: Reason::Node,
-        }
-    }
-}
-
-impl From<PlatformError> for NodeProblem {
-    fn from(error: PlatformError) -> Self {
-        let text = error.to_string();
-        match error {
-            PlatformError::NoEtcd(why) => NodeProblem {
-                text,
-                short: why,
-                reason: Reason::NoEtcd,
-            },
-            _ => text.into(),
-        }
-    }
-}
-
 impl NodeArgs {
+    /// Converts the flags without reading the node's files.
+    pub(crate) fn options(&self) -> Result<NodeOptions, String> {
+        let bytes = |mib: u64| mib.saturating_mul(1 << 20);
+        Ok(NodeOptions {
+            endpoints: self.endpoints.clone(),
+            connection: self.connection.to_connection(String::new())?,
+            host_root: self.host_root.clone(),
+            config_dir: self.config_dir.clone(),
+            node_name: self.node_name.clone(),
+            source: self.source.into(),
+            data_dir: self.data_dir.clone(),
+            max_bytes_per_s: self.max_bandwidth.map(bytes),
+            reserve_bytes: self.min_free.map(bytes),
+        })
+    }
+
     /// Checks the flags without reading the node's files.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let endpoint = self.endpoints.clone().unwrap_or_default();
-        self.connection.to_connection(endpoint).map(|_| ())
+        self.options().map(|_| ())
     }
 
-    pub(crate) fn find(&self) -> Result<FoundEtcd, NodeProblem> {
-        match &self.endpoints {
-            Some(endpoints) => Ok(FoundEtcd::at(
-                own_endpoint(endpoints)?,
-                vec!["--endpoints".into()],
-            )),
-            None => Ok(platform::find_member(&HostRoot(&self.host_root), &is_here)?),
-        }
-    }
-
-    /// The platform that runs etcd. A variable of etcdctl can name the endpoint of a platform, too, and its etcd stays that of the platform.
+    /// The platform that runs etcd.
     pub(crate) fn platform(&self) -> Result<Platform, NodeProblem> {
-        let named = self.find()?;
-        Ok(self.configured(&named).unwrap_or(named).platform)
-    }
-
-    /// What the node's files say about the member that `--endpoints` names.
-    fn configured(&self, named: &FoundEtcd) -> Option<FoundEtcd> {
-        self.endpoints.as_ref()?;
-        let port = |url: &str| {
-            let port = url.trim_end_matches('/').rsplit(':').next();
-            port.map(str::to_string)
-        };
-        let found = platform::find(&HostRoot(&self.host_root)).ok()?;
-        (port(&found.endpoint) == port(&named.endpoint)).then_some(found)
+        self.options()?.platform()
     }
 
     /// What to back up on this node.
     pub(crate) fn runs(&self, origin: &str, trigger: Trigger) -> Result<NodeRuns, NodeProblem> {
-        let found = self.find()?;
-        let host_root = HostRoot(&self.host_root);
-        let mut connection = self.connection.to_connection(found.endpoint.clone())?;
-        let metrics_urls = match self.configured(&found) {
-            Some(configured) if is_here(&found.endpoint) => configured.metrics_urls,
-            _ => found.metrics_urls.clone(),
-        };
-        let place = |path: Option<String>| path.map(|path| host_root.target(&path));
-        connection.ca_file = connection.ca_file.or(place(found.cacert));
-        if connection.cert_file.is_none() {
-            connection.cert_file = place(found.cert);
-            connection.key_file = place(found.key);
-        }
-        let mut main = RunSettings {
-            connection,
-            metrics_urls,
-            origin: origin.into(),
-            trigger,
-            node: self.node_name(),
-            platform: found.platform.name().into(),
-            etcd: None,
-            not_backed_up: Vec::new(),
-            resources: None,
-            warnings: Vec::new(),
-            archive_missing: Vec::new(),
-            encryption: Vec::new(),
-            kubernetes: found.kubernetes,
-            source: self.source.into(),
-            data_dir: match &self.data_dir {
-                Some(dir) => Some(dir.clone()),
-                None => place(found.data_dir),
-            },
-            max_bytes_per_s: self.max_bytes_per_s(),
-            reserve_bytes: self.reserve_bytes(),
-        };
-        let mut others = Vec::new();
-        let mut not_backed_up = Vec::new();
-        for etcd in found.others {
-            // One that is elsewhere is backed up where its members are.
-            let Some(endpoint) = etcd.endpoints.iter().find(|endpoint| is_here(endpoint)) else {
-                not_backed_up.push(format!(
-                    "etcd instance {} is not backed up on this node because none of its members \
-                     runs here (endpoints in {}: {})",
-                    etcd.name,
-                    etcd.found_in,
-                    etcd.endpoints.join(", ")
-                ));
-                continue;
-            };
-            let connection = Connection {
-                ca_file: place(etcd.cacert),
-                cert_file: place(etcd.cert),
-                key_file: place(etcd.key),
-                ..self.connection.to_connection(endpoint.clone())?
-            };
-            others.push(RunSettings {
-                connection,
-                metrics_urls: Vec::new(),
-                etcd: Some(etcd.name),
-                // Its data is in another directory.
-                data_dir: None,
-                source: None,
-                ..main.clone()
-            });
-        }
-        main.not_backed_up = not_backed_up;
-        main.resources = self.resources(&host_root, &found.archive_root, &found.resources);
-        main.warnings = found.missing;
-        main.archive_missing = match self.config_dir {
-            // Somebody chose what is archived.
-            Some(_) => Vec::new(),
-            None => found.not_archived,
-        };
-        let replaced = found
-            .found_in
-            .iter()
-            .filter(|path| host_root.is_replaced(path));
-        main.archive_missing.extend(replaced.map(|path| {
-            format!(
-                "{path}: the file was replaced after this pod started, so the archive contains \
-                 the old version. Restart the pod to pick up the new one"
-            )
-        }));
-        main.encryption = found.encryption;
-        Ok(NodeRuns {
-            main,
-            others,
-            is_guessed: found.found_in.is_empty(),
-        })
-    }
-
-    /// The files to archive: a root directory, and paths below it.
-    fn resources(
-        &self,
-        host_root: &HostRoot<'_>,
-        archive_root: &str,
-        found: &[String],
-    ) -> Option<(PathBuf, Vec<PathBuf>)> {
-        let (root, mut paths) = match &self.config_dir {
-            Some(dir) => (self.host_root.clone(), vec![dir.clone()]),
-            None => (
-                host_root.path(archive_root),
-                found.iter().map(|path| host_root.path(path)).collect(),
-            ),
-        };
-        // If a path is a symbolic link, its target belongs into the archive, too.
-        let linked: Vec<_> = paths
-            .iter()
-            .filter(|path| path.is_symlink())
-            .map(|path| host_root.followed(path))
-            .filter(|path| path.starts_with(&root) && !paths.contains(path))
-            .collect();
-        paths.extend(linked);
-        (!paths.is_empty()).then_some((root, paths))
+        self.options()?.runs(origin, trigger)
     }
 
     /// The root directory of the node.
+    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     pub(crate) fn host_root(&self) -> &Path {
         &self.host_root
-    }
-
-    /// How much is read and written in a second, if that is limited.
-    pub(crate) fn max_bytes_per_s(&self) -> Option<u64> {
-        self.max_bandwidth.map(|mib| mib.saturating_mul(1 << 20))
-    }
-
-    /// Bytes of the disk to keep free, if set.
-    pub(crate) fn reserve_bytes(&self) -> Option<u64> {
-        self.min_free.map(|mib| mib.saturating_mul(1 << 20))
-    }
-
-    /// The name of the node in the cluster, or the host name.
-    pub(crate) fn node_name(&self) -> String {
-        self.node_name.clone().unwrap_or_else(|| {
-            let name = rustix::system::uname();
-            name.nodename().to_string_lossy().into_owned()
-        })
-    }
-}
-
-/// Selects the endpoint that is on this node, because a backup is always of the node's own member.
-fn own_endpoint(endpoints: &str) -> Result<String, String> {
-    let all: Vec<_> = endpoints
-        .split(',')
-        .map(str::trim)
-        .filter(|endpoint| !endpoint.is_empty())
-        .collect();
-    match all.as_slice() {
-        [] => Err("--endpoints is empty; specify the local etcd member's endpoint".into()),
-        [only] => Ok((*only).to_string()),
-        several => several
-            .iter()
-            .find(|endpoint| is_here(endpoint))
-            .map(|endpoint| (*endpoint).to_string())
-            .ok_or_else(|| {
-                format!(
-                    "none of the endpoints in {} is on this node; specify only the local \
-                     member's endpoint",
-                    ShellCommand::fragment().option("--endpoints", endpoints)
-                )
-            }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn of_several_endpoints_the_one_on_this_node_is_taken() {
-        let three = "https://203.0.113.1:2379,https://127.0.0.1:2379,https://203.0.113.3:2379";
-        assert_eq!(own_endpoint(three).unwrap(), "https://127.0.0.1:2379");
-        assert_eq!(own_endpoint("203.0.113.1:1").unwrap(), "203.0.113.1:1");
-        assert_eq!(
-            own_endpoint("203.0.113.1:1,[::1]:2").ok().as_deref(),
-            is_here("[::1]:2").then_some("[::1]:2")
-        );
-        let error = own_endpoint("203.0.113.1:1,203.0.113.2:1").unwrap_err();
-        assert!(
-            error.contains("specify only the local member's endpoint"),
-            "{error}"
-        );
-        assert!(own_endpoint(" , ").is_err());
     }
 }

@@ -1,10 +1,10 @@
 //! The flags of a server that copies backups off the node.
 
-use crate::server::offsite_plan::{CopyPlan, PublicKeys, Wanted, times};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jiff::tz::TimeZone;
 use offsite::format::Keep;
 use offsite::store::{Lock, StoreSettings, StoreUrl};
+use server::{PublicKeys, UploadConfig, UploadPlan, parse_upload_schedule};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -50,9 +50,9 @@ pub(crate) struct OffsiteArgs {
 
 impl OffsiteArgs {
     /// Checks the flags. The error names the wrong one.
-    pub(crate) fn wanted(&self, zone: &TimeZone) -> Result<Wanted, String> {
+    pub(crate) fn config(&self, zone: &TimeZone) -> Result<UploadConfig, String> {
         let Some(place) = &self.offsite else {
-            return Ok(Wanted::Nothing);
+            return Ok(UploadConfig::Disabled);
         };
         let Some(recipients) = &self.offsite_recipients else {
             return Err(
@@ -64,8 +64,8 @@ impl OffsiteArgs {
         };
         let keys = PublicKeys::File(recipients.clone());
         keys.recipients().map_err(|error| error.to_string())?;
-        let times = times(&self.offsite_schedule, zone.clone());
-        Ok(Wanted::Copies(Arc::new(CopyPlan {
+        let times = parse_upload_schedule(&self.offsite_schedule, zone.clone());
+        Ok(UploadConfig::Enabled(Arc::new(UploadPlan {
             place: place.clone(),
             store: StoreSettings {
                 credentials: self.offsite_credentials.clone(),

@@ -1,6 +1,6 @@
 //! The flags of the metrics with TLS. They have the names that kube-rbac-proxy and Kubernetes' own programs use.
 
-use crate::http::secure::{CertificateFiles, SecureListener};
+use server::{CertificateFiles, SecureListener};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 

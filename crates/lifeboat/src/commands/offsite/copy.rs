@@ -2,7 +2,6 @@
 
 use super::place::{PlaceArgs, shown};
 use crate::cli::exit_code;
-use crate::cli::logged_copy::log_copy;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::Bar;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -11,6 +10,7 @@ use offsite::encryption::Recipients;
 use offsite::format::Keep;
 use offsite::store::{Lock, Store, StoreSettings, StoreUrl};
 use offsite::upload::latest_backup::{NodeCopies, Signed};
+use offsite::upload::logbook::log_copy;
 use repository::directory::{DEFAULT_ROOT, time_of_name};
 use serde::Serialize;
 use std::path::PathBuf;

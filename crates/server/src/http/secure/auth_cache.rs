@@ -1,4 +1,4 @@
-//! The last answers of the API server, so that a scrape does not ask it each time.
+//! Caches authorization results, so that not every scrape queries the API server.
 //!
 //! A token is known by its hash only. The times are those of controller-runtime (`pkg/metrics/filters/filters.go`).
 
@@ -12,7 +12,7 @@ const REFUSED_FOR: Duration = Duration::from_secs(30);
 const MAX_ANSWERS: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct KnownAnswers(Vec<Answer>);
+pub(super) struct AuthCache(Vec<Answer>);
 
 #[derive(Debug)]
 struct Answer {
@@ -27,7 +27,7 @@ fn hashed(token: &str) -> [u8; SHA256_OUTPUT_LEN] {
     hash
 }
 
-impl KnownAnswers {
+impl AuthCache {
     pub(super) fn of(&self, token: &str, now: Instant) -> Option<Access> {
         let token = hashed(token);
         let mut valid = self.0.iter().filter(|answer| now < answer.until);
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_right_that_was_taken_away_ends_within_a_minute_and_a_new_one_counts_after_half_of_it() {
-        let (mut known, now) = (KnownAnswers::default(), Instant::now());
+        let (mut known, now) = (AuthCache::default(), Instant::now());
         known.remember("prometheus", Access::Allowed, now);
         known.remember("tenant", Access::Forbidden, now);
         let after = |seconds| now + Duration::from_secs(seconds);
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn many_wrong_tokens_cost_no_memory_and_do_not_displace_the_right_one() {
-        let (mut known, now) = (KnownAnswers::default(), Instant::now());
+        let (mut known, now) = (AuthCache::default(), Instant::now());
         known.remember("prometheus", Access::Allowed, now);
         for number in 0..1000 {
             known.remember(&number.to_string(), Access::Unauthorized, now);

@@ -13,16 +13,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// As kube-rbac-proxy does it (`--tls-reload-interval`). A new certificate is made long before the old one ends.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_BYTES: u64 = 1 << 20;
 /// The name in a certificate of our own.
 const OWN_NAME: &str = "etcd-lifeboat";
 
 /// The files of the administrator's certificate, in PEM.
 #[derive(Debug, Clone)]
-pub(crate) struct CertificateFiles {
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
+pub struct CertificateFiles {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
 }
 
 /// The settings for each new connection.
@@ -63,7 +63,7 @@ impl Certificate {
                 );
             }
             reported = problem;
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

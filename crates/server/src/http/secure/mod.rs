@@ -3,12 +3,13 @@
 //! Anyone who reaches the port can try to use up this process, and the API server through it. So connections are few and short, at most ten
 //! begin in a second, and each answers one request.
 
+mod auth_cache;
 mod certificate;
-mod known;
 
-use crate::http::listener::{self, Answers, metrics, text};
+use crate::http::listener::{self, Endpoints, metrics, text};
+use auth_cache::AuthCache;
 use certificate::Certificate;
-pub(crate) use certificate::CertificateFiles;
+pub use certificate::CertificateFiles;
 use cluster_client::api_error_message;
 use cluster_client::metrics_access::{Access, METRICS_PATH, review_access};
 use http_body_util::Full;
@@ -18,7 +19,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use known::KnownAnswers;
 use kube::Client;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -41,14 +41,14 @@ const BUFFER_BYTES: usize = 32 << 10;
 
 /// Where metrics are served with TLS, and with which certificate.
 #[derive(Clone)]
-pub(crate) struct SecureListener {
-    pub(crate) address: SocketAddr,
+pub struct SecureListener {
+    pub address: SocketAddr,
     /// `None` for a certificate of our own.
-    pub(crate) files: Option<CertificateFiles>,
+    pub files: Option<CertificateFiles>,
 }
 
 /// Serves until the process ends.
-pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<impl Answers>) {
+pub(crate) async fn serve(secure: SecureListener, client: Client, answers: Arc<impl Endpoints>) {
     let certificate = match Certificate::of_our_own() {
         Ok(certificate) => Arc::new(certificate),
         Err(problem) => {
@@ -94,7 +94,7 @@ async fn serve_one(
     stream: TcpStream,
     certificate: &Certificate,
     door: &Door,
-    answers: &impl Answers,
+    answers: &impl Endpoints,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let stream = TlsAcceptor::from(certificate.current())
         .accept(stream)
@@ -113,7 +113,7 @@ async fn serve_one(
 async fn answer(
     request: &Request<Incoming>,
     door: &Door,
-    answers: &impl Answers,
+    answers: &impl Endpoints,
 ) -> Response<Full<Bytes>> {
     if request.uri().path() != METRICS_PATH {
         return text(StatusCode::NOT_FOUND, "not found: use /metrics\n".into());
@@ -157,7 +157,7 @@ fn bearer_token(request: &Request<Incoming>) -> Option<&str> {
 /// Decides who gets in.
 struct Door {
     client: Client,
-    known: Mutex<KnownAnswers>,
+    known: Mutex<AuthCache>,
     /// Whether the last review failed. Only the first failure is logged: a client can cause any number.
     is_failing: AtomicBool,
 }

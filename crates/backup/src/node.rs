@@ -1,0 +1,298 @@
+//! Discovers the etcd instances on this node and derives the settings for backing them up.
+
+use crate::settings::RunSettings;
+use etcd_client::Connection;
+use host::addresses::is_here;
+use host::host_root::HostRoot;
+use platform::{FoundEtcd, Platform, PlatformError};
+use policy::failure_reason::Reason;
+use policy::metadata::{SnapshotSource, Trigger};
+use std::fmt;
+use std::path::PathBuf;
+use text::shell::ShellCommand;
+
+/// What to back up on a node.
+pub struct NodeRuns {
+    /// The etcd with all objects of Kubernetes.
+    pub main: RunSettings,
+    /// Other etcds, each with a part of the objects.
+    pub others: Vec<RunSettings>,
+    /// Whether neither a flag nor a file names an endpoint, so that the default endpoint is used.
+    pub is_guessed: bool,
+}
+
+/// Describes the node and its etcd. Unset values are discovered from the node's files.
+#[derive(Debug, Clone)]
+pub struct NodeOptions {
+    /// Comma-separated endpoints, of which the local one is used.
+    pub endpoints: Option<String>,
+    /// The credentials for etcd. Its endpoint is ignored.
+    pub connection: Connection,
+    /// The path at which the node's root filesystem is mounted.
+    pub host_root: PathBuf,
+    /// The directory of control-plane files to archive.
+    pub config_dir: Option<PathBuf>,
+    /// Defaults to the hostname.
+    pub node_name: Option<String>,
+    pub source: Option<SnapshotSource>,
+    pub data_dir: Option<PathBuf>,
+    /// The read rate limit for verification.
+    pub max_bytes_per_s: Option<u64>,
+    /// The free space to leave on the disk.
+    pub reserve_bytes: Option<u64>,
+}
+
+/// Why nothing is backed up on a node.
+#[derive(Debug)]
+pub struct NodeProblem {
+    text: String,
+    /// The message where it is already said that the node has no etcd.
+    pub short: String,
+    /// Whether the node has no etcd, or something is wrong.
+    pub reason: Reason,
+}
+
+impl fmt::Display for NodeProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for NodeProblem {}
+
+impl From<String> for NodeProblem {
+    fn from(text: String) -> Self {
+        NodeProblem {
+            short: text.clone(),
+            text,
+            reason: Reason::Node,
+        }
+    }
+}
+
+impl From<PlatformError> for NodeProblem {
+    fn from(error: PlatformError) -> Self {
+        let text = error.to_string();
+        match error {
+            PlatformError::NoEtcd(why) => NodeProblem {
+                text,
+                short: why,
+                reason: Reason::NoEtcd,
+            },
+            _ => text.into(),
+        }
+    }
+}
+
+impl NodeOptions {
+    /// Finds the etcd member on this node.
+    pub fn find(&self) -> Result<FoundEtcd, NodeProblem> {
+        match &self.endpoints {
+            Some(endpoints) => Ok(FoundEtcd::at(
+                own_endpoint(endpoints)?,
+                vec!["--endpoints".into()],
+            )),
+            None => Ok(platform::find_member(&HostRoot(&self.host_root), &is_here)?),
+        }
+    }
+
+    /// The platform that runs etcd. A variable of etcdctl can name the endpoint of a platform, too, and its etcd stays that of the platform.
+    pub fn platform(&self) -> Result<Platform, NodeProblem> {
+        let named = self.find()?;
+        Ok(self.configured(&named).unwrap_or(named).platform)
+    }
+
+    /// What the node's files say about the member that `--endpoints` names.
+    fn configured(&self, named: &FoundEtcd) -> Option<FoundEtcd> {
+        self.endpoints.as_ref()?;
+        let port = |url: &str| {
+            let port = url.trim_end_matches('/').rsplit(':').next();
+            port.map(str::to_string)
+        };
+        let found = platform::find(&HostRoot(&self.host_root)).ok()?;
+        (port(&found.endpoint) == port(&named.endpoint)).then_some(found)
+    }
+
+    /// What to back up on this node.
+    pub fn runs(&self, origin: &str, trigger: Trigger) -> Result<NodeRuns, NodeProblem> {
+        let found = self.find()?;
+        let host_root = HostRoot(&self.host_root);
+        let mut connection = Connection {
+            endpoint: found.endpoint.clone(),
+            ..self.connection.clone()
+        };
+        let metrics_urls = match self.configured(&found) {
+            Some(configured) if is_here(&found.endpoint) => configured.metrics_urls,
+            _ => found.metrics_urls.clone(),
+        };
+        let place = |path: Option<String>| path.map(|path| host_root.target(&path));
+        connection.ca_file = connection.ca_file.or(place(found.cacert));
+        if connection.cert_file.is_none() {
+            connection.cert_file = place(found.cert);
+            connection.key_file = place(found.key);
+        }
+        let mut main = RunSettings {
+            connection,
+            metrics_urls,
+            origin: origin.into(),
+            trigger,
+            node: self.node_name(),
+            platform: found.platform.name().into(),
+            etcd: None,
+            not_backed_up: Vec::new(),
+            resources: None,
+            warnings: Vec::new(),
+            archive_missing: Vec::new(),
+            encryption: Vec::new(),
+            kubernetes: found.kubernetes,
+            source: self.source.clone(),
+            data_dir: match &self.data_dir {
+                Some(dir) => Some(dir.clone()),
+                None => place(found.data_dir),
+            },
+            max_bytes_per_s: self.max_bytes_per_s,
+            reserve_bytes: self.reserve_bytes,
+        };
+        let mut others = Vec::new();
+        let mut not_backed_up = Vec::new();
+        for etcd in found.others {
+            // One that is elsewhere is backed up where its members are.
+            let Some(endpoint) = etcd.endpoints.iter().find(|endpoint| is_here(endpoint)) else {
+                not_backed_up.push(format!(
+                    "etcd instance {} is not backed up on this node because none of its members \
+                     runs here (endpoints in {}: {})",
+                    etcd.name,
+                    etcd.found_in,
+                    etcd.endpoints.join(", ")
+                ));
+                continue;
+            };
+            let connection = Connection {
+                endpoint: endpoint.clone(),
+                ca_file: place(etcd.cacert),
+                cert_file: place(etcd.cert),
+                key_file: place(etcd.key),
+                ..self.connection.clone()
+            };
+            others.push(RunSettings {
+                connection,
+                metrics_urls: Vec::new(),
+                etcd: Some(etcd.name),
+                // Its data is in another directory.
+                data_dir: None,
+                source: None,
+                ..main.clone()
+            });
+        }
+        main.not_backed_up = not_backed_up;
+        main.resources = self.resources(&host_root, &found.archive_root, &found.resources);
+        main.warnings = found.missing;
+        main.archive_missing = match self.config_dir {
+            // Somebody chose what is archived.
+            Some(_) => Vec::new(),
+            None => found.not_archived,
+        };
+        let replaced = found
+            .found_in
+            .iter()
+            .filter(|path| host_root.is_replaced(path));
+        main.archive_missing.extend(replaced.map(|path| {
+            format!(
+                "{path}: the file was replaced after this pod started, so the archive contains \
+                 the old version. Restart the pod to pick up the new one"
+            )
+        }));
+        main.encryption = found.encryption;
+        Ok(NodeRuns {
+            main,
+            others,
+            is_guessed: found.found_in.is_empty(),
+        })
+    }
+
+    /// The files to archive: a root directory, and paths below it.
+    fn resources(
+        &self,
+        host_root: &HostRoot<'_>,
+        archive_root: &str,
+        found: &[String],
+    ) -> Option<(PathBuf, Vec<PathBuf>)> {
+        let (root, mut paths) = match &self.config_dir {
+            Some(dir) => (self.host_root.clone(), vec![dir.clone()]),
+            None => (
+                host_root.path(archive_root),
+                found.iter().map(|path| host_root.path(path)).collect(),
+            ),
+        };
+        // If a path is a symbolic link, its target belongs into the archive, too.
+        let linked: Vec<_> = paths
+            .iter()
+            .filter(|path| path.is_symlink())
+            .map(|path| host_root.followed(path))
+            .filter(|path| path.starts_with(&root) && !paths.contains(path))
+            .collect();
+        paths.extend(linked);
+        (!paths.is_empty()).then_some((root, paths))
+    }
+
+    /// The name of the node in the cluster, or the host name.
+    pub fn node_name(&self) -> String {
+        self.node_name.clone().unwrap_or_else(|| {
+            let name = rustix::system::uname();
+            name.nodename().to_string_lossy().into_owned()
+        })
+    }
+}
+
+/// Selects the endpoint that is on this node, because a backup is always of the node's own member.
+fn own_endpoint(endpoints: &str) -> Result<String, NodeProblem> {
+    let all: Vec<_> = endpoints
+        .split(',')
+        .map(str::trim)
+        .filter(|endpoint| !endpoint.is_empty())
+        .collect();
+    match all.as_slice() {
+        [] => Err(
+            "--endpoints is empty; specify the local etcd member's endpoint"
+                .to_string()
+                .into(),
+        ),
+        [only] => Ok((*only).to_string()),
+        several => several
+            .iter()
+            .find(|endpoint| is_here(endpoint))
+            .map(|endpoint| (*endpoint).to_string())
+            .ok_or_else(|| {
+                format!(
+                    "none of the endpoints in {} is on this node; specify only the local \
+                     member's endpoint",
+                    ShellCommand::fragment().option("--endpoints", endpoints)
+                )
+                .into()
+            }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_several_endpoints_the_one_on_this_node_is_taken() {
+        let three = "https://203.0.113.1:2379,https://127.0.0.1:2379,https://203.0.113.3:2379";
+        assert_eq!(own_endpoint(three).unwrap(), "https://127.0.0.1:2379");
+        assert_eq!(own_endpoint("203.0.113.1:1").unwrap(), "203.0.113.1:1");
+        assert_eq!(
+            own_endpoint("203.0.113.1:1,[::1]:2").ok().as_deref(),
+            is_here("[::1]:2").then_some("[::1]:2")
+        );
+        let error = own_endpoint("203.0.113.1:1,203.0.113.2:1")
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("specify only the local member's endpoint"),
+            "{error}"
+        );
+        assert!(own_endpoint(" , ").is_err());
+    }
+}

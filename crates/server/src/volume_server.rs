@@ -1,0 +1,229 @@
+//! Copies a node's verified backups to a volume and reports the volume's status.
+
+use crate::cluster::node_backup::{in_cluster_client, newest_entries};
+use crate::cluster::volume_status;
+use crate::supervisor;
+use crate::tasks::scrub::Scrub;
+use backup::stop::{Stop, UntilStopped};
+use cluster_api::resources::VolumeStatus;
+use disk::progress::{Monitor, Silent};
+use jiff::Timestamp;
+use policy::retention::rules::Policy;
+use repository::directory::Repository;
+use repository::transfer::volume::{Copied, copy_new};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{Mutex, watch};
+
+/// How often it looks for new backups.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// After a failure it looks less often: each try copies the backup again.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// A copy can take longer than the operator waits for a report, so the state is reported this often as long as the copy goes on.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The configuration of a volume server.
+#[derive(Debug)]
+pub struct Options {
+    /// The backup directory on the node's disk.
+    pub backup_path: PathBuf,
+    pub volume_path: PathBuf,
+    /// The retention policy for the volume.
+    pub policy: Policy,
+    /// The node in whose `NodeBackup` the status is reported.
+    pub node_name: Option<String>,
+    /// Whether to copy the existing backups and return.
+    pub once: bool,
+}
+
+/// How a volume server ended.
+#[derive(Debug)]
+pub enum Outcome {
+    Done,
+    /// The single pass that [`Options::once`] requests failed. The error has been logged.
+    CopyFailed,
+}
+
+/// The thread that copies backups panicked or was canceled.
+#[derive(Debug, thiserror::Error)]
+#[error("the copy was interrupted")]
+pub struct Interrupted(#[source] tokio::task::JoinError);
+
+/// Counts the progress of a copy.
+struct Progress {
+    until_stopped: UntilStopped<Silent>,
+    steps: Arc<AtomicU64>,
+}
+
+impl Monitor for Progress {
+    fn step(&self, name: &'static str, total_bytes: u64) {
+        self.until_stopped.step(name, total_bytes);
+    }
+
+    fn advance(&self, bytes: u64) -> ControlFlow<()> {
+        self.steps.fetch_add(1, Ordering::Relaxed);
+        self.until_stopped.advance(bytes)
+    }
+}
+
+/// Runs until `stop` is signaled, or until one pass has ended if `once` is set.
+pub async fn run(options: &Options, stop: Stop) -> Result<Outcome, Interrupted> {
+    let report = watch::Sender::new(VolumeStatus::default());
+    if let (Some(node), Some(client)) = (&options.node_name, in_cluster_client()) {
+        let (node, report) = (node.clone(), report.subscribe());
+        supervisor::spawn("NodeBackup status reporting", move || {
+            volume_status::report_status(client.clone(), node.clone(), report.clone())
+        });
+    }
+    tracing::info!(
+        backups = %options.backup_path.display(),
+        volume = %options.volume_path.display(),
+        "started"
+    );
+    let writes = Mutex::new(());
+    let scrub = Scrub {
+        backup_path: &options.volume_path,
+        stop: &stop,
+        is_ours: &|| true,
+        on_read: &|| (),
+        writes: &writes,
+        max_bytes_per_s: None,
+    };
+    tokio::select! {
+        outcome = copy_all(options, &stop, &writes, &report) => outcome,
+        () = scrub.run() => Ok(Outcome::Done),
+    }
+}
+
+/// Copies what is new, until it should stop.
+async fn copy_all(
+    options: &Options,
+    stop: &Stop,
+    writes: &Mutex<()>,
+    report: &watch::Sender<VolumeStatus>,
+) -> Result<Outcome, Interrupted> {
+    let mut reported = String::new();
+    while !stop.wanted() {
+        let turn = tokio::select! {
+            turn = writes.lock() => turn,
+            () = stop.wait() => break,
+        };
+        let (from, to) = (options.backup_path.clone(), options.volume_path.clone());
+        let policy = options.policy;
+        let steps = Arc::new(AtomicU64::new(0));
+        let monitor = Progress {
+            until_stopped: UntilStopped(stop.clone(), Silent),
+            steps: steps.clone(),
+        };
+        let copying = tokio::task::spawn_blocking(move || {
+            let copied = copy(&from, &to, policy, &monitor);
+            (copied, read_status(&to))
+        });
+        let ended = tokio::select! {
+            ended = copying => ended.map_err(Interrupted)?,
+            () = stop.wait() => break,
+            () = report_progress(&options.volume_path, &steps, &reported, report) => break,
+        };
+        drop(turn);
+        let (copied, mut status) = ended;
+        let problem = copied.as_ref().err().cloned();
+        if let Ok(copied) = &copied {
+            log(copied);
+        }
+        if let Some(problem) = &problem
+            && *problem != reported
+        {
+            tracing::error!("{problem}; retrying");
+        }
+        reported = problem.clone().unwrap_or_default();
+        status.problem = problem.or(status.problem);
+        report.send_replace(status);
+        if options.once {
+            return Ok(if reported.is_empty() {
+                Outcome::Done
+            } else {
+                Outcome::CopyFailed
+            });
+        }
+        stop.sleep(if reported.is_empty() {
+            POLL_INTERVAL
+        } else {
+            RETRY_DELAY
+        })
+        .await;
+    }
+    tracing::info!("stopped");
+    Ok(Outcome::Done)
+}
+
+/// Reports what is on the volume as long as the copy goes on. Never ends. `problem` is that of the last try, or empty.
+async fn report_progress(
+    volume: &Path,
+    steps: &AtomicU64,
+    problem: &str,
+    report: &watch::Sender<VolumeStatus>,
+) {
+    let mut before = 0;
+    loop {
+        tokio::time::sleep(REPORT_INTERVAL).await;
+        let now = steps.load(Ordering::Relaxed);
+        if now == before {
+            continue;
+        }
+        before = now;
+        let volume = volume.to_path_buf();
+        let looking = tokio::task::spawn_blocking(move || read_status(&volume));
+        if let Ok(mut status) = looking.await {
+            if !problem.is_empty() {
+                status.problem = Some(problem.into());
+            }
+            report.send_replace(status);
+        }
+    }
+}
+
+fn copy(from: &Path, to: &Path, policy: Policy, monitor: &dyn Monitor) -> Result<Copied, String> {
+    let from = match Repository::open(from) {
+        Ok(from) => from,
+        // The first run of the backup server creates it.
+        Err(_) if !from.exists() => return Ok(Copied::default()),
+        Err(error) => return Err(error.to_string()),
+    };
+    copy_new(&from, to, policy, monitor).map_err(|error| error.to_string())
+}
+
+fn log(copied: &Copied) {
+    for name in &copied.copied {
+        tracing::info!(backup = name, "backup copied to the volume and verified");
+    }
+    for (name, reason) in &copied.removed {
+        tracing::info!("removed {name} from the volume: {reason}");
+    }
+    for warning in &copied.warnings {
+        tracing::warn!("{warning}");
+    }
+}
+
+fn read_status(volume: &Path) -> VolumeStatus {
+    let entries = Repository::open(volume).and_then(|all| all.entries());
+    let entries = entries.unwrap_or_default();
+    let problem = entries.iter().find_map(|entry| {
+        let damage = entry.record()?.damage.as_ref()?;
+        let name = &entry.name;
+        Some(format!(
+            "backup {name} on the volume is corrupt: {damage}. It no longer counts as a verified \
+             backup. Check the underlying disk"
+        ))
+    });
+    let (backups, kept) = newest_entries(&entries);
+    VolumeStatus {
+        checked_at: Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+        last_copied: backups.first().cloned(),
+        kept,
+        problem,
+        backups,
+    }
+}
