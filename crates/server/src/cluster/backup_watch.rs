@@ -1,0 +1,443 @@
+//! Watches a `Backup` resource: every server for annotations and backup requests, and a sidecar also for its spec.
+//!
+//! Without the API server the last known specification counts. It is kept beside the backups, so it also survives a restart.
+
+use crate::cluster::credential::{Credential, SidecarDir};
+use crate::cluster::node_backup;
+use crate::plan::{ORIGIN, Plan, Settings};
+use crate::state::ServerState;
+use crate::state::inventory::has_come;
+use crate::supervisor;
+use cluster_api::annotations::change_log::changes_without;
+use cluster_api::annotations::defragmentation::defragment_between;
+use cluster_api::annotations::snapshot_source::source;
+use cluster_api::annotations::tiered_retention::{KEEP_DAILY, KEEP_HOURLY, history};
+use cluster_api::resources::{BackupSpec, REQUESTED_AT};
+use cluster_api::validation::validate;
+use cluster_client::watch::backup::{BackupChange, FollowedBackup, watch_backup};
+use disk::Disk;
+use futures::StreamExt;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use kube::Client;
+use policy::retention::tiers::{History, Keep};
+use policy::schedule::cron::Schedule;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use text::shell::ShellCommand;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// How often a missing credential is looked for.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often it is checked whether the credential needs to be renewed.
+const RENEW_CHECK: Duration = Duration::from_secs(600);
+/// Priority for the kernel when memory runs out, from -1000 (last) to 1000 (first). etcd's own pod has -997.
+const OOM_SCORE_ADJ: &str = "900";
+
+/// Why a server makes no backups while a `Backup` is missing.
+fn no_backup(name: &str) -> String {
+    format!("waiting to receive Backup/{name} from the API server")
+}
+
+/// In etcd's own pod, all processes are protected like etcd. This one must go first.
+pub fn raise_oom_score() {
+    if let Err(error) = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJ) {
+        tracing::warn!(
+            "cannot set the OOM score adjustment for this process: {error}. If memory runs out, \
+             the kernel may kill etcd instead of the backup server"
+        );
+    }
+}
+
+/// Starts what else needs a client. It is ended, and started with a new one, when the credential changes.
+pub(crate) type WithClient = Box<StartWithClient>;
+type StartWithClient = dyn Fn(Client) -> JoinHandle<()> + Send + Sync;
+
+/// Starts what follows the cluster: the tasks end with the process. `also` is for a server in a static pod, which has no other client.
+pub(crate) fn start(
+    follow_backup: Option<&str>,
+    node: &str,
+    state: &Arc<ServerState>,
+    plan: watch::Sender<Plan>,
+    requests: watch::Sender<u64>,
+    also: Option<WithClient>,
+) {
+    let watcher = BackupWatcher {
+        name: follow_backup.unwrap_or(ORIGIN).to_string(),
+        state: state.clone(),
+        plan,
+        requests,
+        requested_at: None,
+        reported: String::new(),
+        disk: Disk::default(),
+    };
+    let node = node.to_string();
+    match follow_backup {
+        Some(_) => {
+            let dir = SidecarDir::new(state.repository());
+            let also = also.map(Arc::from);
+            supervisor::spawn("Backup watch", move || {
+                let (watcher, also) = (watcher.clone(), also.clone());
+                watcher.follow_with_credential(dir.clone(), node.clone(), also)
+            });
+        }
+        None => {
+            if let Some(client) = node_backup::in_cluster_client() {
+                report_status(client.clone(), &node, state);
+                supervisor::spawn("backup request watch", move || {
+                    watcher.clone().follow_requests(client.clone())
+                });
+            } else {
+                // The senders must live as long as the server.
+                tokio::spawn(watcher.keep());
+            }
+        }
+    }
+}
+
+/// What works with one client. It ends with the task that started it, also after a bug: another one starts it again.
+#[derive(Default)]
+struct WithOneClient(Vec<JoinHandle<()>>);
+
+impl WithOneClient {
+    fn replace(&mut self, new: impl Iterator<Item = JoinHandle<()>>) {
+        *self = WithOneClient(new.collect());
+    }
+}
+
+impl Drop for WithOneClient {
+    fn drop(&mut self) {
+        self.0.iter().for_each(JoinHandle::abort);
+    }
+}
+
+/// Writes the `NodeBackup` until the task is ended.
+fn report_status(client: Client, node: &str, state: &Arc<ServerState>) -> JoinHandle<()> {
+    let (node, state) = (node.to_string(), state.clone());
+    supervisor::spawn("NodeBackup status updates", move || {
+        node_backup::report_status(client.clone(), node.clone(), state.clone())
+    })
+}
+
+#[derive(Clone)]
+struct BackupWatcher {
+    /// The name of the `Backup`.
+    name: String,
+    state: Arc<ServerState>,
+    plan: watch::Sender<Plan>,
+    requests: watch::Sender<u64>,
+    /// The last request that was seen.
+    requested_at: Option<String>,
+    /// The last problem that was logged.
+    reported: String,
+    /// The disk with the state. It may hang, and this must not stop the answers to health checks.
+    disk: Disk,
+}
+
+/// Why a connection with a credential ended.
+enum Ended {
+    /// The credential was renewed.
+    Renewed,
+    /// A person has written another one, or the API server has ended the watch.
+    Other,
+}
+
+impl BackupWatcher {
+    async fn keep(self) {
+        std::future::pending::<()>().await;
+    }
+
+    /// For a server that is configured by flags: only requests.
+    async fn follow_requests(mut self, client: Client) {
+        let mut changes = watch_backup(client, &self.name).boxed();
+        while let Some(change) = changes.next().await {
+            match change {
+                BackupChange::Is(backup) => {
+                    self.reported.clear();
+                    self.follow_annotations(&backup).await;
+                }
+                BackupChange::Gone => self.requested_at = None,
+                BackupChange::Failed(problem) => self.report(&format!(
+                    "cannot watch Backup/{}: {problem}; scheduled backups continue, but \
+                     backups requested by annotation will not run",
+                    self.name
+                )),
+            }
+        }
+        self.keep().await;
+    }
+
+    /// For a server in a static pod: everything, with the credential of the node.
+    async fn follow_with_credential(
+        mut self,
+        dir: SidecarDir,
+        node: String,
+        also: Option<Arc<StartWithClient>>,
+    ) {
+        let last_known = match self.on_disk(&dir, SidecarDir::last_known).await {
+            Ok(Ok(spec)) => spec,
+            Ok(Err(problem)) | Err(problem) => {
+                tracing::warn!("{problem}");
+                None
+            }
+        };
+        if last_known.is_some() {
+            tracing::info!("using the cached copy of Backup/{}", self.name);
+        }
+        let annotations = self.on_disk(&dir, SidecarDir::last_known_history).await;
+        let known = history(&annotations.unwrap_or_default()).unwrap_or(History::DEFAULT);
+        self.apply(last_known.as_ref(), known);
+        let mut renewal = tokio::time::interval(RENEW_CHECK);
+        let mut with_client = WithOneClient::default();
+        loop {
+            let read = self.on_disk(&dir, SidecarDir::credential).await;
+            let (credential, client) = match read.and_then(|read| connect(read, &node)) {
+                Ok(connected) => connected,
+                Err(problem) => {
+                    self.report(&problem);
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+            };
+            let report = report_status(client.clone(), &node, &self.state);
+            let also = also.as_ref().map(|also| also(client.clone()));
+            with_client.replace([report].into_iter().chain(also));
+            let ended = self
+                .follow_until_renewed(&dir, &credential, client, &mut renewal)
+                .await;
+            // A renewed credential is looked at again later, so that an API server with short tokens is not asked all the time.
+            if matches!(ended, Ended::Other) {
+                renewal.reset_immediately();
+            }
+        }
+    }
+
+    /// Follows until there is a new credential.
+    async fn follow_until_renewed(
+        &mut self,
+        dir: &SidecarDir,
+        credential: &Credential,
+        client: Client,
+        renewal: &mut tokio::time::Interval,
+    ) -> Ended {
+        let mut changes = watch_backup(client.clone(), &self.name).boxed();
+        let mut look_again = tokio::time::interval(POLL_INTERVAL);
+        loop {
+            tokio::select! {
+                change = changes.next() => match change {
+                    None => {
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                        return Ended::Other;
+                    }
+                    Some(BackupChange::Is(backup)) => {
+                        self.reported.clear();
+                        // Only what is valid survives a restart.
+                        let wanted = history(&backup.annotations);
+                        let history = wanted.clone().unwrap_or_else(|problem| {
+                            self.report(&format!("{problem}; keeping the current hourly and daily retention settings"));
+                            self.current_history()
+                        });
+                        if self.apply(Some(&backup.spec), history) {
+                            self.store(dir, Some(backup.spec.clone())).await;
+                        }
+                        if wanted.is_ok() {
+                            self.store_history(dir, &backup.annotations).await;
+                        }
+                        self.follow_annotations(&backup).await;
+                    }
+                    Some(BackupChange::Gone) => {
+                        self.reported.clear();
+                        self.requested_at = None;
+                        self.apply(None, History::DEFAULT);
+                        self.store(dir, None).await;
+                    }
+                    Some(BackupChange::Failed(problem)) => {
+                        let problem = format!(
+                            "cannot watch Backup/{}: {problem}; using its last known state",
+                            self.name
+                        );
+                        self.report(&problem);
+                    }
+                },
+                _ = renewal.tick() => {
+                    if !credential.needs_renewal(Timestamp::now()) {
+                        continue;
+                    }
+                    match credential.renew(&client).await {
+                        Ok(new) => match self.on_disk(dir, move |dir| dir.store_credential(&new)).await {
+                            Ok(Ok(())) => {
+                                tracing::info!("renewed this node's credential");
+                                return Ended::Renewed;
+                            }
+                            Ok(Err(error)) => tracing::warn!("cannot save the renewed credential: {error}"),
+                            Err(problem) => tracing::warn!("cannot save the renewed credential: {problem}"),
+                        },
+                        Err(problem) => tracing::warn!("cannot renew this node's credential: {problem}"),
+                    }
+                }
+                // A person may have written a new one.
+                _ = look_again.tick() => {
+                    let read = self.on_disk(dir, SidecarDir::credential).await;
+                    if read.is_ok_and(|read| read.is_ok_and(|now| now != *credential)) {
+                        return Ended::Other;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Logs a problem once.
+    fn report(&mut self, problem: &str) {
+        if self.reported != problem {
+            tracing::warn!("{problem}");
+            self.reported = problem.into();
+        }
+    }
+
+    async fn store(&self, dir: &SidecarDir, spec: Option<BackupSpec>) {
+        let storing = move |dir: &SidecarDir| dir.store_last_known(spec.as_ref());
+        let stored = self.on_disk(dir, storing).await;
+        if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
+            tracing::warn!("cannot cache Backup/{} on disk: {problem}", self.name);
+        }
+    }
+
+    /// The history that is kept at the moment.
+    fn current_history(&self) -> History {
+        let plan = self.plan.borrow();
+        plan.settings()
+            .map_or(History::DEFAULT, |settings| settings.keep.history)
+    }
+
+    async fn store_history(&self, dir: &SidecarDir, annotations: &BTreeMap<String, String>) {
+        let mut own = annotations.clone();
+        own.retain(|key, _| [KEEP_HOURLY, KEEP_DAILY].contains(&key.as_str()));
+        let storing = move |dir: &SidecarDir| dir.store_history(&own);
+        let stored = self.on_disk(dir, storing).await;
+        if let Err(problem) = stored.and_then(|stored| stored.map_err(|error| error.to_string())) {
+            tracing::warn!("cannot save the hourly and daily retention settings: {problem}");
+        }
+    }
+
+    /// Reads or writes the state, without waiting for a disk that hangs.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        dir: &SidecarDir,
+        work: impl FnOnce(&SidecarDir) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let dir = dir.clone();
+        let done = self
+            .disk
+            .run("accessing the sidecar's state", move || work(&dir));
+        done.await.map_err(|hangs| hangs.to_string())
+    }
+
+    /// Works by this specification from now on. One that is not valid changes nothing, unless there was none before: then the server
+    /// reports why it makes no backups. Returns whether it is valid.
+    fn apply(&mut self, spec: Option<&BackupSpec>, history: History) -> bool {
+        let mut is_valid = true;
+        let plan = match spec {
+            None => Plan::Off(no_backup(&self.name)),
+            Some(spec) => match settings(&self.name, spec, history) {
+                Ok(settings) => Plan::On(settings),
+                Err(problem) => {
+                    is_valid = false;
+                    let problem = format!("Backup/{} is invalid: {problem}", self.name);
+                    if self.plan.borrow().settings().is_some() {
+                        self.report(&format!("{problem}; using the last valid configuration"));
+                        return false;
+                    }
+                    Plan::Off(problem)
+                }
+            },
+        };
+        self.plan.send_if_modified(|current| {
+            let is_new = !current.is_same(&plan);
+            if is_new {
+                *current = plan;
+            }
+            is_new
+        });
+        is_valid
+    }
+
+    /// What every server takes from the annotations: what its change log leaves out, when its member may be defragmented, the source of its snapshots, and a request for a backup now, if that is newer than the newest
+    /// backup.
+    async fn follow_annotations(&mut self, backup: &FollowedBackup) {
+        match changes_without(&backup.annotations) {
+            Ok(prefixes) => self.state.leave_out_of_changes(prefixes),
+            Err(problem) => self.report(&format!(
+                "{problem}; keeping the current change log exclusions"
+            )),
+        }
+        match defragment_between(&backup.annotations) {
+            Ok(window) => self.state.defragment.set_window(window),
+            Err(problem) => self.report(&format!(
+                "{problem}; keeping the current maintenance window"
+            )),
+        }
+        match source(&backup.annotations) {
+            Ok(source) => self.state.source.send_modify(|old| *old = source),
+            Err(problem) => self.report(&format!("{problem}; keeping the current snapshot source")),
+        }
+        let requested_at = backup.annotations.get(REQUESTED_AT);
+        if requested_at == self.requested_at.as_ref() {
+            return;
+        }
+        self.requested_at = requested_at.cloned();
+        let Some(text) = requested_at else {
+            return;
+        };
+        let Ok(requested) = text.parse::<Timestamp>() else {
+            let short: String = text.chars().take(64).collect();
+            self.report(&format!(
+                "annotation {REQUESTED_AT} on Backup/{} has invalid value {short:?}: \
+                 expected a timestamp such as {}",
+                self.name,
+                Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ")
+            ));
+            return;
+        };
+        if !has_come(requested, Timestamp::now()) {
+            self.report(&format!(
+                "ignoring annotation {REQUESTED_AT} on Backup/{}: {requested} is in the future",
+                self.name
+            ));
+            return;
+        }
+        // Until then it is unknown whether a backup was made since.
+        self.state.first_look().await;
+        let view = self.state.view(Timestamp::now());
+        let newest = view.kept.newest.as_ref().map(|record| record.started_at);
+        if newest.is_none_or(|newest| newest < requested) {
+            self.requests.send_modify(|number| *number += 1);
+        }
+    }
+}
+
+fn connect(read: Result<Credential, String>, node: &str) -> Result<(Credential, Client), String> {
+    let credential = read.map_err(|problem| {
+        let command =
+            ShellCommand::new("etcd-lifeboat sidecar-credential").option("--node-name", node);
+        format!("{problem}; to create the credential, run the following on the node: {command}")
+    })?;
+    let client = credential.client().map_err(|error| error.to_string())?;
+    Ok((credential, client))
+}
+
+fn settings(name: &str, spec: &BackupSpec, history: History) -> Result<Settings, String> {
+    let valid = validate(name, spec).map_err(|error| error.to_string())?;
+    let schedule = Schedule::parse(&valid.schedule).map_err(|error| error.to_string())?;
+    let zone = TimeZone::get(&valid.time_zone).map_err(|error| error.to_string())?;
+    Ok(Settings {
+        schedule_text: valid.schedule,
+        schedule,
+        zone,
+        keep: Keep {
+            policy: valid.policy,
+            history,
+        },
+    })
+}

@@ -1,0 +1,354 @@
+//! Stores a sidecar's API server credential and the last known `Backup` next to the backups.
+//!
+//! A static pod can have no service account. So a person creates a token that the API server accepts for one node, and the server renews
+//! it. The token is bound to the Node object: it ends when the Node is deleted.
+//!
+//! It is not a certificate, because that cannot be revoked, and a person would have to approve each renewal.
+
+use cluster_api::resources::BackupSpec;
+use cluster_client::names::SIDECAR_ACCOUNT;
+use cluster_client::{ConnectError, api_error_message};
+use disk::durable_file;
+use disk::regular_file::read_small;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
+use k8s_openapi::api::core::v1::{Node, ServiceAccount};
+use kube::api::{Api, PostParams};
+use kube::config::AuthInfo;
+use kube::{Client, Config, ResourceExt};
+use repository::directory::{Repository, RepositoryError};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::error::Elapsed;
+
+const DIRECTORY: &str = ".sidecar";
+const CREDENTIAL: &str = "credential.json";
+const LAST_KNOWN: &str = "backup.json";
+const HISTORY: &str = "history.json";
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_BYTES: u64 = 1 << 20;
+/// How long a token is valid. A node that was off for longer needs a new one from a person.
+const VALID: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// A token is renewed after this part of the time for which it is valid: the API server may give it for a shorter time than asked for.
+const RENEWED_AFTER: i32 = 30;
+
+/// The directory with the state of a server in a static pod.
+#[derive(Debug, Clone)]
+pub(crate) struct SidecarDir(PathBuf);
+
+/// The credential of a node.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Credential {
+    /// The URL of the API server.
+    server: String,
+    /// The name that the certificate of the API server must have, if it is not that of the URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tls_server_name: Option<String>,
+    /// The certificate authorities of the API server, each in DER.
+    certificate_authorities: Vec<ByteString>,
+    /// The namespace of the service account.
+    namespace: String,
+    node: String,
+    node_uid: String,
+    token: String,
+    /// By the clock of this node.
+    issued_at: Timestamp,
+    expires_at: Timestamp,
+}
+
+impl SidecarDir {
+    /// The state beside the backups in this directory.
+    pub(crate) fn new(backups: &Path) -> SidecarDir {
+        SidecarDir(backups.join(DIRECTORY))
+    }
+
+    /// Where the credential is.
+    fn credential_path(&self) -> PathBuf {
+        self.0.join(CREDENTIAL)
+    }
+
+    pub(crate) fn credential(&self) -> Result<Credential, String> {
+        let path = self.credential_path();
+        let bytes = read_small(&path, MAX_BYTES)
+            .map_err(|error| format!("cannot read credential file {}: {error}", path.display()))?;
+        // The library's error can have a part of the text, which is secret.
+        serde_json::from_slice(&bytes).map_err(|_| {
+            format!(
+                "{} is not a valid etcd-lifeboat credential file",
+                path.display()
+            )
+        })
+    }
+
+    pub(crate) fn store_credential(&self, credential: &Credential) -> io::Result<()> {
+        self.store(CREDENTIAL, &serde_json::to_vec_pretty(credential)?)
+    }
+
+    /// The last known specification. `None` if there is none.
+    pub(crate) fn last_known(&self) -> Result<Option<BackupSpec>, String> {
+        let path = self.0.join(LAST_KNOWN);
+        let bytes = match read_small(&path, MAX_BYTES) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => {
+                return Err(format!(
+                    "cannot read the cached Backup resource from {}: {error}; waiting for \
+                     the API server",
+                    path.display()
+                ));
+            }
+        };
+        serde_json::from_slice(&bytes).map_err(|error| {
+            format!(
+                "cannot parse the cached Backup resource in {}: {error}; waiting for the API server",
+                path.display()
+            )
+        })
+    }
+
+    /// Stores the last known specification, if it is another one.
+    pub(crate) fn store_last_known(&self, spec: Option<&BackupSpec>) -> io::Result<()> {
+        let json = serde_json::to_vec_pretty(&spec)?;
+        let known = read_small(&self.0.join(LAST_KNOWN), MAX_BYTES);
+        if known.is_ok_and(|known| known == json) {
+            return Ok(());
+        }
+        self.store(LAST_KNOWN, &json)
+    }
+
+    /// The last known annotations that say how much history is kept. Empty if there are none.
+    pub(crate) fn last_known_history(&self) -> BTreeMap<String, String> {
+        let read = read_small(&self.0.join(HISTORY), MAX_BYTES);
+        let known = read
+            .ok()
+            .and_then(|json| serde_json::from_slice(&json).ok());
+        known.unwrap_or_default()
+    }
+
+    /// Stores them, if they are others.
+    pub(crate) fn store_history(&self, annotations: &BTreeMap<String, String>) -> io::Result<()> {
+        if *annotations == self.last_known_history() {
+            Ok(())
+        } else {
+            self.store(HISTORY, &serde_json::to_vec_pretty(annotations)?)
+        }
+    }
+
+    fn store(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        if !self.0.is_dir() {
+            durable_file::create_dir_all(&self.0)?;
+        }
+        durable_file::replace(&self.0.join(name), bytes)?;
+        durable_file::sync_dir(&self.0)
+    }
+}
+
+/// Kubernetes 1.29 and 1.30 bind a token to a Node only with this gate, which is off there by default (kubernetes:
+/// pkg/features/kube_features.go). Their API server names it in its refusal (pkg/registry/core/serviceaccount/storage/token.go).
+const NODE_BINDING: &str = "ServiceAccountTokenNodeBinding";
+
+/// Why a credential cannot be created, stored or used.
+#[derive(Debug, thiserror::Error)]
+pub enum CredentialError {
+    #[error("the API server is not responding")]
+    Timeout(#[from] Elapsed),
+    #[error("{}", api_error_message(.0))]
+    Api(Box<kube::Error>),
+    #[error("cannot read Node {node}: {}", api_error_message(.error))]
+    ReadNode {
+        node: String,
+        error: Box<kube::Error>,
+    },
+    #[error("Node {0} not found: specify this node's name as shown by `kubectl get nodes`")]
+    NodeNotFound(String),
+    #[error(
+        "this API server does not issue node-bound tokens, which the sidecar requires. \
+         Upgrade to Kubernetes 1.31 or later, or start every API server with \
+         --feature-gates={NODE_BINDING}=true. Alternatively, run the backup server as a \
+         DaemonSet, which does not need these tokens"
+    )]
+    NodeBindingDisabled,
+    #[error(
+        "cannot create a token for ServiceAccount {SIDECAR_ACCOUNT} in namespace {namespace}: {reason}"
+    )]
+    TokenRefused { namespace: String, reason: String },
+    #[error("the API server's response contains no token")]
+    NoToken,
+    #[error("invalid API server URL {0:?} in the credential file")]
+    InvalidUrl(String),
+    #[error("cannot use the credential: {0}")]
+    Unusable(Box<ConnectError>),
+    #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    #[error("cannot write {}", path.display())]
+    Write { path: PathBuf, source: io::Error },
+}
+
+fn token_error(namespace: &str, error: &kube::Error) -> CredentialError {
+    let reason = api_error_message(error);
+    if reason.contains(NODE_BINDING) {
+        return CredentialError::NodeBindingDisabled;
+    }
+    let namespace = namespace.into();
+    CredentialError::TokenRefused { namespace, reason }
+}
+
+impl Credential {
+    /// Creates the credential of a node, with the permissions of `client`.
+    pub async fn create(
+        config: &Config,
+        client: &Client,
+        namespace: &str,
+        node: &str,
+    ) -> Result<Credential, CredentialError> {
+        let request = Self::request(config, client, namespace, node);
+        tokio::time::timeout(CREATE_TIMEOUT, request).await?
+    }
+
+    async fn request(
+        config: &Config,
+        client: &Client,
+        namespace: &str,
+        node: &str,
+    ) -> Result<Credential, CredentialError> {
+        let nodes: Api<Node> = Api::all(client.clone());
+        let found = nodes.get_opt(node).await;
+        let found = found.map_err(|error| CredentialError::ReadNode {
+            node: node.into(),
+            error: error.into(),
+        })?;
+        let found = found.ok_or_else(|| CredentialError::NodeNotFound(node.into()))?;
+        let authorities = config.root_cert.iter().flatten();
+        let new = Credential {
+            server: config.cluster_url.to_string(),
+            tls_server_name: config.tls_server_name.clone(),
+            certificate_authorities: authorities.cloned().map(ByteString).collect(),
+            namespace: namespace.into(),
+            node: node.into(),
+            node_uid: found.uid().unwrap_or_default(),
+            token: String::new(),
+            issued_at: Timestamp::UNIX_EPOCH,
+            expires_at: Timestamp::UNIX_EPOCH,
+        };
+        new.renew(client).await
+    }
+
+    /// Checks that the API server is reachable without a proxy, which is how the backup server connects.
+    pub async fn check_connection(&self) -> Result<(), CredentialError> {
+        let version = self.client()?.apiserver_version().await;
+        version
+            .map(drop)
+            .map_err(|error| CredentialError::Api(error.into()))
+    }
+
+    /// Stores the credential in the backup directory, which is created if necessary. Returns the file's path.
+    pub fn install(&self, backup_path: &Path) -> Result<PathBuf, CredentialError> {
+        Repository::create(backup_path)?;
+        let dir = SidecarDir::new(backup_path);
+        let path = dir.credential_path();
+        match dir.store_credential(self) {
+            Ok(()) => Ok(path),
+            Err(source) => Err(CredentialError::Write { path, source }),
+        }
+    }
+
+    /// When the token expires.
+    pub fn expires_at(&self) -> Timestamp {
+        self.expires_at
+    }
+
+    /// Whether to ask for a new token. Also if the clock of the node was set back since the last one.
+    pub(crate) fn needs_renewal(&self, now: Timestamp) -> bool {
+        let valid = self.expires_at.duration_since(self.issued_at);
+        now < self.issued_at || now.duration_since(self.issued_at) >= valid / RENEWED_AFTER
+    }
+
+    /// Asks for a new token for the same node.
+    pub(crate) async fn renew(&self, client: &Client) -> Result<Credential, CredentialError> {
+        let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &self.namespace);
+        let request = TokenRequest {
+            spec: TokenRequestSpec {
+                audiences: Vec::new(),
+                expiration_seconds: Some(VALID.as_secs()),
+                bound_object_ref: Some(BoundObjectReference {
+                    api_version: Some("v1".into()),
+                    kind: Some("Node".into()),
+                    name: Some(self.node.clone()),
+                    uid: Some(self.node_uid.clone()),
+                }),
+            },
+            ..TokenRequest::default()
+        };
+        let made = accounts
+            .create_token_request(SIDECAR_ACCOUNT, &PostParams::default(), &request)
+            .await;
+        let made = made.map_err(|error| token_error(&self.namespace, &error))?;
+        let status = made.status.ok_or(CredentialError::NoToken)?;
+        Ok(Credential {
+            token: status.token,
+            issued_at: Timestamp::now(),
+            expires_at: status.expiration_timestamp.0,
+            ..self.clone()
+        })
+    }
+
+    pub(crate) fn client(&self) -> Result<Client, CredentialError> {
+        let url = self
+            .server
+            .parse()
+            .map_err(|_| CredentialError::InvalidUrl(self.server.clone()))?;
+        let mut config = Config::new(url);
+        // Without any, those of the system count, as for the kubeconfig that this is made from.
+        let authorities = self.certificate_authorities.iter();
+        let authorities: Vec<_> = authorities.map(|der| der.0.clone()).collect();
+        config.root_cert = (!authorities.is_empty()).then_some(authorities);
+        config.tls_server_name.clone_from(&self.tls_server_name);
+        config.auth_info = AuthInfo {
+            token: Some(self.token.clone().into()),
+            ..AuthInfo::default()
+        };
+        cluster_client::connect(config).map_err(|error| CredentialError::Unusable(error.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kubernetes_1_30_refuses_the_token_with_the_reason_and_the_way_out() {
+        let refused = kube::core::Status::failure(
+            "cannot bind token to a Node object as the \"ServiceAccountTokenNodeBinding\" feature-gate is disabled",
+            "BadRequest",
+        );
+        let error = kube::Error::Api(refused.with_code(400).boxed());
+        let why = token_error("etcd-lifeboat", &error).to_string();
+        assert!(why.contains("Upgrade to Kubernetes 1.31"), "{why}");
+    }
+
+    #[test]
+    fn a_token_is_renewed_early_also_if_the_api_server_gives_it_for_a_short_time() {
+        let issued_at: Timestamp = "2026-11-27T12:00:00Z".parse().unwrap();
+        let of = |hours| Credential {
+            server: String::new(),
+            tls_server_name: None,
+            certificate_authorities: Vec::new(),
+            namespace: String::new(),
+            node: String::new(),
+            node_uid: String::new(),
+            token: String::new(),
+            issued_at,
+            expires_at: issued_at + SignedDuration::from_hours(hours),
+        };
+        let needs = |hours, after: SignedDuration| of(hours).needs_renewal(issued_at + after);
+        let (hours, minutes) = (SignedDuration::from_hours, SignedDuration::from_mins);
+        assert!(!needs(30 * 24, hours(23)) && needs(30 * 24, hours(24)));
+        assert!(!needs(24, minutes(47)) && needs(24, minutes(48)));
+        // The clock was set back, or it was wrong by more than the token is valid.
+        assert!(needs(30 * 24, hours(-1)) && needs(-1, hours(0)));
+    }
+}

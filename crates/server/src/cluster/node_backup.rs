@@ -1,0 +1,587 @@
+//! In a cluster, writes the state of the server to the `NodeBackup` of its node, and Events for failures and recoveries. Backups
+//! continue without the API server. When it is available again, the current state is written.
+
+use crate::plan::Plan;
+use crate::state::inventory::{MAX_LISTED_BACKUPS, RetainedBackup};
+use crate::state::{OtherEtcd, ServerState, ServerStatus};
+use cluster_api::conditions::StatusReason;
+use cluster_api::resources::{
+    Attempt, ChangeLogStatus, FormerClusterStatus, HistoryStatus, NODE_BACKUP_ENTRIES, NodeBackup,
+    NodeBackupEntry, NodeBackupStatus, NodeMember, OTHER_ETCD_ENTRIES, OffsiteCopy, OffsiteStatus,
+    OtherEtcdStatus, UpgradeStatus,
+};
+use cluster_client::api_error_message;
+use cluster_client::names::SERVER_MANAGER;
+use cluster_client::status::events::Events;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::api::{Api, Patch, PatchParams};
+use kube::{Client, Config, Resource};
+use policy::failure_reason::Reason;
+use policy::metadata::V2_DATA;
+use policy::schedule::freshness::Freshness;
+use repository::directory::Entry;
+use serde_json::json;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+// The CRD does not allow more entries.
+const _: () = assert!(MAX_LISTED_BACKUPS <= NODE_BACKUP_ENTRIES);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const LONGEST_RETRY: Duration = Duration::from_secs(30);
+
+/// The API server, with the service account of this pod. `None` outside of a pod, and in a pod without a service account.
+pub(crate) fn in_cluster_client() -> Option<Client> {
+    let config = Config::incluster().ok()?;
+    cluster_client::connect(config)
+        .inspect_err(|error| {
+            tracing::error!(
+                "cannot connect to the API server: {error}. Backups will continue, but their \
+                 status will not be reported in this node's NodeBackup resource"
+            );
+        })
+        .ok()
+}
+
+/// Writes the `NodeBackup` until the process ends.
+pub(crate) async fn report_status(client: Client, node: String, state: Arc<ServerState>) {
+    let mut writer = Writer {
+        api: Api::all(client.clone()),
+        events: Events::new(&client, SERVER_MANAGER, &node, "Backup"),
+        node,
+        written: None,
+        object: None,
+        published_given_up: 0,
+    };
+    let mut looks = state.repository_reads();
+    let mut retry = FIRST_RETRY;
+    loop {
+        if !state.reports() {
+            writer.written = None;
+            if looks.changed().await.is_err() {
+                return;
+            }
+            continue;
+        }
+        let status = status(&state);
+        let (given_up, news) = state.given_up();
+        let writing = async {
+            writer.write(status).await?;
+            writer.publish_removals(given_up, news).await;
+            Ok::<_, kube::Error>(())
+        };
+        match tokio::time::timeout(REQUEST_TIMEOUT, writing).await {
+            Ok(Ok(())) => {
+                retry = FIRST_RETRY;
+                if looks.changed().await.is_err() {
+                    return;
+                }
+            }
+            failed => {
+                let problem = match failed {
+                    Ok(Err(error)) => api_error_message(&error),
+                    _ => "the API server is not responding".into(),
+                };
+                tracing::warn!(
+                    retry_s = retry.as_secs(),
+                    "cannot update NodeBackup/{}: {problem}; backups are not affected",
+                    writer.node
+                );
+                tokio::time::sleep(retry).await;
+                retry = (retry * 2).min(LONGEST_RETRY);
+            }
+        }
+    }
+}
+
+struct Writer {
+    api: Api<NodeBackup>,
+    events: Events,
+    node: String,
+    /// The status that was last written to the API server.
+    written: Option<NodeBackupStatus>,
+    /// The object of the events.
+    object: Option<ObjectReference>,
+    /// The number of backups removed for space that had an event.
+    published_given_up: u64,
+}
+
+impl Writer {
+    /// Publishes an event for each backup that was removed for space since the last call.
+    async fn publish_removals(&mut self, given_up: u64, news: VecDeque<String>) {
+        let Some(object) = &self.object else {
+            return;
+        };
+        let new = usize::try_from(given_up - self.published_given_up).unwrap_or(usize::MAX);
+        for note in news.iter().skip(news.len().saturating_sub(new)) {
+            self.events
+                .warning(object, StatusReason::BackupRemovedForSpace, note)
+                .await;
+        }
+        self.published_given_up = given_up;
+    }
+
+    /// Writes the status to the API server, if it has changed.
+    async fn write(&mut self, status: NodeBackupStatus) -> Result<(), kube::Error> {
+        let written = self.written.as_ref();
+        if written.is_some_and(|written| is_current(written, &status)) {
+            return Ok(());
+        }
+        let params = PatchParams::apply(SERVER_MANAGER).force();
+        let (api_version, kind) = (NodeBackup::api_version(&()), NodeBackup::kind(&()));
+        let whole = json!({
+            "apiVersion": api_version,
+            "kind": kind,
+            "metadata": {"name": self.node},
+            "status": status,
+        });
+        let patch = Patch::Apply(&whole);
+        let written = match self.api.patch_status(&self.node, &params, &patch).await {
+            // The NodeBackup does not exist yet.
+            Err(kube::Error::Api(refused)) if refused.code == 404 => {
+                let empty = json!({
+                    "apiVersion": api_version,
+                    "kind": kind,
+                    "metadata": {"name": self.node},
+                    "spec": {},
+                });
+                self.api
+                    .patch(&self.node, &params, &Patch::Apply(&empty))
+                    .await?;
+                self.api.patch_status(&self.node, &params, &patch).await?
+            }
+            other => other?,
+        };
+        let object = written.object_ref(&());
+        let before = self.written.as_ref();
+        let of_backups = (StatusReason::BackupFailed, StatusReason::BackupRecovered);
+        let of_copies = (
+            StatusReason::OffsiteCopyFailed,
+            StatusReason::OffsiteCopyRecovered,
+        );
+        let of_lost = (
+            StatusReason::OffsiteCopyLost,
+            StatusReason::OffsiteCopyRecovered,
+        );
+        for (news, (failed, recovered)) in [
+            (news(before, &status), of_backups),
+            (news_of_copies(before, &status), of_copies),
+            (news_of_lost(before, &status), of_lost),
+        ] {
+            match news {
+                Some(News::Failed(note)) => self.events.warning(&object, failed, &note).await,
+                Some(News::Recovered(note)) => self.events.normal(&object, recovered, &note).await,
+                None => {}
+            }
+        }
+        self.object = Some(object);
+        self.written = Some(status);
+        Ok(())
+    }
+}
+
+/// Whether the written status is still good enough. The change log grows every minute, and reporting
+/// each step would only add writes to etcd.
+fn is_current(written: &NodeBackupStatus, status: &NodeBackupStatus) -> bool {
+    let until = |status: &NodeBackupStatus| status.change_log.as_ref()?.until.clone();
+    let time = |status| until(status)?.parse::<jiff::Timestamp>().ok();
+    let times = time(written).zip(time(status));
+    let is_recent = times.is_some_and(|(old, new)| new.duration_since(old).as_mins().abs() < 5);
+    let mut status = status.clone();
+    if let Some(log) = status.change_log.as_mut().filter(|_| is_recent) {
+        log.until = until(written);
+    }
+    *written == status
+}
+
+/// A change that is published as an event.
+#[derive(Debug, PartialEq, Eq)]
+enum News {
+    Failed(String),
+    Recovered(String),
+}
+
+/// Compares two statuses and returns the change to publish.
+fn news(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<News> {
+    let failed = |status: &NodeBackupStatus| {
+        let attempt = status
+            .last_attempt
+            .as_ref()
+            .filter(|attempt| !attempt.succeeded);
+        attempt.map(|attempt| (attempt.reason.clone(), attempt.message.clone()))
+    };
+    match (before.and_then(failed), failed(now)) {
+        // Another failure for the same reason is not a change.
+        (Some((before, _)), Some((reason, _))) if before == reason => None,
+        (_, Some((reason, message))) => Some(News::Failed(format!("{reason}: {message}"))),
+        (Some(_), None) => {
+            let newest = now.last_verified.as_ref()?;
+            let note = format!("backup {} completed and was verified", newest.name);
+            Some(News::Recovered(note))
+        }
+        (None, None) => None,
+    }
+}
+
+/// The same for copies off the cluster.
+fn news_of_copies(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<News> {
+    let problem = |status: &NodeBackupStatus| status.offsite.clone()?.problem;
+    let copies = now.offsite.as_ref()?;
+    match (before.and_then(problem), &copies.problem) {
+        // The text can have a time or a number in it.
+        (Some(_), Some(_)) | (None, None) => None,
+        (None, Some(problem)) => Some(News::Failed(problem.clone())),
+        (Some(_), None) => {
+            let newest = copies.last_copied.as_ref()?;
+            let note = format!("backup {} was uploaded to {}", newest.name, copies.url);
+            Some(News::Recovered(note))
+        }
+    }
+}
+
+/// The same for copies that the store has lost. They do not come back.
+fn news_of_lost(before: Option<&NodeBackupStatus>, now: &NodeBackupStatus) -> Option<News> {
+    let lost = |status: &NodeBackupStatus| status.offsite.clone()?.lost;
+    let is_new = before.and_then(lost).is_none();
+    Some(News::Failed(lost(now)?)).filter(|_| is_new)
+}
+
+fn status(state: &ServerState) -> NodeBackupStatus {
+    let view = state.view(Timestamp::now());
+    let kept: u64 = view.kept.lineages.values().sum();
+    let settings = view.plan.settings();
+    NodeBackupStatus {
+        version: env!("CARGO_PKG_VERSION").into(),
+        schedule: settings.map_or_else(String::new, |set| set.schedule_text.clone()),
+        time_zone: settings
+            .and_then(|set| set.zone.iana_name())
+            .unwrap_or("UTC")
+            .into(),
+        member: member(&view),
+        last_verified: view.kept.entries.first().map(entry),
+        last_attempt: attempt(&view),
+        problem: problem(&view),
+        next_due: view.next_due.map(|due| due.to_string()),
+        kept: signed(kept),
+        history: history(&view),
+        change_log: change_log(&view),
+        unreadable: signed(view.kept.unreadable.len() as u64),
+        backups: view.kept.listed().map(entry).collect(),
+        // Another process reports it.
+        volume: None,
+        offsite: offsite(&view),
+        next_upgrade: next_upgrade(&view),
+        former_clusters: former_clusters(&view),
+        other_etcds: view
+            .others
+            .iter()
+            .take(OTHER_ETCD_ENTRIES)
+            .map(other_etcd)
+            .collect(),
+    }
+}
+
+fn offsite(view: &ServerStatus) -> Option<OffsiteStatus> {
+    let (offsite, stale_at) = view.offsite.as_ref()?;
+    let last_copied = offsite.last.as_ref().map(|last| OffsiteCopy {
+        name: last.name.clone(),
+        revision: last.revision,
+        copied_at: to_the_second(last.copied_at),
+        expires_at: to_the_second(last.expires_at),
+        sent_bytes: last.sent_bytes.map(signed),
+        lineage: last.lineage.clone(),
+    });
+    Some(OffsiteStatus {
+        url: short(offsite.place.clone()),
+        last_copied,
+        stale_at: stale_at.map(to_the_second),
+        signer: offsite.signer.clone(),
+        decrypted_at: offsite.decrypted_at.map(to_the_second),
+        listed_at: offsite.checked.listed_at.map(to_the_second),
+        read_at: offsite.checked.read_at.map(to_the_second),
+        lost: offsite.checked.problem.clone().map(short),
+        other_server: offsite.checked.other_server.clone().map(short),
+        problem: offsite.problem.clone().map(short),
+    })
+}
+
+fn history(view: &ServerStatus) -> Option<HistoryStatus> {
+    let off = view.history_off();
+    (view.kept.history > 0 || off.is_some()).then(|| HistoryStatus {
+        kept: signed(view.kept.history),
+        oldest: view.kept.oldest_history.map(to_the_second),
+        not_kept_because: off.map(String::from),
+    })
+}
+
+fn change_log(view: &ServerStatus) -> Option<ChangeLogStatus> {
+    let (reach, problem) = (view.kept.changes, view.change_log_problem.clone());
+    (reach.is_some() || problem.is_some()).then(|| ChangeLogStatus {
+        since: reach.map(|reach| to_the_second(reach.since)),
+        until: reach.map(|reach| to_the_second(reach.until)),
+        gaps: reach.map_or(0, |reach| signed(reach.gaps)),
+        problem: problem.map(short),
+    })
+}
+
+fn other_etcd(etcd: &OtherEtcd) -> OtherEtcdStatus {
+    OtherEtcdStatus {
+        name: etcd.name.clone(),
+        last_verified: etcd.newest.as_ref().map(entry),
+        kept: signed(etcd.kept),
+        // Without a backup it is stale after its first failure: the main etcd has one by then.
+        stale: match etcd.freshness {
+            Some(Freshness::Stale { .. }) => true,
+            Some(_) => etcd.newest.is_none() && etcd.problem.is_some(),
+            None => false,
+        },
+        problem: etcd.problem.clone().map(short),
+    }
+}
+
+/// The role of the node's etcd member, from the result of the last run.
+fn member(view: &ServerStatus) -> NodeMember {
+    match view.attempts.reason {
+        Some(Reason::Learner) => NodeMember::Learner,
+        Some(Reason::NoEtcd) => NodeMember::None,
+        _ if view.attempts.successes > 0 || view.kept.newest.is_some() => NodeMember::Voter,
+        _ => NodeMember::Unknown,
+    }
+}
+
+fn attempt(view: &ServerStatus) -> Option<Attempt> {
+    let attempts = &view.attempts;
+    Some(Attempt {
+        started_at: to_the_second(attempts.last_ended?),
+        succeeded: attempts.problem.is_none(),
+        reason: attempts.reason.map_or("", Reason::name).into(),
+        message: short(attempts.problem.clone().unwrap_or_default()),
+        consecutive_failures: signed(attempts.consecutive_failures),
+    })
+}
+
+/// The CRD does not allow more.
+const FORMER_CLUSTERS: usize = 8;
+
+/// Everything else is more urgent.
+fn cluster_changed(view: &ServerStatus) -> Option<String> {
+    let former = view.kept.cluster_changed(Timestamp::now())?;
+    Some(format!(
+        "etcd was reset or restored. If this was unintended, run `etcd-lifeboat cluster-restore` \
+         on this node to see your recovery options. The last backup taken before the reset or \
+         restore is {} ({})",
+        former.backup, former.life
+    ))
+}
+
+fn former_clusters(view: &ServerStatus) -> Vec<FormerClusterStatus> {
+    let former = view.kept.former.iter().take(FORMER_CLUSTERS);
+    let former = former.map(|former| FormerClusterStatus {
+        newest_backup: former.backup.clone(),
+        description: short(former.life.clone()),
+        ended_at: to_the_second(former.ended),
+    });
+    former.collect()
+}
+
+fn problem(view: &ServerStatus) -> Option<String> {
+    if let Plan::Off(why) = &view.plan {
+        return Some(short(why.clone()));
+    }
+    // Everything else is a consequence of the restore.
+    if let Some(waits) = &view.kept.waits {
+        return Some(short(waits.clone()));
+    }
+    let kept = view.kept.problem.clone();
+    kept.or(view.attempts.problem.clone())
+        .or_else(|| not_restorable_problem(view))
+        // It explains why etcd remains nearly full.
+        .or_else(|| view.defragmentation.problem.clone())
+        .or_else(|| view.space_warning())
+        .or(view.kept.in_memory.clone())
+        .or_else(|| other_etcd_problem(view))
+        .or_else(|| archive_problem(view))
+        .or_else(|| copies_problem(view))
+        .or_else(|| unreadable_problem(view))
+        .or_else(|| cluster_changed(view))
+        .or_else(|| lasting_problem(view))
+        .map(short)
+}
+
+fn other_etcd_problem(view: &ServerStatus) -> Option<String> {
+    let mut failing = view.others.iter().filter_map(|etcd| {
+        let problem = etcd.problem.as_ref()?;
+        Some(format!("etcd instance {}: {problem}", etcd.name))
+    });
+    failing.next().or_else(|| {
+        let newest = view.kept.newest.as_ref()?;
+        let mut others = newest.not_backed_up.iter();
+        others.find(|what| *what != V2_DATA).cloned()
+    })
+}
+
+/// What can stay for weeks must not hide anything else.
+fn lasting_problem(view: &ServerStatus) -> Option<String> {
+    let found = view.next_upgrade.as_ref();
+    let wrong_token = found.and_then(|found| found.wrong_token.clone());
+    wrong_token.or_else(|| {
+        let newest = view.kept.newest.as_ref()?;
+        newest.omissions().next().map(String::from)
+    })
+}
+
+fn copies_problem(view: &ServerStatus) -> Option<String> {
+    let (offsite, _) = view.offsite.as_ref()?;
+    let problem = offsite.problem.as_ref()?;
+    Some(format!("off-site upload failed: {problem}"))
+}
+
+fn next_upgrade(view: &ServerStatus) -> Option<UpgradeStatus> {
+    let found = view.next_upgrade.as_ref()?;
+    Some(UpgradeStatus {
+        to: found.to.clone(),
+        blocked_by: found.blocked_by.iter().cloned().map(short).collect(),
+        checked_at: to_the_second(found.checked_at),
+    })
+}
+
+fn archive_problem(view: &ServerStatus) -> Option<String> {
+    let missing = &view.kept.newest.as_ref()?.archive_missing;
+    let first = missing.first()?;
+    Some(format!(
+        "the most recent backup is missing control-plane files that are required to restore on a \
+         new machine: {first}"
+    ))
+}
+
+fn not_restorable_problem(view: &ServerStatus) -> Option<String> {
+    let (name, reason) = view.kept.not_restorable.first()?;
+    Some(format!("backup {name} is not restorable: {reason}"))
+}
+
+fn unreadable_problem(view: &ServerStatus) -> Option<String> {
+    let (name, problem) = view.kept.unreadable.first()?;
+    let corrupt = match view.kept.unreadable.len() {
+        1 => format!("backup {name} is corrupt"),
+        count => format!("{count} backups are corrupt, including {name}"),
+    };
+    Some(format!(
+        "{corrupt}: {problem}. Delete corrupt backups manually after salvaging any files you need"
+    ))
+}
+
+/// Limits the length of a string in a `NodeBackup`, so that the object has a limit, too.
+fn short(text: String) -> String {
+    const MAX_CHARS: usize = 1024;
+    if text.chars().count() <= MAX_CHARS {
+        return text;
+    }
+    text.chars().take(MAX_CHARS).chain(['…']).collect()
+}
+
+/// The newest proven backups of a repository as they are in a `NodeBackup`, and the number of all.
+pub(crate) fn newest_entries(entries: &[Entry]) -> (Vec<NodeBackupEntry>, i64) {
+    let proven = || {
+        let proven = |entry: &&Entry| entry.candidate().is_some_and(|found| found.verified);
+        entries.iter().filter(proven)
+    };
+    let newest = proven().take(NODE_BACKUP_ENTRIES).filter_map(|found| {
+        Some(entry(&RetainedBackup {
+            name: found.name.clone(),
+            held: found.held,
+            record: found.record()?.clone(),
+        }))
+    });
+    (newest.collect(), signed(proven().count() as u64))
+}
+
+fn entry(kept: &RetainedBackup) -> NodeBackupEntry {
+    // Records are read from a disk, so their strings could have any length.
+    const MAX_CHARS: usize = 253;
+    let short = |text: &str| text.chars().take(MAX_CHARS).collect::<String>();
+    let record = &kept.record;
+    let snapshot = format!("snapshot_{}.db", kept.name);
+    NodeBackupEntry {
+        name: kept.name.clone(),
+        origin: short(&record.origin),
+        finished_at: to_the_second(record.finished_at),
+        revision: record.snapshot.revision,
+        keys: signed(record.snapshot.total_keys),
+        size_bytes: signed(record.snapshot.size_bytes),
+        cluster_id: short(&record.member.cluster_id),
+        verified: record
+            .verified
+            .iter()
+            .take(8)
+            .map(|level| short(level.name()))
+            .collect(),
+        sequence: signed(record.sequence),
+        sha256: record.sha256.get(&snapshot).map(|sha256| short(sha256)),
+        held: kept.held,
+    }
+}
+
+/// Formats a time as Kubernetes does.
+fn to_the_second(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
+fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(reason: Option<&str>) -> NodeBackupStatus {
+        NodeBackupStatus {
+            last_verified: Some(NodeBackupEntry {
+                name: "newest".into(),
+                ..NodeBackupEntry::default()
+            }),
+            last_attempt: Some(Attempt {
+                succeeded: reason.is_none(),
+                reason: reason.unwrap_or_default().into(),
+                ..Attempt::default()
+            }),
+            ..NodeBackupStatus::default()
+        }
+    }
+
+    #[test]
+    fn copies_that_the_store_has_lost_are_an_event_once() {
+        let with = |lost: Option<&str>| NodeBackupStatus {
+            offsite: Some(OffsiteStatus {
+                lost: lost.map(String::from),
+                ..OffsiteStatus::default()
+            }),
+            ..NodeBackupStatus::default()
+        };
+        let (well, lost) = (with(None), with(Some("2 backups are not restorable")));
+        let news = News::Failed("2 backups are not restorable".into());
+        assert_eq!(news_of_lost(Some(&well), &lost), Some(news));
+        assert_eq!(news_of_lost(Some(&lost), &lost), None);
+        assert_eq!(news_of_lost(Some(&lost), &well), None);
+    }
+
+    #[test]
+    fn a_failure_is_an_event_once_and_so_is_its_end() {
+        let (well, member, disk) = (
+            after(None),
+            after(Some("member")),
+            after(Some("insufficient-space")),
+        );
+        let failed = |message: &str| Some(News::Failed(message.into()));
+        assert_eq!(news(None, &well), None);
+        assert_eq!(news(None, &member), failed("member: "));
+        assert_eq!(news(Some(&member), &member), None);
+        assert_eq!(news(Some(&member), &disk), failed("insufficient-space: "));
+        let over = Some(News::Recovered(
+            "backup newest completed and was verified".into(),
+        ));
+        assert_eq!(news(Some(&disk), &well), over);
+    }
+}

@@ -1,0 +1,177 @@
+//! `/metrics`, `/healthz` and `/readyz`.
+//!
+//! This is hyper alone, because three paths need no router.
+
+use crate::http::openmetrics;
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::header::CONTENT_TYPE;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use socket2::{Domain, Socket, Type};
+use std::convert::Infallible;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+
+/// Provides the answers to HTTP requests.
+pub(crate) trait Endpoints: Send + Sync + 'static {
+    /// All metrics, as text.
+    fn metrics(&self) -> Result<String, fmt::Error>;
+    /// Why the process is not ready, or `None` if it is ready.
+    fn not_ready(&self) -> Option<String>;
+}
+
+/// Limit of open connections, so that they do not use the file descriptors that backups need.
+const CONNECTIONS: usize = 16;
+/// Every connection is closed after this time.
+const CONNECTION_LASTS: Duration = Duration::from_secs(60);
+/// How long to wait before trying again if the port is in use. Backups continue.
+const LISTEN_AGAIN: Duration = Duration::from_secs(60);
+
+/// Serves until the process ends.
+pub(crate) async fn serve(address: SocketAddr, answers: Arc<impl Endpoints>) {
+    let listener = bind(address, "--listen").await;
+    let listens_on = listener.local_addr().unwrap_or(address);
+    tracing::info!("serving metrics on http://{listens_on}/metrics");
+    let connections = Arc::new(Semaphore::new(CONNECTIONS));
+    loop {
+        let Ok(permit) = connections.clone().acquire_owned().await else {
+            return;
+        };
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(_) => {
+                // For example too many open files. It passes, or the backups fail and report it.
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+        };
+        let answers = answers.clone();
+        tokio::spawn(async move {
+            let answer = service_fn(|request| {
+                let response = answer(&request, &*answers);
+                async { Ok::<_, Infallible>(response) }
+            });
+            let connection = http1::Builder::new()
+                .timer(TokioTimer::new())
+                .serve_connection(TokioIo::new(stream), answer);
+            // An error concerns only this client.
+            let _ = tokio::time::timeout(CONNECTION_LASTS, connection).await;
+            drop(permit);
+        });
+    }
+}
+
+/// Waits until the port is free. `flag` sets the address.
+pub(crate) async fn bind(address: SocketAddr, flag: &str) -> TcpListener {
+    loop {
+        match listen(address).await {
+            Ok(listener) => return listener,
+            Err(error) => tracing::error!(
+                "cannot listen on {address}: {error}. This metrics endpoint is unavailable; \
+                 retrying every minute. Use {flag} to choose a different address"
+            ),
+        }
+        tokio::time::sleep(LISTEN_AGAIN).await;
+    }
+}
+
+/// `0.0.0.0` is every address of this machine, also those of IPv6, as in the programs of Kubernetes: in a cluster without IPv4, pods have no
+/// others, and the kubelet asks there whether they live.
+async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    if address.ip() == Ipv4Addr::UNSPECIFIED
+        && let Ok(listener) = listen_everywhere(address.port())
+    {
+        return Ok(listener);
+    }
+    TcpListener::bind(address).await
+}
+
+/// Fails if the kernel has no IPv6.
+fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
+    /// That of tokio.
+    const BACKLOG: i32 = 1024;
+    let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
+    socket.set_only_v6(false)?;
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)).into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+fn answer(request: &Request<Incoming>, answers: &impl Endpoints) -> Response<Full<Bytes>> {
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return text(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "only GET and HEAD are allowed\n".into(),
+        );
+    }
+    match request.uri().path() {
+        "/healthz" => text(StatusCode::OK, "ok\n".into()),
+        "/readyz" => match answers.not_ready() {
+            None => text(StatusCode::OK, "ok\n".into()),
+            Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+        },
+        "/metrics" => metrics(answers),
+        _ => text(
+            StatusCode::NOT_FOUND,
+            "not found: use /metrics, /healthz or /readyz\n".into(),
+        ),
+    }
+}
+
+pub(crate) fn metrics(answers: &impl Endpoints) -> Response<Full<Bytes>> {
+    match answers.metrics() {
+        Ok(metrics) => response(StatusCode::OK, openmetrics::MEDIA_TYPE, metrics),
+        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+    }
+}
+
+pub(crate) fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
+    response(status, "text/plain; charset=utf-8", body)
+}
+
+fn response(status: StatusCode, media_type: &'static str, body: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        hyper::header::HeaderValue::from_static(media_type),
+    );
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::{IpAddr, TcpStream};
+
+    #[test]
+    fn all_addresses_are_also_those_of_ipv6() {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+        runtime.block_on(async {
+            let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+            let listener = listen(any).await.unwrap();
+            let port = listener.local_addr().unwrap().port();
+            for address in [
+                IpAddr::from(Ipv4Addr::LOCALHOST),
+                Ipv6Addr::LOCALHOST.into(),
+            ] {
+                // A machine without IPv6 has no such address.
+                if std::net::TcpListener::bind((address, 0)).is_ok() {
+                    TcpStream::connect((address, port)).unwrap();
+                }
+            }
+        });
+    }
+}

@@ -1,0 +1,40 @@
+//! The long-running processes: the backup server, the volume server and the operator's endpoints.
+//!
+//! Each has a `run` function that takes plain options and logs through `tracing`. The caller sets up
+//! the runtime, logging, signal handling and the sandbox.
+//!
+//! - `main_loop`, `plan`, `run_failure`: take backups on a schedule and retry failed ones.
+//! - `tasks`, `upload`: background work, which `supervisor` restarts after a panic.
+//! - `state`: the state that the main loop and the tasks share.
+//! - `cluster`, `metrics`, `http`: report that state to Kubernetes and Prometheus.
+
+pub mod backup_server;
+#[cfg(feature = "kubernetes")]
+mod cluster;
+mod http;
+mod main_loop;
+mod metrics;
+#[cfg(feature = "kubernetes")]
+pub mod operator_server;
+mod plan;
+mod run_failure;
+mod state;
+mod supervisor;
+mod tasks;
+#[cfg(feature = "offsite")]
+mod upload;
+#[cfg(feature = "kubernetes")]
+pub mod volume_server;
+
+#[cfg(feature = "kubernetes")]
+pub use cluster::backup_watch::raise_oom_score;
+#[cfg(feature = "kubernetes")]
+pub use cluster::credential::{Credential, CredentialError};
+#[cfg(feature = "kubernetes")]
+pub use http::secure::{CertificateFiles, SecureListener};
+pub use plan::{Plan, Settings};
+pub use tasks::upgrade_readiness::UpgradeCheck;
+#[cfg(feature = "offsite")]
+pub use upload::config::{
+    PublicKeys, UploadConfig, UploadPlan, UploadScheduleError, parse_upload_schedule,
+};

@@ -1,0 +1,331 @@
+//! The metrics of a backup server. `docs/reference/metrics.md` explains each.
+//!
+//! When the backups become stale is a time and not a verdict: Prometheus compares it with its own clock, so a server that hangs is noticed,
+//! too.
+
+use crate::http::openmetrics::{Metrics, flag, number, seconds};
+use crate::state::ServerStatus;
+use jiff::Timestamp;
+use policy::failure_reason::Reason;
+use policy::schedule::freshness::Freshness;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use std::fmt;
+
+/// All reasons for failed runs.
+fn reasons() -> impl Iterator<Item = Reason> {
+    let all = Reason::ALL.iter().copied();
+    all.filter(|reason| *reason != Reason::Stopped)
+}
+
+impl Collector for ServerStatus {
+    fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
+        let mut out = Metrics::new(encoder);
+        let version = [("version", env!("CARGO_PKG_VERSION"))];
+        out.family(
+            "build_info",
+            "Version of the running etcd-lifeboat binary",
+            [(version, ConstGauge::new(1u64))],
+        )?;
+        let enabled = self.plan.settings().is_some();
+        out.gauge("enabled", "Whether backups are enabled", flag(enabled))?;
+        out.gauge(
+            "standby",
+            "Whether this server is on standby because another backup server is backing up \
+             this node",
+            flag(self.standby),
+        )?;
+        self.encode_attempts(&mut out)?;
+        self.encode_schedule(&mut out)?;
+        self.encode_newest(&mut out)?;
+        self.encode_space(&mut out)?;
+        self.defragmentation.encode(&mut out)?;
+        self.encode_other_etcds(&mut out)?;
+        self.encode_change_log(&mut out)?;
+        self.encode_repository(&mut out)?;
+        match &self.offsite {
+            Some((offsite, stale_at)) => offsite.encode(*stale_at, &mut out),
+            None => Ok(()),
+        }
+    }
+}
+
+/// When a backup becomes stale, or 0 if there is none.
+fn stale_at(freshness: Freshness) -> Option<f64> {
+    match freshness {
+        Freshness::Fresh { until: at } => at.map(seconds),
+        Freshness::Stale { since } => Some(seconds(since)),
+        Freshness::Pending { .. } => Some(0.0),
+    }
+}
+
+impl ServerStatus {
+    fn encode_attempts(&self, out: &mut Metrics<'_>) -> fmt::Result {
+        let attempts = &self.attempts;
+        let failures = attempts.failures.values().sum::<u64>();
+        out.family(
+            "runs",
+            "Total number of backup runs, by outcome",
+            [
+                (
+                    [("outcome", "success")],
+                    ConstCounter::new(attempts.successes),
+                ),
+                ([("outcome", "failure")], ConstCounter::new(failures)),
+            ],
+        )?;
+        out.family(
+            "failures",
+            "Total number of failed backup runs, by reason",
+            // All reasons from the start: Prometheus does not see an increase if the first value of a counter is 1.
+            reasons().map(|reason| {
+                let count = attempts.failures.get(&reason).copied().unwrap_or_default();
+                ([("reason", reason.name())], ConstCounter::new(count))
+            }),
+        )?;
+        out.gauge(
+            "consecutive_failures",
+            "Number of failed backup runs since the last successful one",
+            // Runs on a node without a voting member are no reason for an alert.
+            number(attempts.consecutive_failures).filter(|_| !self.has_nothing_to_back_up()),
+        )?;
+        out.family(
+            "backups_removed_for_space",
+            "Total number of verified backups deleted to free disk space for newer ones",
+            [(
+                [("reason", "insufficient-space")],
+                ConstCounter::new(attempts.given_up),
+            )],
+        )?;
+        out.time(
+            "last_attempt_timestamp_seconds",
+            "Start time of the last backup run",
+            attempts.last,
+        )
+    }
+
+    /// Whether the node has no voting member, and never had one here: then no backup is missing.
+    fn has_nothing_to_back_up(&self) -> bool {
+        let reason = self.attempts.reason;
+        matches!(reason, Some(Reason::NoEtcd | Reason::Learner)) && self.kept.newest.is_none()
+    }
+
+    fn encode_schedule(&self, out: &mut Metrics<'_>) -> fmt::Result {
+        out.time(
+            "next_due_timestamp_seconds",
+            "Time of the next scheduled backup run",
+            self.next_due,
+        )?;
+        // No value if no backup is due: backups are not enabled, or the node has nothing to back up.
+        out.gauge(
+            "stale_at_timestamp_seconds",
+            "Time when the newest verified backup will be considered stale, or 0 if no \
+             verified backup exists",
+            self.freshness
+                .filter(|_| !self.has_nothing_to_back_up())
+                .and_then(stale_at),
+        )
+    }
+
+    fn encode_newest(&self, out: &mut Metrics<'_>) -> fmt::Result {
+        out.time(
+            "last_success_timestamp_seconds",
+            "Completion time of the newest backup taken by this server",
+            self.kept.last_success,
+        )?;
+        let newest = self.kept.newest.as_ref();
+        out.gauge(
+            "last_verified_timestamp_seconds",
+            "Completion time of the newest verified backup, or 0 if there is none",
+            Some(newest.map_or(0.0, |record| seconds(record.finished_at))),
+        )?;
+        let Some(newest) = newest else {
+            return Ok(());
+        };
+        out.family(
+            "last_run_step_seconds",
+            "Duration of each step of the newest verified backup",
+            newest.took_ms.iter().map(|(step, ms)| {
+                (
+                    [("step", step.as_str())],
+                    ConstGauge::new(*ms as f64 / 1000.0),
+                )
+            }),
+        )?;
+        out.gauge(
+            "snapshot_size_bytes",
+            "Size of the newest verified snapshot",
+            number(newest.snapshot.size_bytes),
+        )?;
+        out.gauge(
+            "snapshot_written_bytes",
+            "Bytes written to disk for the newest verified backup",
+            number(newest.written_on_disk_bytes()),
+        )?;
+        out.gauge(
+            "snapshot_revision",
+            "Revision of the newest verified snapshot",
+            Some(newest.snapshot.revision as f64),
+        )?;
+        out.gauge(
+            "snapshot_keys",
+            "Number of keys in the newest verified snapshot",
+            number(newest.snapshot.total_keys),
+        )?;
+        out.gauge(
+            "snapshot_linearized",
+            "Whether the cluster had quorum when the newest verified snapshot was taken",
+            flag(newest.linearized),
+        )?;
+        let source = [
+            ("source", newest.source.name()),
+            ("reason", newest.source_reason.as_str()),
+        ];
+        out.family(
+            "source_info",
+            "Source of the newest verified snapshot and the reason it was chosen",
+            [(source, ConstGauge::new(1u64))],
+        )?;
+        let member = &newest.member;
+        let member = [
+            ("cluster_id", member.cluster_id.as_str()),
+            ("member_id", member.id.as_str()),
+            ("etcd_version", member.etcd_version.as_str()),
+        ];
+        out.family(
+            "member_info",
+            "The etcd member from which the newest verified snapshot was taken",
+            [(member, ConstGauge::new(1u64))],
+        )
+    }
+
+    fn encode_other_etcds(&self, out: &mut Metrics<'_>) -> fmt::Result {
+        let etcds = || {
+            self.others
+                .iter()
+                .map(|etcd| ([("etcd", etcd.name.as_str())], etcd))
+        };
+        out.family(
+            "other_etcd_stale_at_timestamp_seconds",
+            "Time when the newest verified backup will be considered stale, for each \
+             additional etcd instance on this node (0 if no verified backup exists)",
+            etcds().filter_map(|(label, etcd)| {
+                let at = etcd.freshness.and_then(stale_at)?;
+                Some((label, ConstGauge::new(at)))
+            }),
+        )?;
+        out.family(
+            "other_etcd_backups",
+            "Number of verified backups of an additional etcd instance on this node",
+            etcds().map(|(label, etcd)| (label, ConstGauge::new(etcd.kept))),
+        )
+    }
+
+    fn encode_change_log(&self, out: &mut Metrics<'_>) -> fmt::Result {
+        let changes = self.kept.changes.as_ref();
+        out.time(
+            "change_log_since_timestamp_seconds",
+            "Start of the period covered by the change log",
+            changes.map(|changes| changes.since),
+        )?;
+        out.time(
+            "change_log_until_timestamp_seconds",
+            "Time when the change log last recorded changes from etcd",
+            changes.map(|changes| changes.until),
+        )?;
+        out.gauge(
+            "change_log_gaps",
+            "Number of gaps in the change log",
+            changes.and_then(|changes| number(changes.gaps)),
+        )?;
+        out.gauge(
+            "change_log_bytes",
+            "Disk space used by the change log",
+            changes.and_then(|changes| number(changes.bytes)),
+        )?;
+        out.gauge(
+            "change_log_failing",
+            "Whether the last attempt to update the change log failed",
+            flag(self.change_log_problem.is_some()),
+        )
+    }
+
+    fn encode_repository(&self, out: &mut Metrics<'_>) -> fmt::Result {
+        out.family(
+            "backups",
+            "Number of verified backups, by origin and cluster",
+            self.kept
+                .lineages
+                .iter()
+                .map(|((origin, cluster_id), count)| {
+                    let labels = [
+                        ("origin", origin.as_str()),
+                        ("cluster_id", cluster_id.as_str()),
+                    ];
+                    (labels, ConstGauge::new(*count))
+                }),
+        )?;
+        out.gauge(
+            "unreadable_backups",
+            "Number of backups with corrupt or missing metadata or files",
+            number(self.kept.unreadable.len() as u64),
+        )?;
+        out.gauge(
+            "not_restorable_backups",
+            "Number of unrestorable backups taken since the last verified backup",
+            number(self.kept.not_restorable.len() as u64),
+        )?;
+        out.gauge(
+            "backups_in_memory",
+            "Whether backups are stored on an in-memory filesystem and would be lost on reboot",
+            flag(self.kept.in_memory.is_some()),
+        )?;
+        out.gauge(
+            "held_backups",
+            "Number of held backups, which are exempt from automatic deletion",
+            number(self.kept.held),
+        )?;
+        out.gauge(
+            "archive_complete",
+            "Whether the newest verified backup includes all control-plane files (and the \
+             correct server token on k3s and RKE2)",
+            self.kept.newest.as_ref().and_then(|newest| {
+                flag(newest.archive_missing.is_empty() && !self.has_wrong_token())
+            }),
+        )?;
+        out.gauge(
+            "cluster_changed",
+            "Whether etcd was reset or restored in the last 7 days (1 only while backups from \
+             before the reset or restore still exist)",
+            flag(self.kept.cluster_changed(Timestamp::now()).is_some()),
+        )?;
+        out.gauge(
+            "history_backups",
+            "Number of verified backups kept by hourly and daily retention",
+            number(self.kept.history),
+        )?;
+        out.gauge(
+            "backups_disk_bytes",
+            "Total disk space used by all backups, counting shared data once",
+            self.used_bytes.and_then(number),
+        )?;
+        let space = self.kept.space;
+        out.gauge(
+            "disk_free_bytes",
+            "Free space on the backup filesystem, as reported by df",
+            space.and_then(|space| number(space.free_bytes)),
+        )?;
+        out.gauge(
+            "disk_size_bytes",
+            "Size of the backup filesystem",
+            space.and_then(|space| number(space.total_bytes)),
+        )?;
+        out.gauge(
+            "disk_reserve_bytes",
+            "Minimum free space to maintain on the backup filesystem",
+            self.reserve_bytes.and_then(number),
+        )
+    }
+}

@@ -1,0 +1,65 @@
+//! Reports how close etcd is to its quota, based on the newest verified backup.
+
+use crate::http::openmetrics::{Metrics, flag, number, seconds};
+use crate::state::ServerStatus;
+use policy::metadata::SpaceRecord;
+#[cfg(feature = "kubernetes")]
+use policy::quota::usage::warning;
+use policy::schedule::freshness::Freshness;
+use prometheus_client::metrics::gauge::ConstGauge;
+use std::fmt;
+
+impl ServerStatus {
+    /// The size of the database, and what is known of its space. What a stale backup says may be over.
+    fn space(&self) -> Option<(u64, &SpaceRecord)> {
+        let newest = self.kept.newest.as_ref()?;
+        let is_fresh = matches!(self.freshness, Some(Freshness::Fresh { .. }));
+        let space = newest.space.as_ref().filter(|_| is_fresh)?;
+        Some((newest.snapshot.size_bytes, space))
+    }
+
+    /// What to do, if an etcd of the node is full or will be.
+    #[cfg(feature = "kubernetes")]
+    pub(crate) fn space_warning(&self) -> Option<String> {
+        let now = jiff::Timestamp::now();
+        let own = self.space();
+        let own = own.and_then(|(bytes, space)| warning(bytes, Some(space), now));
+        own.or_else(|| {
+            self.others.iter().find_map(|etcd| {
+                let is_fresh = matches!(etcd.freshness, Some(Freshness::Fresh { .. }));
+                let newest = &etcd.newest.as_ref().filter(|_| is_fresh)?.record;
+                let warning = warning(newest.snapshot.size_bytes, newest.space.as_ref(), now)?;
+                Some(format!("etcd instance {}: {warning}", etcd.name))
+            })
+        })
+    }
+
+    pub(crate) fn encode_space(&self, out: &mut Metrics<'_>) -> fmt::Result {
+        let space = self.space().map(|(_, space)| space);
+        let quota = space.and_then(|space| space.quota_bytes);
+        out.gauge(
+            "etcd_quota_bytes",
+            "Smallest storage quota reported by any etcd member; etcd rejects writes once \
+             the database reaches this size",
+            quota.filter(|quota| *quota < u64::MAX).and_then(number),
+        )?;
+        out.gauge(
+            "etcd_full",
+            "Whether etcd is rejecting writes because a member has reached its quota \
+             (NOSPACE alarm)",
+            space.and_then(|space| flag(space.full)),
+        )?;
+        let forecast = space.and_then(|space| space.forecast.as_ref());
+        out.family(
+            "etcd_full_at_timestamp_seconds",
+            "Time when etcd is projected to reach its quota at the current growth rate",
+            forecast.map(|forecast| {
+                let labels = [
+                    ("resource", forecast.resource.as_str()),
+                    ("writer", forecast.writer.as_deref().unwrap_or_default()),
+                ];
+                (labels, ConstGauge::new(seconds(forecast.full_at)))
+            }),
+        )
+    }
+}

@@ -1,0 +1,52 @@
+//! Defines the backup schedule and retention policy, which come from flags or from a `Backup` resource.
+
+use jiff::tz::TimeZone;
+use policy::retention::tiers::Keep;
+use policy::schedule::cron::Schedule;
+
+/// The origin of the backups that a server takes on its own schedule.
+pub(crate) const ORIGIN: &str = "default";
+
+/// What a server does at the moment.
+#[derive(Debug, Clone)]
+pub enum Plan {
+    /// It makes backups.
+    On(Settings),
+    /// It makes no backups, and why.
+    Off(String),
+    /// It has not read yet what it is to do.
+    Reading,
+}
+
+/// When backups are made, and which are kept.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The schedule as the user wrote it.
+    pub schedule_text: String,
+    pub schedule: Schedule,
+    pub zone: TimeZone,
+    pub keep: Keep,
+}
+
+impl Plan {
+    pub(crate) fn settings(&self) -> Option<&Settings> {
+        match self {
+            Plan::On(settings) => Some(settings),
+            Plan::Off(_) | Plan::Reading => None,
+        }
+    }
+
+    /// Whether both plans are the same. A new plan ends the agenda of the old one.
+    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
+    pub(crate) fn is_same(&self, other: &Plan) -> bool {
+        match (self, other) {
+            (Plan::On(one), Plan::On(other)) => {
+                one.schedule_text == other.schedule_text
+                    && one.zone == other.zone
+                    && one.keep == other.keep
+            }
+            (Plan::Off(one), Plan::Off(other)) => one == other,
+            _ => false,
+        }
+    }
+}

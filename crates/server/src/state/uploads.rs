@@ -1,0 +1,154 @@
+//! Holds the state of off-site uploads, for metrics and the `NodeBackup`.
+
+use super::inventory::Inventory;
+use crate::http::openmetrics::{Metrics, seconds};
+use crate::plan::Settings;
+use jiff::Timestamp;
+use policy::schedule::uploads::{Times, stale_at};
+use prometheus_client::metrics::counter::ConstCounter;
+use std::fmt;
+
+/// A backup that has a copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CopiedBackup {
+    pub(crate) name: String,
+    pub(crate) revision: i64,
+    pub(crate) copied_at: Timestamp,
+    pub(crate) expires_at: Timestamp,
+    /// Missing if it was copied before the server started.
+    pub(crate) sent_bytes: Option<u64>,
+    /// As hex digits.
+    pub(crate) lineage: String,
+}
+
+/// What the node found when it last looked at its copies.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct CheckedCopies {
+    /// When names and sizes were compared with what the store lists.
+    pub(crate) listed_at: Option<Timestamp>,
+    /// When some data was read back. `None` if never.
+    pub(crate) read_at: Option<Timestamp>,
+    /// How many copies cannot come back.
+    pub(crate) lost: u64,
+    /// What people must know of them.
+    pub(crate) problem: Option<String>,
+    /// The newest copy of another server that copies there under the same names.
+    pub(crate) other_server: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct OffsiteState {
+    /// Where the copies are.
+    pub(crate) place: String,
+    /// When copies are due. `None` if that cannot be read.
+    pub(crate) times: Option<Times>,
+    pub(crate) last: Option<CopiedBackup>,
+    /// When the first backup after it was proven. Retention may have removed that one since.
+    pub(crate) waits_since: Option<Timestamp>,
+    /// The public key with which the node signs, as hex digits.
+    pub(crate) signer: String,
+    /// When a person last proved that the copies can be decrypted.
+    pub(crate) decrypted_at: Option<Timestamp>,
+    pub(crate) checked: CheckedCopies,
+    /// Why the last try failed, if it did.
+    pub(crate) problem: Option<String>,
+    pub(crate) successes: u64,
+    pub(crate) failures: u64,
+    pub(crate) sent_bytes: u64,
+}
+
+impl OffsiteState {
+    pub(crate) fn new(place: String, times: Option<Times>) -> Self {
+        OffsiteState {
+            place,
+            times,
+            last: None,
+            waits_since: None,
+            signer: String::new(),
+            decrypted_at: None,
+            checked: CheckedCopies::default(),
+            problem: None,
+            successes: 0,
+            failures: 0,
+            sent_bytes: 0,
+        }
+    }
+
+    /// Notes which backups wait for a copy.
+    pub(crate) fn look_at(&mut self, kept: &Inventory) {
+        let last = self.last.as_ref();
+        let without_copy = kept
+            .entries
+            .iter()
+            .take_while(|backup| last.is_none_or(|last| backup.name != last.name));
+        let oldest = without_copy.last().map(|backup| backup.record.finished_at);
+        self.waits_since = oldest.map(|oldest| self.waits_since.unwrap_or(oldest));
+    }
+
+    /// When the copies become stale. `None` if the schedule has no more due times, or if there was nothing to copy yet.
+    pub(crate) fn stale_at(&self, backups: Option<&Settings>) -> Option<Timestamp> {
+        let copied_at = self.last.as_ref().map(|last| last.copied_at);
+        let backups = backups.map(|backups| Times {
+            schedule: backups.schedule.clone(),
+            zone: backups.zone.clone(),
+        });
+        let since = copied_at.or(self.waits_since)?;
+        stale_at(
+            self.times.as_ref()?,
+            backups.as_ref(),
+            since,
+            self.waits_since,
+        )
+    }
+
+    pub(crate) fn encode(&self, stale_at: Option<Timestamp>, out: &mut Metrics<'_>) -> fmt::Result {
+        let zero_if_never = |time: Option<Timestamp>| Some(time.map_or(0.0, seconds));
+        out.gauge(
+            "offsite_last_copied_timestamp_seconds",
+            "Completion time of the most recent off-site backup, or 0 if there is none",
+            zero_if_never(self.last.as_ref().map(|last| last.copied_at)),
+        )?;
+        out.time(
+            "offsite_stale_at_timestamp_seconds",
+            "Time when the most recent off-site backup will be considered stale",
+            stale_at,
+        )?;
+        out.family(
+            "offsite_copies",
+            "Total number of off-site backup attempts, by outcome",
+            [("success", self.successes), ("failure", self.failures)]
+                .map(|(outcome, count)| ([("outcome", outcome)], ConstCounter::new(count))),
+        )?;
+        out.family(
+            "offsite_sent_bytes",
+            "Total bytes uploaded for off-site backups",
+            [(
+                [("place", self.place.as_str())],
+                ConstCounter::new(self.sent_bytes),
+            )],
+        )?;
+        out.gauge(
+            "offsite_decrypted_timestamp_seconds",
+            "Time when an administrator last verified that off-site backups can be \
+             decrypted, or 0 if never",
+            zero_if_never(self.decrypted_at),
+        )?;
+        out.gauge(
+            "offsite_listed_timestamp_seconds",
+            "Time when this node last checked that its off-site backups still exist at the \
+             destination, or 0 if never",
+            zero_if_never(self.checked.listed_at),
+        )?;
+        out.gauge(
+            "offsite_read_timestamp_seconds",
+            "Time when this node last read back a sample of its off-site backup data, or 0 if never",
+            zero_if_never(self.checked.read_at),
+        )?;
+        out.gauge(
+            "offsite_lost_copies",
+            "Number of off-site backups that cannot be restored because data is missing \
+             from the destination or was moved to archive storage",
+            Some(self.checked.lost as f64),
+        )
+    }
+}

@@ -1,0 +1,395 @@
+//! Keeps the change log up to date from a watch on the member. While there is no watch, the log reads
+//! each new backup instead.
+//!
+//! No backup fails because of the change log.
+
+use crate::plan::ORIGIN;
+use crate::state::ServerState;
+use crate::tasks::catch_up_limit::CatchUpLimit;
+use backup::change_feed::follower::{Connected, Follower};
+use backup::node::NodeOptions;
+use backup::stop::{Stop, UntilStopped};
+use disk::Disk;
+use disk::progress::{SharedMonitor, Silent};
+use jiff::Timestamp;
+use policy::metadata::Trigger;
+use policy::schedule::scheduler::retry_delay;
+use repository::change_log::{ChangeLog, ChangeLogError, Taken, Wishes, read_backup, tidy};
+use repository::directory::Repository;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{Mutex, Notify};
+
+/// How often the server checks the member, and whether a command is waiting for the newest changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Each flush creates a segment and syncs four times on a disk that etcd may share.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
+/// How long the change log has to write its pending changes when the server stops.
+pub(crate) const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// No further merge begins after this time, so that changes do not wait for long.
+const MERGE_TIME: Duration = Duration::from_secs(10);
+/// A waiting command can afford this delay before a snapshot; a longer one is reported to it.
+const MAX_SILENT_DELAY: Duration = Duration::from_secs(8);
+const UNRECORDED: &str = "etcd was restored or its history was compacted; the change log will \
+    resume with the next write to etcd";
+
+/// Tests can shorten the interval in a debug build.
+fn flush_interval() -> Duration {
+    #[cfg(debug_assertions)]
+    if let Ok(seconds) = std::env::var("LIFEBOAT_TEST_READ_CHANGES_EVERY_S") {
+        return Duration::from_secs(seconds.parse().unwrap_or(1));
+    }
+    FLUSH_INTERVAL
+}
+
+pub(crate) struct ChangeLogTask<'s> {
+    pub(crate) node: &'s NodeOptions,
+    pub(crate) backup_path: &'s Path,
+    pub(crate) stop: &'s Stop,
+    pub(crate) state: &'s ServerState,
+    /// Held while a snapshot is read, because the disk may have room for only one at a time.
+    pub(crate) writes: &'s Mutex<()>,
+    /// Asks [`Self::run`] to write the pending changes and return.
+    pub(crate) finish: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// Separate from that of the backups, which must not fail if only this work hangs.
+    disk: Disk,
+    follower: Option<Follower>,
+    /// The newest backup that the log has tried to read.
+    backup: Option<String>,
+    /// Why the log cannot continue without a snapshot.
+    snapshot_reason: Option<String>,
+    limit: CatchUpLimit,
+    /// Why no further snapshot is taken until the log has read a new backup.
+    lasting_problem: Option<String>,
+    /// Whether the current attempt has brought the log up to date.
+    is_current: bool,
+    failures: u32,
+    /// The problem that was logged last, so that it is not logged again.
+    logged: Option<String>,
+}
+
+/// Why an attempt to follow the member has ended.
+enum Interruption {
+    /// The server is on standby or not ready; the backups report any problem.
+    NotReady,
+    /// A snapshot is needed, and is allowed after this delay.
+    RateLimited(Duration),
+    /// A snapshot is needed, but would fail again with this problem.
+    WaitingForBackup(String),
+    Failed(ChangeLogError),
+}
+
+impl<E: Into<ChangeLogError>> From<E> for Interruption {
+    fn from(error: E) -> Self {
+        Interruption::Failed(error.into())
+    }
+}
+
+/// The text of a problem. It omits how long a disk has hung, so that it is logged only once.
+fn text_of(problem: &ChangeLogError) -> String {
+    match problem {
+        ChangeLogError::DiskHangs(hangs) => hangs.at_first().to_string(),
+        problem => problem.to_string(),
+    }
+}
+
+impl ChangeLogTask<'_> {
+    /// Runs until `finish` is notified.
+    pub(crate) async fn run(&self) {
+        let mut state = State::default();
+        // After a stop signal, the last flush runs while a backup is still ending.
+        let is_finished = tokio::select! {
+            () = self.keep(&mut state) => false,
+            () = self.stop.wait() => false,
+            () = self.finish.notified() => true,
+        };
+        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, close(&mut state)).await;
+        if !is_finished {
+            self.finish.notified().await;
+        }
+    }
+
+    async fn keep(&self, state: &mut State) {
+        self.state.first_look().await;
+        loop {
+            state.is_current = false;
+            let Err(interruption) = self.follow(state).await;
+            close(state).await;
+            let (delay, problem) = match interruption {
+                Interruption::NotReady | Interruption::Failed(ChangeLogError::Stopped) => {
+                    (POLL_INTERVAL, "the backup server is not ready".into())
+                }
+                Interruption::RateLimited(delay) => {
+                    let reason = state.snapshot_reason.as_deref().unwrap_or_default();
+                    let seconds = delay.as_secs();
+                    let problem = format!("{reason}; the change log will catch up in {seconds}s");
+                    (delay, problem)
+                }
+                Interruption::WaitingForBackup(problem) => (FLUSH_INTERVAL, problem),
+                Interruption::Failed(error) if error.requires_snapshot() => {
+                    state.snapshot_reason = Some(error.to_string());
+                    continue;
+                }
+                // Reconnect at once. A lasting problem shows in the next attempt.
+                Interruption::Failed(ChangeLogError::Paused) => continue,
+                Interruption::Failed(_) if state.is_current => continue,
+                Interruption::Failed(error) => {
+                    state.failures = state.failures.saturating_add(1);
+                    self.report_problem(state, &error);
+                    // Reconnecting soon after a restart of etcd saves a snapshot, and costs it nothing.
+                    let delay = if error.is_refused_connection() {
+                        POLL_INTERVAL
+                    } else {
+                        retry_delay(state.failures, 4 * flush_interval())
+                    };
+                    (delay, text_of(&error))
+                }
+            };
+            if self.state.reports() {
+                answer(self.wishes(state).await, Some(problem), &state.disk).await;
+            }
+            self.wait(state, delay).await;
+        }
+    }
+
+    /// Waits until the delay has passed, there is a new backup, or a command asks for the newest changes.
+    async fn wait(&self, state: &mut State, delay: Duration) {
+        let until = Instant::now() + delay;
+        let mut reads = self.state.repository_reads();
+        while Instant::now() < until {
+            let _ = tokio::time::timeout(POLL_INTERVAL, reads.changed()).await;
+            let newest = self.state.newest_backup().map(|newest| newest.name);
+            let is_new = newest.is_some() && newest != state.backup;
+            if self.state.reports() && (is_new || !self.wishes(state).await.is_empty()) {
+                return;
+            }
+        }
+    }
+
+    async fn follow(&self, state: &mut State) -> Result<std::convert::Infallible, Interruption> {
+        let log = self.start(state).await?;
+        let mut flushed_at: Option<Instant> = None;
+        let mut stalled_since: Option<Instant> = None;
+        while self.state.reports() {
+            // A command is waiting for the changes that were made before it asked, so this comes first.
+            let wishes = self.wishes(state).await;
+            let Some(follower) = &mut state.follower else {
+                break;
+            };
+            follower.leave_out(self.state.left_out_of_changes());
+            let stall = match follower.sync().await {
+                Ok(()) => None,
+                // The watch stays open. If the member is gone, the connection times out.
+                Err(error) if error.is_stalled_member() => Some(error),
+                Err(error) => return Err(error.into()),
+            };
+            let has_just_stalled = stall.is_some() && stalled_since.is_none();
+            stalled_since = stall.as_ref().and(stalled_since.or(Some(Instant::now())));
+            let is_due = flushed_at.is_none_or(|at| at.elapsed() >= flush_interval());
+            if is_due || has_just_stalled || !wishes.is_empty() {
+                report(&follower.flush().await?);
+                let unrecorded = follower.has_unrecorded_break().then(|| UNRECORDED.into());
+                let problem = stall.as_ref().map(text_of).or(unrecorded);
+                answer(wishes, problem, &state.disk).await;
+            }
+            if is_due {
+                flushed_at = Some(Instant::now());
+                let tidied = self.tidy(&log, &state.disk).await;
+                follower.resume();
+                (state.is_current, state.failures) = (true, 0);
+                // An election or a short defragmentation is not a problem.
+                let is_lasting = stalled_since.is_some_and(|at| at.elapsed() >= flush_interval());
+                match stall.filter(|_| is_lasting).map_or(tidied, Err) {
+                    Ok(()) => {
+                        state.logged = None;
+                        self.state.change_log_ended(None);
+                    }
+                    Err(ChangeLogError::Stopped) => {}
+                    Err(error) => self.report_problem(state, &error),
+                }
+            }
+            if let Some(follower) = &mut state.follower {
+                follower.follow(POLL_INTERVAL).await?;
+            }
+        }
+        Err(Interruption::NotReady)
+    }
+
+    /// Opens the log, and reads the newest backup into it if that is new.
+    async fn open(&self, state: &mut State) -> Result<(Repository, ChangeLog), Interruption> {
+        if !self.state.reports() {
+            return Err(Interruption::NotReady);
+        }
+        let newest = self.state.newest_backup();
+        let has_backup = newest.is_some();
+        let unread = newest.filter(|newest| state.backup.as_ref() != Some(&newest.name));
+        if let Some(unread) = &unread {
+            state.backup = Some(unread.name.clone());
+        }
+        let disk = state.disk.clone();
+        let path = self.backup_path.to_path_buf();
+        let open = move || {
+            let repository = Repository::open(&path).ok()?;
+            // A new log waits for the first backup rather than take a second snapshot.
+            let can_start = has_backup || ChangeLog::of(&repository).places().is_some();
+            can_start.then_some(repository)
+        };
+        let repository = disk.run("opening the backup directory", open).await?;
+        let repository = repository.ok_or(Interruption::NotReady)?;
+        let log = ChangeLog::of(&repository)
+            .without(self.state.left_out_of_changes())
+            .reporting_to(Arc::new(|event| tracing::warn!("{event}")));
+        if let Some(unread) = unread {
+            let (backup, reserve) = ((&*unread.name, &unread.record), self.node.reserve_bytes);
+            let (monitor, now) = (self.monitor(), Timestamp::now);
+            match read_backup(&log, &repository, backup, reserve, now, &disk, &monitor).await {
+                Ok(taken) if taken.records == 0 => state.lasting_problem = None,
+                Ok(taken) => {
+                    report(&taken);
+                    (state.snapshot_reason, state.lasting_problem) = (None, None);
+                    // Without a watch, nothing else would apply the log's retention.
+                    if state.failures > 0 {
+                        self.tidy(&log, &disk).await?;
+                    }
+                }
+                Err(ChangeLogError::Stopped) => return Err(Interruption::NotReady),
+                // The member has the same changes, unless it has compacted them.
+                Err(error) => self.report_problem(state, &error),
+            }
+        }
+        Ok((repository, log))
+    }
+
+    /// Opens a watch that continues the log.
+    async fn start(&self, state: &mut State) -> Result<ChangeLog, Interruption> {
+        let (repository, log) = self.open(state).await?;
+        let (disk, monitor, now) = (state.disk.clone(), self.monitor(), Timestamp::now);
+        let node = self.node.clone();
+        let discover = move || node.runs(ORIGIN, Trigger::Schedule);
+        let found = disk.run("reading the node's files", discover).await?;
+        let settings = found.map_err(|_| Interruption::NotReady)?.main.into();
+        let Some(reason) = state.snapshot_reason.clone() else {
+            let connected = Connected::new(log.clone(), settings, now, &disk).await?;
+            state.follower = Some(connected.replay().await?);
+            return Ok(log);
+        };
+        if let Some(problem) = &state.lasting_problem {
+            return Err(Interruption::WaitingForBackup(problem.clone()));
+        }
+        let delay = state.limit.delay(Instant::now());
+        if delay > MAX_SILENT_DELAY {
+            return Err(Interruption::RateLimited(delay));
+        }
+        tokio::time::sleep(delay).await;
+        let connected = Connected::new(log.clone(), settings, now, &disk).await?;
+        let _turn = match self.writes.try_lock() {
+            Ok(turn) => turn,
+            Err(_) => {
+                let turn = self.writes.lock().await;
+                // The backup that has just ended may have changes that etcd has compacted since.
+                let mut reads = self.state.repository_reads();
+                self.state.look_again();
+                let _ = tokio::time::timeout(MAX_SILENT_DELAY, reads.changed()).await;
+                self.open(state).await?;
+                turn
+            }
+        };
+        tracing::info!("the change log is catching up from a snapshot: {reason}");
+        let began = Instant::now();
+        let caught_up = connected.catch_up(&repository, &monitor).await;
+        state.limit.record(began, began.elapsed());
+        let lasting = caught_up.as_ref().err().filter(|error| error.is_lasting());
+        state.lasting_problem = lasting.map(text_of);
+        let (follower, taken) = caught_up?;
+        report(&taken);
+        (state.follower, state.snapshot_reason) = (Some(follower), None);
+        Ok(log)
+    }
+
+    async fn tidy(&self, log: &ChangeLog, disk: &Disk) -> Result<(), ChangeLogError> {
+        let log = log.clone().without(self.state.left_out_of_changes());
+        let (reserve, until) = (self.node.reserve_bytes, Instant::now() + MERGE_TIME);
+        tidy(&log, reserve, Timestamp::now, until, disk, &self.monitor()).await
+    }
+
+    fn monitor(&self) -> SharedMonitor {
+        Arc::new(UntilStopped(self.stop.clone(), Silent))
+    }
+
+    /// The requests of commands that are waiting for the newest changes.
+    async fn wishes(&self, state: &State) -> Wishes {
+        let path = self.backup_path.to_path_buf();
+        let list = move || Some(ChangeLog::of(&Repository::open(&path).ok()?).wishes());
+        let wishes = state.disk.run("reading the change log", list).await;
+        wishes.ok().flatten().unwrap_or_default()
+    }
+
+    fn report_problem(&self, state: &mut State, error: &ChangeLogError) {
+        let problem = text_of(error);
+        if state.logged.as_ref() != Some(&problem) {
+            tracing::warn!(
+                "cannot update the change log: {problem}; retrying (backups are not affected)"
+            );
+        }
+        state.logged = Some(problem.clone());
+        self.state.change_log_ended(Some(problem));
+    }
+}
+
+/// Cancels the watch, and writes the changes that it has delivered.
+async fn close(state: &mut State) {
+    let Some(follower) = state.follower.take() else {
+        return;
+    };
+    match follower.close().await {
+        Ok(taken) => report(&taken),
+        // The next attempt reads these changes again, and reports the problem if it persists.
+        Err(error) => tracing::debug!("cannot flush pending changes to the change log: {error}"),
+    }
+}
+
+async fn answer(wishes: Wishes, problem: Option<String>, disk: &Disk) {
+    if !wishes.is_empty() {
+        let answer = move || wishes.answer(problem.as_deref());
+        // If the disk hangs, the command times out and says so.
+        let _ = disk.run("writing the change log", answer).await;
+    }
+}
+
+fn report(taken: &Taken) {
+    if taken.is_new_life {
+        tracing::warn!(
+            "etcd was restored, reset or replaced by a different cluster. The change log will \
+             restart from the current revision. Earlier changes are still available"
+        );
+    }
+    if let Some((after, to)) = taken.gap {
+        tracing::warn!(
+            "gap in the change log: revisions {} to {to} were compacted by etcd before they could \
+             be recorded. Point-in-time recovery may be unavailable for this range",
+            after + 1
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use disk::DiskHangs;
+
+    #[test]
+    fn a_disk_that_hangs_for_long_is_reported_once() {
+        let hangs = |seconds| {
+            text_of(&ChangeLogError::DiskHangs(DiskHangs {
+                what: "writing",
+                for_at_least: Duration::from_secs(seconds),
+            }))
+        };
+        assert_eq!(hangs(30), hangs(95));
+    }
+}

@@ -1,0 +1,141 @@
+//! Rereads one retained backup per day to detect corruption.
+
+use backup::stop::{Stop, UntilStopped};
+use disk::Disk;
+use disk::progress::Silent;
+use jiff::Timestamp;
+use repository::directory::{Repository, RepositoryError};
+use repository::verify::scrub::{ScrubError, ScrubResult, Scrubber};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// How often the server looks whether a backup is due.
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
+/// After an error the disk has a rest.
+const AFTER_ERROR: Duration = Duration::from_secs(3600);
+/// Another process can use the repository, such as a command of a person.
+const AGAIN_AFTER: Duration = Duration::from_secs(5);
+
+pub(crate) struct Scrub<'s> {
+    pub(crate) backup_path: &'s Path,
+    pub(crate) stop: &'s Stop,
+    /// Whether this server works on the repository. Another one can do that, or this one has not asked yet.
+    pub(crate) is_ours: &'s (dyn Fn() -> bool + Sync),
+    /// Called after a backup was read.
+    pub(crate) on_read: &'s (dyn Fn() + Sync),
+    /// Held while the repository is changed.
+    pub(crate) writes: &'s Mutex<()>,
+    pub(crate) max_bytes_per_s: Option<u64>,
+}
+
+impl Scrub<'_> {
+    /// Never ends.
+    pub(crate) async fn run(&self) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if !(self.is_ours)() {
+                continue;
+            }
+            match self.read_what_is_due().await {
+                Ok(()) | Err(ScrubError::Stopped | ScrubError::Removed) => {}
+                Err(error) => {
+                    tracing::warn!("cannot scrub backups: {error}; will retry later");
+                    tokio::time::sleep(AFTER_ERROR).await;
+                }
+            }
+        }
+    }
+
+    /// Reads in each repository of this node: an error in one of them does not stop the others.
+    async fn read_what_is_due(&self) -> Result<(), ScrubError> {
+        // Not the one of the runs: a bad sector takes long, and they must go on.
+        let disk = Disk::default();
+        let path = self.backup_path.to_path_buf();
+        let opening = move || match path.is_dir() {
+            true => Repository::open_own(&path)?.with_other_etcds(),
+            // The first run creates it.
+            false => Ok(Vec::new()),
+        };
+        let mut result = Ok(());
+        for repository in disk.run("opening the backup directory", opening).await?? {
+            let scrubber = Scrubber {
+                repository,
+                disk: disk.clone(),
+                monitor: Arc::new(UntilStopped(self.stop.clone(), Silent)),
+                max_bytes_per_s: self.max_bytes_per_s,
+            };
+            match self.read_due_of(&scrubber).await {
+                // This must not hide an error of the next one.
+                Err(ScrubError::Removed) => {}
+                done => result = result.and(done),
+            }
+        }
+        result
+    }
+
+    async fn read_due_of(&self, scrubber: &Scrubber) -> Result<(), ScrubError> {
+        let due = scrubber.due(Timestamp::now()).await?;
+        if let Some(next) = due.next
+            && self.read(scrubber, &next).await? != ScrubResult::Whole
+        {
+            for name in due.others {
+                self.read(scrubber, &name).await?;
+            }
+        }
+        for name in due.damaged {
+            if let ScrubResult::Damaged { .. } = self.read(scrubber, &name).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&self, scrubber: &Scrubber, name: &str) -> Result<ScrubResult, ScrubError> {
+        // As `list` names it.
+        let path = scrubber.repository.root().join(name);
+        let shown = path.strip_prefix(self.backup_path).unwrap_or(&path);
+        let shown = shown.display().to_string();
+        let damage = match scrubber.read(name).await {
+            Err(ScrubError::DiskHangs(problem)) => {
+                tracing::error!(
+                    backup = shown,
+                    "cannot scrub backup: {problem}; run `etcd-lifeboat verify` on this backup \
+                     to check it for corruption"
+                );
+                scrubber.postpone(name, Timestamp::now()).await?;
+                return Err(problem.into());
+            }
+            damage => damage?,
+        };
+        let found = loop {
+            // No run of this server begins meanwhile.
+            let turn = self.writes.lock().await;
+            let now = Timestamp::now();
+            match scrubber.settle(name, damage.clone(), now).await {
+                Err(ScrubError::Repository(RepositoryError::Locked { .. })) => {}
+                found => break found?,
+            }
+            drop(turn);
+            tokio::time::sleep(AGAIN_AFTER).await;
+        };
+        match &found {
+            ScrubResult::Whole => {
+                tracing::info!(backup = shown, "scrubbed backup: no corruption found");
+            }
+            ScrubResult::Repaired { blocks, from } => tracing::warn!(
+                backup = shown,
+                "backup was corrupt on disk and has been repaired from {} (corrupt blocks: \
+                 {blocks}); check the disk",
+                from.join(", ")
+            ),
+            ScrubResult::Damaged { problem } => tracing::error!(
+                backup = shown,
+                "backup is corrupt on disk and could not be repaired: {problem}; check the disk"
+            ),
+        }
+        (self.on_read)();
+        Ok(found)
+    }
+}

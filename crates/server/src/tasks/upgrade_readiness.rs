@@ -1,0 +1,120 @@
+//! Checks the newest backup daily for upgrade blockers and for a mismatched bootstrap token.
+
+use crate::state::ServerState;
+use crate::state::upgrade_readiness::UpgradeReadiness;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use text::causes::with_causes;
+use tokio::sync::oneshot;
+use upgrade_check::Answer;
+
+/// How often the server asks whether it is time.
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
+const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// After an error, what was known stays until then.
+const AFTER_ERROR: Duration = Duration::from_secs(3600);
+/// What a person mends must not be called broken for a day. So then it looks again after each backup, if that takes at most this part of the time.
+const PART_OF_TIME: u32 = 20;
+/// Each look that finds the same doubles the pause until the next one.
+const MAX_DOUBLINGS: u32 = 16;
+
+/// Runs the upgrade check on the newest backup in a backup directory.
+pub type UpgradeCheck = fn(&Path) -> Result<Answer, Box<dyn Error + Send + Sync>>;
+
+/// Never ends.
+pub(crate) async fn watch(state: Arc<ServerState>, check: UpgradeCheck) {
+    let mut looked: Option<LastCheck> = None;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let newest = state.newest_backup().map(|backup| backup.name);
+        let is_due = |look: &LastCheck| look.is_over(newest.as_deref());
+        let Some(name) = newest
+            .clone()
+            .filter(|_| looked.as_ref().is_none_or(is_due))
+        else {
+            continue;
+        };
+        if !state.reports() {
+            continue;
+        }
+        let looks = looked.as_ref().map_or(0, |look| look.looks);
+        let began = Instant::now();
+        let found = run_check(check, state.repository().to_path_buf()).await;
+        looked = Some(LastCheck {
+            backup: name,
+            at: began,
+            took: began.elapsed(),
+            is_bad: found.as_ref().map(UpgradeReadiness::is_bad),
+            looks: looks.saturating_add(1),
+        });
+        let Some(found) = found else { continue };
+        if state.next_upgrade_is(found.clone()) {
+            log(&found);
+            if let Some(look) = &mut looked {
+                look.looks = 0;
+            }
+        }
+    }
+}
+
+struct LastCheck {
+    backup: String,
+    at: Instant,
+    took: Duration,
+    /// Whether something was found. `None` after an error.
+    is_bad: Option<bool>,
+    /// How many have found the same since then.
+    looks: u32,
+}
+
+impl LastCheck {
+    fn is_over(&self, newest: Option<&str>) -> bool {
+        let since = self.at.elapsed();
+        match self.is_bad {
+            None => since >= AFTER_ERROR,
+            Some(true) if newest != Some(&self.backup) => {
+                // What nobody mends in the first hours is probably known.
+                let pause = self.took * PART_OF_TIME * 2u32.pow(self.looks.min(MAX_DOUBLINGS));
+                since >= pause.min(CHECK_INTERVAL)
+            }
+            Some(_) => since >= CHECK_INTERVAL,
+        }
+    }
+}
+
+/// Reads the whole backup, on a thread that lets everything else go first.
+async fn run_check(check: UpgradeCheck, path: PathBuf) -> Option<UpgradeReadiness> {
+    const LOWEST_PRIORITY: i32 = 19;
+    let (done, found) = oneshot::channel();
+    let looking = move || {
+        // On Linux, this is the priority of the calling thread alone.
+        let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
+        let _ = done.send(check(&path));
+    };
+    std::thread::Builder::new().spawn(looking).ok()?;
+    match found.await {
+        Ok(Ok(answer)) => Some(UpgradeReadiness::new(&answer)),
+        Ok(Err(error)) => {
+            // Not every etcd has nodes of Kubernetes.
+            tracing::debug!("cannot run the upgrade check: {}", with_causes(&*error));
+            None
+        }
+        Err(_) => None,
+    }
+}
+
+fn log(found: &UpgradeReadiness) {
+    if let Some(problem) = &found.wrong_token {
+        tracing::error!("{problem}");
+    }
+    if !found.blocked_by.is_empty() {
+        tracing::warn!(
+            findings = found.blocked_by.join(", "),
+            "found problems that would block an upgrade to Kubernetes {}; run `etcd-lifeboat \
+             upgrade-check` for details and fixes",
+            found.to
+        );
+    }
+}

@@ -1,0 +1,99 @@
+//! Defines the upload configuration, which comes from flags or from the `OffsiteTarget`.
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use offsite::encryption::{KeyError, Recipients};
+use offsite::format::Keep;
+use offsite::store::{StoreSettings, StoreUrl};
+use policy::schedule::cron::{Schedule, ScheduleError};
+use policy::schedule::uploads::Times;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// What a server does about copies at the moment.
+#[derive(Debug, Clone, Default)]
+pub enum UploadConfig {
+    #[default]
+    Disabled,
+    Enabled(Arc<UploadPlan>),
+    /// The `OffsiteTarget` cannot be used, and why.
+    Invalid {
+        place: String,
+        problem: String,
+    },
+}
+
+#[derive(Debug)]
+pub struct UploadPlan {
+    pub place: StoreUrl,
+    pub store: StoreSettings,
+    pub keys: PublicKeys,
+    pub times: Times,
+    pub keep: Keep,
+}
+
+/// Where the public keys are, for which copies are encrypted.
+#[derive(Debug)]
+pub enum PublicKeys {
+    /// In a file, which is read again for each copy.
+    File(PathBuf),
+    Given(Vec<String>),
+}
+
+impl PublicKeys {
+    pub fn recipients(&self) -> Result<Recipients, KeyError> {
+        match self {
+            PublicKeys::File(path) => Recipients::read(path),
+            PublicKeys::Given(keys) => {
+                // A whole file can be in one entry, and YAML makes a space of the end of a line.
+                let lines = keys.iter().flat_map(|entry| entry.lines());
+                let lines = lines.filter(|line| !line.trim_start().starts_with('#'));
+                let keys = lines.flat_map(str::split_whitespace).map(String::from);
+                Recipients::parse((1..).zip(keys), Path::new("spec.recipients"))
+            }
+        }
+    }
+}
+
+/// Why an upload schedule cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum UploadScheduleError {
+    #[error(transparent)]
+    Invalid(#[from] ScheduleError),
+    #[error("{0:?} does not match any time in the next five years; use a different schedule")]
+    NeverDue(String),
+}
+
+/// Parses an upload schedule, which must have a due time.
+pub fn parse_upload_schedule(schedule: &str, zone: TimeZone) -> Result<Times, UploadScheduleError> {
+    let parsed = Schedule::parse(schedule)?;
+    if parsed.next_after(Timestamp::now(), &zone).is_none() {
+        return Err(UploadScheduleError::NeverDue(schedule.into()));
+    }
+    Ok(Times {
+        schedule: parsed,
+        zone,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use offsite::encryption::new_key;
+
+    #[test]
+    fn a_file_with_several_public_keys_can_be_one_entry() {
+        let [first, second] = [new_key().1, new_key().1];
+        let apart = PublicKeys::Given(vec![first.clone(), second.clone()]);
+        assert!(apart.recipients().is_ok());
+        for together in [
+            format!("{first} {second}"),
+            format!("# both\n{first}\n\n{second}\n"),
+        ] {
+            assert!(PublicKeys::Given(vec![together]).recipients().is_ok());
+        }
+        let broken = PublicKeys::Given(vec![format!("{first} {}", &second[1..])]);
+        let problem = broken.recipients().err().unwrap().to_string();
+        assert!(problem.contains("line 2 of spec.recipients"), "{problem}");
+    }
+}

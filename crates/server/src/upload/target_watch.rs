@@ -1,0 +1,208 @@
+//! Watches the `OffsiteTarget`. The server reads it directly, so that no other component can redirect backups.
+
+use crate::upload::config::{PublicKeys, UploadConfig, UploadPlan, parse_upload_schedule};
+use cluster_api::offsite_target::{CopyLock, DEFAULT_COPY_SCHEDULE, OffsiteTargetSpec};
+use cluster_client::watch::offsite_target::watch_target;
+use cluster_client::watch::single_object::Change;
+use futures::StreamExt;
+use jiff::tz::TimeZone;
+use kube::Client;
+use offsite::format::Keep;
+use offsite::store::{Lock, StoreSettings, StoreUrl};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// What this node takes from the target.
+#[derive(Clone)]
+pub(crate) struct TargetWatcher {
+    pub(crate) node: String,
+    /// Where the Secret with the credentials is mounted.
+    pub(crate) credentials: Option<PathBuf>,
+    pub(crate) wanted: watch::Sender<UploadConfig>,
+}
+
+impl TargetWatcher {
+    /// Never ends.
+    pub(crate) async fn follow(self, client: Client) {
+        let mut changes = watch_target(client).boxed();
+        let mut last = None;
+        while let Some(change) = changes.next().await {
+            match change {
+                Change::Is(spec) => self.take(Some(spec), &mut last),
+                Change::Gone => self.take(None, &mut last),
+                Change::Failed(problem) => tracing::warn!(
+                    "cannot watch OffsiteTarget/default: {problem}; using its last known state"
+                ),
+            }
+        }
+    }
+
+    /// Works by this specification from now on. A new one ends a copy that is being made, so an annotation, or the same after a new watch, is
+    /// none.
+    fn take(&self, spec: Option<OffsiteTargetSpec>, last: &mut Option<Option<OffsiteTargetSpec>>) {
+        if last.as_ref() == Some(&spec) {
+            return;
+        }
+        let wanted = spec.as_ref().map(|spec| self.plan(spec));
+        self.wanted.send_replace(wanted.unwrap_or_default());
+        *last = Some(spec);
+    }
+
+    fn plan(&self, spec: &OffsiteTargetSpec) -> UploadConfig {
+        if !spec.nodes.is_empty() && !spec.nodes.contains(&self.node) {
+            return UploadConfig::Disabled;
+        }
+        match plan(spec, self.credentials.clone()) {
+            Ok(plan) => UploadConfig::Enabled(Arc::new(plan)),
+            Err(problem) => {
+                let problem = format!("OffsiteTarget/default is invalid: {problem}");
+                tracing::error!("{problem}; local backups are not affected");
+                UploadConfig::Invalid {
+                    place: spec.url.clone(),
+                    problem,
+                }
+            }
+        }
+    }
+}
+
+fn plan(spec: &OffsiteTargetSpec, credentials: Option<PathBuf>) -> Result<UploadPlan, String> {
+    let place: StoreUrl = spec
+        .url
+        .parse()
+        .map_err(|error| format!("spec.url: {error}"))?;
+    if matches!(place, StoreUrl::Directory(_)) {
+        return Err(format!(
+            "spec.url {place} is a local directory, which the backup server pods cannot \
+             access; use an object store"
+        ));
+    }
+    let or = |text: &str, default: &str| if text.is_empty() { default } else { text }.to_string();
+    let zone = or(&spec.time_zone, "UTC");
+    let zone = TimeZone::get(&zone).map_err(|_| {
+        format!("spec.timeZone {zone:?} is not an IANA time zone; use a name such as Europe/Berlin")
+    })?;
+    let times = parse_upload_schedule(&or(&spec.schedule, DEFAULT_COPY_SCHEDULE), zone)
+        .map_err(|error| format!("spec.schedule: {error}"))?;
+    let keys = PublicKeys::Given(spec.recipients.clone());
+    keys.recipients().map_err(|error| error.to_string())?;
+    let keep = match spec.keep {
+        None => Keep::default(),
+        Some(keep) => {
+            let number = |value: i32| u32::try_from(value).unwrap_or_default();
+            let keep = Keep {
+                hours: number(keep.hours),
+                days: number(keep.days),
+                weeks: number(keep.weeks),
+                months: number(keep.months),
+            };
+            keep.to_string()
+                .parse()
+                .map_err(|error| format!("spec.keep: {error}"))?
+        }
+    };
+    let lock = match spec.lock.unwrap_or_default() {
+        CopyLock::None => Lock::None,
+        CopyLock::Governance => Lock::Governance,
+        CopyLock::Compliance => Lock::Compliance,
+        CopyLock::Other => {
+            return Err(
+                "spec.lock has a value that this version of etcd-lifeboat does not support; use \
+                 None, Governance or Compliance"
+                    .into(),
+            );
+        }
+    };
+    let bandwidth = spec
+        .max_bandwidth_mib
+        .and_then(|mib| u64::try_from(mib).ok());
+    Ok(UploadPlan {
+        place,
+        store: StoreSettings {
+            credentials,
+            lock,
+            max_bytes_per_s: bandwidth.map(|mib| mib.saturating_mul(1 << 20)),
+        },
+        keys,
+        times,
+        keep,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster_api::offsite_target::KeepCopies;
+    use std::sync::LazyLock;
+
+    fn target() -> OffsiteTargetSpec {
+        static KEY: LazyLock<String> = LazyLock::new(|| offsite::encryption::new_key().1);
+        OffsiteTargetSpec {
+            url: "s3://backups/etcd".into(),
+            recipients: vec![KEY.clone()],
+            ..OffsiteTargetSpec::default()
+        }
+    }
+
+    #[test]
+    fn only_another_specification_ends_a_copy_that_is_being_made() {
+        let followed = TargetWatcher {
+            node: "a".into(),
+            credentials: None,
+            wanted: watch::Sender::default(),
+        };
+        let mut seen = followed.wanted.subscribe();
+        let mut last = None;
+        let other = OffsiteTargetSpec {
+            url: "s3://other".into(),
+            ..target()
+        };
+        for (spec, is_new) in [
+            (Some(target()), true),
+            (Some(target()), false),
+            (Some(other), true),
+            (None, true),
+            (None, false),
+        ] {
+            followed.take(spec, &mut last);
+            assert_eq!(seen.has_changed().unwrap(), is_new);
+            seen.borrow_and_update();
+        }
+    }
+
+    #[test]
+    fn a_target_needs_only_a_url_and_keys() {
+        let plan = plan(&target(), None).unwrap();
+        assert_eq!(plan.place.to_string(), "s3://backups/etcd");
+        assert_eq!(plan.keep, Keep::default());
+        assert_eq!(plan.store, StoreSettings::default());
+    }
+
+    #[test]
+    fn what_is_wrong_with_a_target_is_named_with_its_field() {
+        type Change = fn(&mut OffsiteTargetSpec);
+        let changes: [(Change, &str); 8] = [
+            (|spec| spec.url = "backups".into(), "spec.url"),
+            (
+                |spec| spec.url = "file:///mnt".into(),
+                "use an object store",
+            ),
+            (|spec| spec.recipients.clear(), "spec.recipients"),
+            (
+                |spec| spec.recipients.push("x".into()),
+                "line 2 of spec.recipients",
+            ),
+            (|spec| spec.schedule = "hourly".into(), "spec.schedule"),
+            (|spec| spec.time_zone = "Berlin".into(), "Europe/Berlin"),
+            (|spec| spec.keep = Some(KeepCopies::default()), "spec.keep"),
+            (|spec| spec.lock = Some(CopyLock::Other), "spec.lock"),
+        ];
+        for (change, expected) in changes {
+            let mut spec = target();
+            change(&mut spec);
+            let problem = plan(&spec, None).err().unwrap();
+            assert!(problem.contains(expected), "{problem}");
+        }
+    }
+}
