@@ -5,6 +5,7 @@
 //! - [`cluster_info`], [`api_group`], [`crd_schema`]: detect the platform and the installed CRDs.
 //! - [`pods`]: finds backup server pods and runs commands in them.
 //! - [`status`]: conditions, events and the overview that `status` prints.
+//! - [`support_bundle`]: collects objects and logs for troubleshooting.
 //! - [`watch`], [`lease`]: watches and leader election.
 
 pub mod api_group;
@@ -25,6 +26,7 @@ pub mod pods;
 pub mod pvc;
 pub mod request_result;
 pub mod status;
+pub mod support_bundle;
 pub mod watch;
 
 pub use connect::{ConnectError, connect, with_time_limits};

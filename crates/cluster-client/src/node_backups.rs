@@ -1,8 +1,10 @@
-//! What the operator reads from `NodeBackup`s beyond their fields.
+//! Derives facts from `NodeBackup`s.
 
 use crate::names::SERVER_MANAGER;
 use cluster_api::resources::NodeBackup;
 use jiff::Timestamp;
+use kube::Client;
+use kube::api::{Api, ListParams};
 
 /// Estimates when a node's newest proven backup first appeared, if nobody has observed the node before. If the last run made the backup,
 /// this is the time when the node wrote its status. Otherwise it is the time in the backup's record.
@@ -42,6 +44,15 @@ pub fn written_by(report: &NodeBackup, name: &str) -> Option<Timestamp> {
         .filter_map(|manager| manager.time.as_ref())
         .map(|time| time.0)
         .max()
+}
+
+/// Returns the URL that nodes upload to, or `None` if there is none or it cannot be read.
+pub async fn offsite_url(client: &Client) -> Option<String> {
+    let nodes: Api<NodeBackup> = Api::all(client.clone());
+    let nodes = nodes.list(&ListParams::default()).await.ok()?;
+    nodes
+        .into_iter()
+        .find_map(|node| Some(node.status?.offsite?.url))
 }
 
 #[cfg(test)]

@@ -1,20 +1,15 @@
-//! `kubectl lifeboat support-bundle`: what support needs to see, without secrets.
+//! Collects a support bundle: custom resources, pods, events and logs, without secrets.
 
-use crate::cli::exit_code;
-use crate::cli::flags::cluster::ClusterArgs;
-use crate::cli::output;
-use crate::cli::runtime::runtime;
-use anyhow::Context;
-use cluster_api::api_group::Group;
-use cluster_api::resources;
-use cluster_client::api_error_message;
-use cluster_client::api_group::read_group;
-use cluster_client::names::{
+use crate::api_error_message;
+use crate::api_group::read_group;
+use crate::names::{
     CRON_APP, ETCD_POD_LABELS, ETCD_POD_NAMESPACE, JOB_APP, OPERATOR_APP, SERVER_APP,
     SERVER_CONTAINER, VOLUME_APP, default_namespace,
 };
-use cluster_client::node_layout;
-use cluster_client::status::overview;
+use crate::node_layout;
+use crate::status::overview;
+use cluster_api::api_group::Group;
+use cluster_api::resources;
 use disk::durable_file;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -22,38 +17,17 @@ use kube::api::{Api, DynamicObject, ListParams, LogParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
-use std::fmt::Write;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use text::escape::counted;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// Of the end of each log.
 const LOG_LINES: i64 = 5000;
 const LOG_BYTES: i64 = 4 << 20;
 
-/// Collect custom resources, pods, events and logs for troubleshooting
-///
-/// The bundle is a new directory of text files. The command does not read Secrets, other
-/// applications' ConfigMaps or files on the nodes. Anything that cannot be collected is listed in
-/// problems.txt.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  kubectl lifeboat support-bundle
-  kubectl lifeboat support-bundle --to /tmp
-
-Exit codes: 0 success, 1 incomplete bundle, 2 usage error.")]
-pub(crate) struct Args {
-    /// Directory in which to create the bundle
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    to: PathBuf,
-    #[command(flatten)]
-    cluster: ClusterArgs,
-}
-
 /// Objects that are collected: group, version and name of the resource.
-struct Collected {
+struct ResourceType {
     group: &'static str,
     version: &'static str,
     kind: &'static str,
@@ -61,8 +35,12 @@ struct Collected {
     in_namespace: bool,
 }
 
-const fn cluster_wide(group: &'static str, version: &'static str, kind: &'static str) -> Collected {
-    Collected {
+const fn cluster_wide(
+    group: &'static str,
+    version: &'static str,
+    kind: &'static str,
+) -> ResourceType {
+    ResourceType {
         group,
         version,
         kind,
@@ -70,8 +48,12 @@ const fn cluster_wide(group: &'static str, version: &'static str, kind: &'static
     }
 }
 
-const fn in_namespace(group: &'static str, version: &'static str, kind: &'static str) -> Collected {
-    Collected {
+const fn in_namespace(
+    group: &'static str,
+    version: &'static str,
+    kind: &'static str,
+) -> ResourceType {
+    ResourceType {
         group,
         version,
         kind,
@@ -80,7 +62,7 @@ const fn in_namespace(group: &'static str, version: &'static str, kind: &'static
 }
 
 /// What is in the group that the cluster has it in.
-const fn backups(group: Group) -> [Collected; 2] {
+const fn backups(group: Group) -> [ResourceType; 2] {
     let (backups, requests) = match group {
         Group::Lifeboat => (Group::OWN, Group::OWN),
         Group::OpenShift => ("config.openshift.io", "operator.openshift.io"),
@@ -91,7 +73,7 @@ const fn backups(group: Group) -> [Collected; 2] {
     ]
 }
 
-const OBJECTS: [Collected; 15] = [
+const OBJECTS: [ResourceType; 15] = [
     cluster_wide("lifeboat.etcd.io", "v1alpha1", "NodeBackup"),
     cluster_wide("storage.k8s.io", "v1", "StorageClass"),
     cluster_wide("", "v1", "Node"),
@@ -109,82 +91,108 @@ const OBJECTS: [Collected; 15] = [
     in_namespace("networking.k8s.io", "v1", "NetworkPolicy"),
 ];
 
-pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
-    output::require_directory(&args.to)?;
-    let now = Timestamp::now();
-    let place = args
-        .to
-        .join(format!("etcd-lifeboat-{}", now.strftime("%Y-%m-%d_%H%M%S")));
-    let runtime = runtime()?;
-    let client = runtime.block_on(args.cluster.client())?;
-    durable_file::create_dir(&place)
-        .with_context(|| format!("cannot create directory {}", place.display()))?;
-    let mut gathered = Gathered {
-        place,
-        problems: Vec::new(),
-        files: 0,
-    };
-    runtime.block_on(gather(&client, &mut gathered, now))?;
-    let Gathered {
-        place,
-        problems,
-        files,
-    } = gathered;
-    let files = counted(files, "file");
-    output::print(&format!("{}: {files}\n", place.display()));
-    if problems.is_empty() {
-        return Ok(exit_code::DONE);
-    }
-    let text: String = problems.iter().map(|line| format!("{line}\n")).collect();
-    write(&place.join("problems.txt"), &text)?;
-    for problem in &problems {
-        output::error(problem);
-    }
-    Ok(exit_code::FAILED)
+/// A failure to write the bundle.
+#[derive(Debug, thiserror::Error)]
+pub enum BundleError {
+    #[error("cannot create directory {path}")]
+    CreateDir { path: PathBuf, source: io::Error },
+    #[error("cannot write {path}")]
+    Write { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Yaml(#[from] serde_saphyr::ser::Error),
 }
 
-struct Gathered {
-    place: PathBuf,
-    problems: Vec<String>,
-    files: usize,
+/// Something that could not be collected.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {action}: {cause}")]
+pub struct Problem {
+    action: String,
+    cause: Cause,
 }
 
-impl Gathered {
-    fn write(&mut self, name: &str, text: &str) -> anyhow::Result<()> {
-        write(&self.place.join(name), text)?;
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error("{}", api_error_message(.0))]
+    Api(Box<kube::Error>),
+    #[error("the API server is not responding")]
+    ApiServerTimeout,
+    #[error("the request timed out; the node may be down")]
+    NodeTimeout,
+}
+
+impl From<kube::Error> for Cause {
+    fn from(error: kube::Error) -> Self {
+        Cause::Api(Box::new(error))
+    }
+}
+
+/// A support bundle on disk.
+pub struct Bundle {
+    pub path: PathBuf,
+    pub problems: Vec<Problem>,
+    /// The number of files collected.
+    pub files: usize,
+}
+
+impl Bundle {
+    /// Collects a bundle into a new directory in `parent`.
+    pub async fn create(
+        client: &Client,
+        parent: &Path,
+        now: Timestamp,
+    ) -> Result<Self, BundleError> {
+        let path = parent.join(format!("etcd-lifeboat-{}", now.strftime("%Y-%m-%d_%H%M%S")));
+        if let Err(source) = durable_file::create_dir(&path) {
+            return Err(BundleError::CreateDir { path, source });
+        }
+        let mut bundle = Bundle {
+            path,
+            problems: Vec::new(),
+            files: 0,
+        };
+        collect(client, &mut bundle, now).await?;
+        Ok(bundle)
+    }
+
+    /// Lists the problems in the bundle's `problems.txt`.
+    pub fn write_problems(&self) -> Result<(), BundleError> {
+        let lines = self.problems.iter().map(|line| format!("{line}\n"));
+        write(self.path.join("problems.txt"), &lines.collect::<String>())
+    }
+
+    fn write(&mut self, name: &str, text: &str) -> Result<(), BundleError> {
+        write(self.path.join(name), text)?;
         self.files += 1;
         Ok(())
     }
+
+    fn cannot(&mut self, action: impl Into<String>, cause: impl Into<Cause>) {
+        let (action, cause) = (action.into(), cause.into());
+        self.problems.push(Problem { action, cause });
+    }
 }
 
-fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    durable_file::write(path, text.as_bytes())
-        .with_context(|| format!("cannot write {}", path.display()))
+fn write(path: PathBuf, text: &str) -> Result<(), BundleError> {
+    durable_file::write(&path, text.as_bytes())
+        .map_err(|source| BundleError::Write { path, source })
 }
 
-async fn gather(client: &Client, gathered: &mut Gathered, now: Timestamp) -> anyhow::Result<()> {
+async fn collect(client: &Client, bundle: &mut Bundle, now: Timestamp) -> Result<(), BundleError> {
     let mut about = format!("etcd-lifeboat {}, {now:.0}\n", env!("CARGO_PKG_VERSION"));
     match client.apiserver_version().await {
-        Ok(version) => writeln!(about, "Kubernetes {}", version.git_version)?,
-        Err(error) => gathered.problems.push(format!(
-            "cannot read the Kubernetes version: {}",
-            api_error_message(&error)
-        )),
+        Ok(version) => about += &format!("Kubernetes {}\n", version.git_version),
+        Err(error) => bundle.cannot("read the Kubernetes version", error),
     }
-    gathered.write("version.txt", &about)?;
+    bundle.write("version.txt", &about)?;
     match tokio::time::timeout(ANSWER_WITHIN, overview::read_overview(client, now)).await {
         Ok(Ok(overview)) => {
-            let overview =
-                overview.with_writes(cluster_client::status::write_check::observe(client).await);
-            gathered.write("status.json", &output::json(&overview)?)?;
+            let overview = overview.with_writes(crate::status::write_check::observe(client).await);
+            bundle.write("status.json", &text::escape::json(&overview)?)?;
         }
-        Ok(Err(error)) => gathered.problems.push(format!(
-            "cannot read the backup status: {}",
-            api_error_message(&error)
-        )),
-        Err(_) => gathered
-            .problems
-            .push("cannot read the backup status: the API server is not responding".into()),
+        Ok(Err(error)) => bundle.cannot("read the backup status", error),
+        Err(_) => bundle.cannot("read the backup status", Cause::ApiServerTimeout),
     }
     // Without an answer, there is no object to list either.
     let reading = tokio::time::timeout(ANSWER_WITHIN, read_group(client));
@@ -196,17 +204,15 @@ async fn gather(client: &Client, gathered: &mut Gathered, now: Timestamp) -> any
             let (name, listed) = list(client, objects, namespace).await;
             match listed {
                 Ok(list) if list.is_empty() => {}
-                Ok(list) => gathered.write(&format!("{name}.yaml"), &yaml(&list)?)?,
-                Err(problem) => gathered
-                    .problems
-                    .push(format!("cannot list {name}: {problem}")),
+                Ok(list) => bundle.write(&format!("{name}.yaml"), &yaml(&list)?)?,
+                Err(cause) => bundle.cannot(format!("list {name}"), cause),
             }
         }
     }
-    crds(client, group, gathered).await?;
+    crds(client, group, bundle).await?;
     let own = format!("app in ({})", APPS.join(","));
     for openshift in [false, true] {
-        logs(client, default_namespace(openshift), &own, None, gathered).await?;
+        logs(client, default_namespace(openshift), &own, None, bundle).await?;
     }
     let beside_etcd = Some(SERVER_CONTAINER);
     logs(
@@ -214,13 +220,13 @@ async fn gather(client: &Client, gathered: &mut Gathered, now: Timestamp) -> any
         ETCD_POD_NAMESPACE,
         ETCD_POD_LABELS,
         beside_etcd,
-        gathered,
+        bundle,
     )
     .await
 }
 
 /// Where objects are: in the cluster, or in one of the namespaces that the operator can have.
-fn namespaces(objects: &Collected) -> Vec<Option<&'static str>> {
+fn namespaces(objects: &ResourceType) -> Vec<Option<&'static str>> {
     if !objects.in_namespace {
         return vec![None];
     }
@@ -237,9 +243,9 @@ fn namespaces(objects: &Collected) -> Vec<Option<&'static str>> {
 
 async fn list(
     client: &Client,
-    objects: &Collected,
+    objects: &ResourceType,
     namespace: Option<&str>,
-) -> (String, Result<Vec<Value>, String>) {
+) -> (String, Result<Vec<Value>, Cause>) {
     let kind = GroupVersionKind::gvk(objects.group, objects.version, objects.kind);
     let resource = ApiResource::from_gvk(&kind);
     let all: Api<DynamicObject> = match namespace {
@@ -253,15 +259,15 @@ async fn list(
     let params = ListParams::default();
     let listing = all.list(&params);
     let listed = match tokio::time::timeout(ANSWER_WITHIN, listing).await {
-        Err(_) => Err("the API server is not responding".into()),
+        Err(_) => Err(Cause::ApiServerTimeout),
         // Without its CRD there is none.
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => Ok(Vec::new()),
-        Ok(Err(error)) => Err(api_error_message(&error)),
+        Ok(Err(error)) => Err(error.into()),
         Ok(Ok(list)) => Ok(list
             .items
             .into_iter()
             .filter(|object| is_ours(objects.kind, object))
-            .map(|object| shown(&resource, objects.kind, object))
+            .map(|object| redacted(&resource, objects.kind, object))
             .collect()),
     };
     (name, listed)
@@ -299,7 +305,7 @@ fn has_label(object: &DynamicObject) -> bool {
 }
 
 /// An object without what nobody needs, and without what could be a secret.
-fn shown(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Value {
+fn redacted(resource: &ApiResource, kind: &str, mut object: DynamicObject) -> Value {
     object.metadata.managed_fields = None;
     let annotations = object.annotations_mut();
     // A copy of the whole object, as somebody has applied it.
@@ -371,7 +377,7 @@ fn without_values(value: &mut Value) {
     }
 }
 
-fn yaml(objects: &[Value]) -> anyhow::Result<String> {
+fn yaml(objects: &[Value]) -> Result<String, BundleError> {
     let mut text = String::new();
     for object in objects {
         text.push_str("---\n");
@@ -380,7 +386,7 @@ fn yaml(objects: &[Value]) -> anyhow::Result<String> {
     Ok(text)
 }
 
-async fn crds(client: &Client, group: Group, gathered: &mut Gathered) -> anyhow::Result<()> {
+async fn crds(client: &Client, group: Group, bundle: &mut Bundle) -> Result<(), BundleError> {
     let kind = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
     let resource = ApiResource::from_gvk(&kind);
     let all: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
@@ -388,17 +394,14 @@ async fn crds(client: &Client, group: Group, gathered: &mut Gathered) -> anyhow:
     for name in resources::crds(group).map(|own| own.name_any()) {
         match all.get_opt(&name).await {
             Ok(None) => {}
-            Ok(Some(object)) => found.push(shown(&resource, "CustomResourceDefinition", object)),
-            Err(error) => gathered.problems.push(format!(
-                "cannot read CRD {name}: {}",
-                api_error_message(&error)
-            )),
+            Ok(Some(object)) => found.push(redacted(&resource, "CustomResourceDefinition", object)),
+            Err(error) => bundle.cannot(format!("read CRD {name}"), error),
         }
     }
     if found.is_empty() {
         return Ok(());
     }
-    gathered.write("customresourcedefinitions.yaml", &yaml(&found)?)
+    bundle.write("customresourcedefinitions.yaml", &yaml(&found)?)
 }
 
 /// The ends of the logs of the pods with these labels, and of what ran before in their containers. If `container` is `None`, each of the
@@ -408,20 +411,18 @@ async fn logs(
     namespace: &str,
     labels: &str,
     container: Option<&str>,
-    gathered: &mut Gathered,
-) -> anyhow::Result<()> {
+    bundle: &mut Bundle,
+) -> Result<(), BundleError> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let params = ListParams::default().labels(labels);
-    let mut unlisted = |problem: String| {
-        gathered.problems.push(format!(
-            "cannot collect pod logs in namespace {namespace}: {problem}"
-        ));
+    let mut unlisted = |cause: Cause| {
+        bundle.cannot(format!("collect pod logs in namespace {namespace}"), cause);
         Ok(())
     };
     let listed = match tokio::time::timeout(ANSWER_WITHIN, pods.list(&params)).await {
         Ok(Ok(listed)) => listed,
-        Ok(Err(error)) => return unlisted(api_error_message(&error)),
-        Err(_) => return unlisted("the API server is not responding".into()),
+        Ok(Err(error)) => return unlisted(error.into()),
+        Err(_) => return unlisted(Cause::ApiServerTimeout),
     };
     for pod in listed {
         let name = pod.name_any();
@@ -450,15 +451,9 @@ async fn logs(
             };
             let suffix = if previous { ".previous" } else { "" };
             match tokio::time::timeout(ANSWER_WITHIN, pods.logs(&name, &params)).await {
-                Ok(Ok(log)) => gathered.write(&format!("log-{name}{suffix}.txt"), &log)?,
-                Ok(Err(error)) => gathered.problems.push(format!(
-                    "cannot read the logs of pod {name}: {}",
-                    api_error_message(&error)
-                )),
-                Err(_) => gathered.problems.push(format!(
-                    "cannot read the logs of pod {name}: the request timed out; the node may be \
-                     down"
-                )),
+                Ok(Ok(log)) => bundle.write(&format!("log-{name}{suffix}.txt"), &log)?,
+                Ok(Err(error)) => bundle.cannot(format!("read the logs of pod {name}"), error),
+                Err(_) => bundle.cannot(format!("read the logs of pod {name}"), Cause::NodeTimeout),
             }
         }
     }

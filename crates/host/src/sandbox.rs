@@ -59,10 +59,23 @@ const REFUSED: &[c_long] = &[
 #[cfg(target_arch = "x86_64")]
 const X32: c_long = 0x4000_0000;
 
+/// The reason why a restriction could not be applied.
+#[derive(Debug, thiserror::Error)]
+pub enum SandboxError {
+    #[error(transparent)]
+    BuildFilter(#[from] seccompiler::BackendError),
+    #[error(transparent)]
+    ApplyFilter(#[from] seccompiler::Error),
+    #[error(transparent)]
+    Ruleset(#[from] landlock::RulesetError),
+    #[error(transparent)]
+    OpenDir(#[from] landlock::PathFdError),
+}
+
 /// Blocks these calls in this thread and in all threads that it starts. Returns an error if the kernel cannot do that.
-pub(crate) fn enter() -> Result<(), String> {
-    let program = program().map_err(|error| error.to_string())?;
-    seccompiler::apply_filter(&program).map_err(|error| error.to_string())
+pub fn enter() -> Result<(), SandboxError> {
+    let program = program()?;
+    Ok(seccompiler::apply_filter(&program)?)
 }
 
 fn program() -> Result<BpfProgram, seccompiler::BackendError> {
@@ -79,24 +92,21 @@ fn program() -> Result<BpfProgram, seccompiler::BackendError> {
 
 /// In a pod, allows writes only below the directory of the backups, also for the mounted directories of the node. Does nothing
 /// if the kernel has no Landlock.
-pub(crate) fn write_only_below(dir: &Path) -> Result<(), String> {
+pub fn write_only_below(dir: &Path) -> Result<(), SandboxError> {
     if std::env::var_os("KUBERNETES_SERVICE_HOST").is_none() {
         return Ok(());
     }
     let writes = AccessFs::from_write(ABI::V3);
-    let restrict = || {
-        let ruleset = Ruleset::default()
-            .set_compatibility(CompatLevel::BestEffort)
-            .handle_access(writes)?
-            .create()?
-            .add_rule(PathBeneath::new(PathFd::new(dir)?, writes))?;
-        // Writes to /dev/null are harmless.
-        let ruleset = match PathFd::new("/dev/null") {
-            Ok(null) => ruleset.add_rule(PathBeneath::new(null, AccessFs::WriteFile))?,
-            Err(_) => ruleset,
-        };
-        ruleset.restrict_self()?;
-        Ok::<_, Box<dyn std::error::Error>>(())
+    let ruleset = Ruleset::default()
+        .set_compatibility(CompatLevel::BestEffort)
+        .handle_access(writes)?
+        .create()?
+        .add_rule(PathBeneath::new(PathFd::new(dir)?, writes))?;
+    // Writes to /dev/null are harmless.
+    let ruleset = match PathFd::new("/dev/null") {
+        Ok(null) => ruleset.add_rule(PathBeneath::new(null, AccessFs::WriteFile))?,
+        Err(_) => ruleset,
     };
-    restrict().map_err(|error| error.to_string())
+    ruleset.restrict_self()?;
+    Ok(())
 }

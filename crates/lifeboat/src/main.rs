@@ -5,34 +5,26 @@
 //!
 //! - `cli`: shared flags, grouped help, output, color and prompts.
 //! - `server`, `http`: the backup server's main loop, metrics, `NodeBackup` and HTTP listener.
-//! - `memory`: keeps commands in the backup server's container within its memory limit.
-//! - `sandbox`: system call and file access restrictions.
-//! - `document`: the printable runbook, in Markdown and HTML.
 
 mod cli;
 mod commands;
-#[cfg(feature = "kubernetes")]
-mod document;
 mod http;
-mod memory;
-mod sandbox;
 mod server;
-#[cfg(feature = "kubernetes")]
-mod volume_pod;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use cli::version::VERSION;
 use cli::{exit_code, help, output};
 use commands::{
-    backup_server, cluster_backup, cluster_restore, completions, diff, hold, list, logbook,
-    man_pages, prune_backups, restore, send_backup, space, verify,
+    backup, backup_server, cluster_restore, completions, diff, hold, list, logbook, man_pages,
+    prune, restore, send_backup, space, verify,
 };
 #[cfg(feature = "kubernetes")]
 use commands::{
-    export, gather, hold_on_node, manifests, move_resources, operator, request_backup, runbook,
-    sidecar, sidecar_credential, status, volume_server,
+    export, hold_on_node, manifests, move_resources, operator, request_backup, runbook, sidecar,
+    sidecar_credential, status, support_bundle, volume_server,
 };
-use memory::Weight;
+use host::memory::{self, OutOfMemory, Weight};
+use host::sandbox;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::process::ExitCode;
 
@@ -58,7 +50,7 @@ pub(crate) struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    Backup(cluster_backup::Args),
+    Backup(backup::Args),
     BackupServer(Box<backup_server::Args>),
     // The released spelling of `backup`, with its released defaults.
     #[command(
@@ -66,13 +58,13 @@ enum Command {
         mut_arg("backup_dir", |dir| dir.default_value(None).required(true)),
         mut_arg("lock_timeout", |timeout| timeout.default_value("0s"))
     )]
-    ClusterBackup(cluster_backup::Args),
+    ClusterBackup(backup::Args),
     ClusterRestore(cluster_restore::Args),
     #[cfg(feature = "kubernetes")]
     Export(export::Args),
     #[cfg(feature = "kubernetes")]
     #[command(name = "support-bundle", alias = "gather")]
-    Gather(gather::Args),
+    Gather(support_bundle::Args),
     Get(Box<commands::objects::get::Args>),
     Hold(hold::Args),
     List(list::Args),
@@ -89,7 +81,7 @@ enum Command {
     #[cfg(feature = "offsite")]
     Offsite(commands::offsite::Args),
     #[command(name = "prune", alias = "prune-backups")]
-    PruneBackups(prune_backups::Args),
+    PruneBackups(prune::Args),
     #[cfg(feature = "kubernetes")]
     #[command(hide = true)]
     RequestBackup(request_backup::Args),
@@ -212,7 +204,7 @@ enum PluginCommand {
     Backup(request_backup::Args),
     Export(export::Args),
     #[command(name = "support-bundle", alias = "gather")]
-    Gather(gather::Args),
+    Gather(support_bundle::Args),
     Get(Box<commands::objects::in_cluster::GetArgs>),
     Hold(hold_on_node::Args),
     #[command(name = "history", alias = "log")]
@@ -249,7 +241,7 @@ fn main() -> ExitCode {
             PluginCommand::List(args) => status::list(args),
             PluginCommand::Backup(args) => request_backup::run(args),
             PluginCommand::Export(args) => export::run(args),
-            PluginCommand::Gather(args) => gather::run(args),
+            PluginCommand::Gather(args) => support_bundle::run(args),
             PluginCommand::Get(args) => commands::objects::in_cluster::get(*args),
             PluginCommand::Hold(args) => hold_on_node::run(args),
             PluginCommand::Log(args) => commands::objects::in_cluster::log(*args),
@@ -273,19 +265,26 @@ fn main() -> ExitCode {
         ));
     }
     raise_open_files_limit();
-    let _turn = match command.weight().map(memory::enter).transpose() {
+    let enter = |weight| {
+        memory::enter(
+            weight,
+            |progress| output::note(&progress.to_string()),
+            abort,
+        )
+    };
+    let _turn = match command.weight().map(enter).transpose() {
         Ok(turn) => turn,
-        Err(error) => return ended(Err(error)),
+        Err(error) => return ended(Err(error.into())),
     };
     ended(match command {
         Command::BackupServer(args) => backup_server::run(*args),
-        Command::Backup(args) | Command::ClusterBackup(args) => cluster_backup::run(args),
+        Command::Backup(args) | Command::ClusterBackup(args) => backup::run(args),
         Command::ClusterRestore(args) => cluster_restore::run(args),
         Command::Diff(args) => diff::run(args),
         #[cfg(feature = "kubernetes")]
         Command::Export(args) => export::run(args),
         #[cfg(feature = "kubernetes")]
-        Command::Gather(args) => gather::run(args),
+        Command::Gather(args) => support_bundle::run(args),
         Command::Get(args) => commands::objects::get::run(*args),
         Command::Hold(args) => hold::run(args),
         Command::List(args) => list::run(args),
@@ -299,7 +298,7 @@ fn main() -> ExitCode {
         Command::Operator(args) => operator::run(args),
         #[cfg(feature = "offsite")]
         Command::Offsite(args) => commands::offsite::run(args),
-        Command::PruneBackups(args) => prune_backups::run(args),
+        Command::PruneBackups(args) => prune::run(args),
         #[cfg(feature = "kubernetes")]
         Command::RequestBackup(args) => request_backup::run(args),
         Command::Restore(args) => restore::run(args),
@@ -323,6 +322,11 @@ fn main() -> ExitCode {
         Command::ManPages(args) => man_pages::run(args, Cli::command()),
         Command::Version => print_version(&Cli::command()),
     })
+}
+
+fn abort(error: OutOfMemory) -> ! {
+    output::error(&error.to_string());
+    std::process::exit(exit_code::FAILED.into())
 }
 
 fn print_version(command: &clap::Command) -> anyhow::Result<u8> {

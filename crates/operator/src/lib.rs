@@ -9,10 +9,12 @@
 //! - `objects`: builds DaemonSets, CronJobs, Jobs and StatefulSets.
 //! - [`install`]: manifests, CRDs, admission policies and alerts.
 //! - [`requests`]: on-demand backups.
+//! - [`export`]: downloads a backup from a node or its volume.
 
 mod cache;
 mod context;
 mod controllers;
+pub mod export;
 #[cfg(test)]
 mod fake_api_server;
 pub mod install;
@@ -21,4 +23,4 @@ pub mod options;
 pub mod requests;
 pub mod run;
 pub mod state;
-pub mod volume_reader;
+mod volume_reader;

@@ -34,7 +34,7 @@ const ENDS_AFTER_S: i64 = 3 * 3600;
 ///
 /// # Errors
 /// The error of the API server.
-pub async fn volume_of(
+pub(crate) async fn volume_of(
     client: &Client,
     namespace: &str,
     node: &str,
@@ -53,7 +53,7 @@ pub async fn volume_of(
 ///
 /// # Errors
 /// The error of the API server.
-pub async fn not_fenced(client: &Client, node: &str) -> Result<Option<String>, kube::Error> {
+pub(crate) async fn not_fenced(client: &Client, node: &str) -> Result<Option<String>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(client.clone());
     let Some(found) = lenient::get(&nodes, node).await? else {
         return Ok(None);
@@ -76,7 +76,7 @@ pub async fn not_fenced(client: &Client, node: &str) -> Result<Option<String>, k
 ///
 /// # Errors
 /// Why it cannot be created.
-pub async fn create(
+pub(crate) async fn create(
     client: &Client,
     namespace: &str,
     pvc: &str,
@@ -114,7 +114,7 @@ pub async fn create(
 ///
 /// # Errors
 /// Why it does not run.
-pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), String> {
+pub(crate) async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), String> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     let name = &pod.name;
     let deadline = Instant::now() + RUNS_WITHIN;
@@ -141,7 +141,7 @@ pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), 
 }
 
 /// Deletes the pod. If that fails, it ends after some hours.
-pub async fn delete(client: &Client, pod: &ServerPod) {
+pub(crate) async fn delete(client: &Client, pod: &ServerPod) {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     let _ = pods.delete(&pod.name, &DeleteParams::default()).await;
 }

@@ -8,6 +8,7 @@
 //! - `operations`, [`journal`]: start, resume and roll back journaled operations.
 //! - `control_plane`: stops and starts components, and moves manifests and member directories.
 //! - [`instructions`]: the recovery steps that are shown to the user.
+//! - `runbook`: those steps as a printable document.
 
 pub mod compatibility;
 mod console;
@@ -25,6 +26,8 @@ mod operations;
 mod peers;
 mod platform_tools;
 mod preflight;
+#[cfg(feature = "kubernetes")]
+pub mod runbook;
 pub mod space;
 
 pub use console::{Console, Shown};

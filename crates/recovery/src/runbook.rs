@@ -1,11 +1,12 @@
-//! The document, as Markdown.
+//! Renders a cluster's disaster recovery runbook as Markdown or as a self-contained HTML page.
 
-use crate::cli::output::one_line;
+use crate::instructions::cluster_restore;
+use crate::instructions::scenarios::{Case, Node, cases};
 use cluster_client::status::runbook::{RunbookFacts, RunbookNode};
 use jiff::Timestamp;
-use recovery::instructions::cluster_restore;
-use recovery::instructions::scenarios::{Case, Node, cases};
+use pulldown_cmark::{Event, Options, Parser, html::push_html};
 use std::net::IpAddr;
+use text::escape::one_line;
 use text::instruction::Instruction;
 use text::shell::ShellCommand;
 
@@ -13,7 +14,7 @@ use text::shell::ShellCommand;
 const BLANK: &str = "………………………………………………";
 
 /// Writes the document.
-pub(crate) fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> String {
+pub fn markdown(facts: &RunbookFacts, cluster: &str, now: Timestamp) -> String {
     let mut text = format!(
         "# etcd disaster recovery runbook for {}\n\nGenerated {} UTC by etcd-lifeboat {}. \
          Regenerate this runbook with `kubectl lifeboat runbook` whenever a control-plane node \
@@ -160,4 +161,63 @@ fn plain(text: &str) -> String {
         plain.push(char);
     }
     plain
+}
+
+const STYLE: &str = "body{font:11pt/1.4 sans-serif;max-width:50em;margin:2em auto;padding:0 1em}
+h2{break-after:avoid;border-top:1px solid #999;padding-top:.6em}
+li{break-inside:avoid;margin:.5em 0}
+pre{background:#eee;padding:.5em;white-space:pre-wrap;overflow-wrap:anywhere}
+table{border-collapse:collapse;width:100%}
+th,td{border:1px solid #999;padding:.3em .5em;text-align:left;overflow-wrap:anywhere}
+@media print{body{margin:0;font-size:9pt}pre{border:1px solid #999;background:none}}";
+
+/// Turns the Markdown of the document into HTML. HTML in it stays text: names in a cluster are anyone's.
+pub fn html(markdown: &str) -> String {
+    let options = Options::ENABLE_TABLES;
+    let events = Parser::new_ext(markdown, options).map(|event| match event {
+        Event::Html(text) | Event::InlineHtml(text) => Event::Text(text),
+        event => event,
+    });
+    let mut body = String::new();
+    push_html(&mut body, events);
+    format!(
+        "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<title>etcd \
+         disaster recovery \
+         runbook</title>\n<style>\n{STYLE}\n</style>\n</head>\n<body>\n{body}</body>\n</html>\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use platform::Platform;
+
+    fn facts(platform: Platform) -> RunbookFacts {
+        let node = |number| RunbookNode {
+            name: format!("node{number}"),
+            address: format!("10.0.0.{number}"),
+            version: "v1.34.2".into(),
+            system: "a | b `c` <script>alert(1)</script> [d](javascript:e)\n# f".into(),
+            ..RunbookNode::default()
+        };
+        RunbookFacts {
+            platform,
+            namespace: "etcd-lifeboat".into(),
+            nodes: (1..=3).map(node).collect(),
+            volumes: Vec::new(),
+            copies: vec!["s3://backups/etcd".into()],
+            image: Some("registry.example/etcd-lifeboat:0.1.0".into()),
+        }
+    }
+
+    #[test]
+    fn names_of_a_cluster_are_only_text() {
+        let now = "2026-12-20T20:00:00Z".parse().unwrap();
+        let page = html(&markdown(&facts(Platform::Kubeadm), "<b>", now));
+        for bad in ["<script", "<b>", "href", "<h1># f", "<code>c</code>"] {
+            assert!(!page.contains(bad), "{bad}: {page}");
+        }
+        assert!(page.contains("a | b `c` &lt;script&gt;"), "{page}");
+        assert!(page.contains("<td>10.0.0.2</td>"), "{page}");
+    }
 }

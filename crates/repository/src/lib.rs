@@ -3,6 +3,7 @@
 //! - [`directory`]: its layout, its lock, shared blocks, and which backups were taken locally.
 //! - [`verify`]: verifies plain and compressed snapshots, and scrubs and repairs retained backups.
 //! - [`prune`]: applies retention.
+//! - [`status`]: summarizes the backups for `list`.
 //! - [`change_log`], [`logbook`]: the change log and the logbook on disk.
 //! - [`timeline`]: assigns backups and segments to cluster histories, and resolves times to
 //!   revisions.
@@ -12,6 +13,7 @@ pub mod change_log;
 pub mod directory;
 pub mod logbook;
 pub mod prune;
+pub mod status;
 pub mod timeline;
 pub mod transfer;
 pub mod verify;

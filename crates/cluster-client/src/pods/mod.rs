@@ -2,6 +2,7 @@
 
 pub(crate) mod events;
 pub mod exec;
+pub mod hold;
 pub mod problems;
 pub mod remote_process;
 pub mod servers;

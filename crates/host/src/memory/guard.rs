@@ -11,17 +11,19 @@
 //! 3. `RLIMIT_DATA` refuses an allocation that is too sudden for that.
 
 use super::cgroup::{Cgroup, Process};
-use crate::cli::{exit_code, output};
-use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use text::escape::size;
 
 /// How the messages begin that show that a command is alive. `kubectl lifeboat` passes them on.
-pub(crate) const PROGRESS_PREFIX: &str = "still ";
+pub const PROGRESS_PREFIX: &str = "still ";
 
 /// Running or waiting. One that waits takes about 1 MiB.
 const MAX_COMMANDS: usize = 8;
@@ -37,10 +39,66 @@ const MAX_GUARDED_BYTES: u64 = 512 << 20;
 const WATCHER_STACK_BYTES: usize = 128 << 10;
 
 static HAS_TURN: AtomicBool = AtomicBool::new(false);
+/// The callback that was passed to [`enter`].
+static ON_PROGRESS: OnceLock<fn(Progress)> = OnceLock::new();
+
+/// The reason why a command cannot run next to the server.
+#[derive(Debug, thiserror::Error)]
+pub enum MemoryError {
+    #[error("cannot set a memory limit for this command")]
+    SetLimit(#[source] Errno),
+    #[error("cannot monitor this command's memory usage")]
+    Monitor(#[source] io::Error),
+    #[error(
+        "too many commands ({0}) are already running in the backup server's \
+         container; starting another could exceed its memory limit. Try again later"
+    )]
+    TooManyCommands(usize),
+    #[error("cannot lock {path}")]
+    Lock { path: PathBuf, source: io::Error },
+    #[error(
+        "timed out after {}s waiting for other commands in the backup server's \
+         container to finish; try again later, or run etcd-lifeboat directly on the \
+         node",
+        .0.as_secs()
+    )]
+    Timeout(Duration),
+}
+
+/// The container is close to its limit, and this is its largest command.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "out of memory: this command was aborted while using {}. The backup server's \
+     container is close to its {} memory limit. Select fewer objects, or run \
+     etcd-lifeboat directly on the node",
+    size(*.used_bytes), size(*.limit_bytes)
+)]
+pub struct OutOfMemory {
+    used_bytes: u64,
+    limit_bytes: u64,
+}
+
+/// A periodic sign that the command is alive.
+#[derive(Debug, thiserror::Error)]
+pub enum Progress {
+    #[error(
+        "{PROGRESS_PREFIX}waiting for another command in the backup server's \
+         container to finish (commands are queued to limit memory usage)"
+    )]
+    Waiting,
+    #[error("{PROGRESS_PREFIX}working ({}s elapsed)", .0.as_secs())]
+    Working(Duration),
+}
+
+fn report(progress: Progress) {
+    if let Some(on_progress) = ON_PROGRESS.get() {
+        on_progress(progress);
+    }
+}
 
 /// How much memory a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Weight {
+pub enum Weight {
     /// A few MiB. It waits for other commands only where it calls [`take_turn`].
     Light,
     /// It reads a database or the change log.
@@ -48,7 +106,7 @@ pub(crate) enum Weight {
 }
 
 /// Lets the next heavy command run when it is dropped.
-pub(crate) struct Turn(Option<File>);
+pub struct Turn(Option<File>);
 
 impl Drop for Turn {
     fn drop(&mut self) {
@@ -65,7 +123,7 @@ fn shared_with_server() -> Option<Cgroup> {
 }
 
 /// Waits until no other command beside the server reads a database or the change log.
-pub(crate) fn take_turn() -> anyhow::Result<Turn> {
+pub fn take_turn() -> Result<Turn, MemoryError> {
     let cgroup = shared_with_server().filter(|_| !HAS_TURN.load(Ordering::Relaxed));
     let Some(cgroup) = cgroup else {
         return Ok(Turn(None));
@@ -76,7 +134,13 @@ pub(crate) fn take_turn() -> anyhow::Result<Turn> {
 }
 
 /// Waits for this command's turn and limits its memory, if it shares a memory limit with a server.
-pub(crate) fn enter(weight: Weight) -> anyhow::Result<Turn> {
+/// `on_progress` also serves later calls of [`take_turn`]. `abort` must end the process.
+pub fn enter(
+    weight: Weight,
+    on_progress: fn(Progress),
+    abort: fn(OutOfMemory) -> !,
+) -> Result<Turn, MemoryError> {
+    ON_PROGRESS.get_or_init(|| on_progress);
     let Some(cgroup) = shared_with_server() else {
         return Ok(Turn(None));
     };
@@ -89,58 +153,50 @@ pub(crate) fn enter(weight: Weight) -> anyhow::Result<Turn> {
         refuse_if_crowded(&cgroup)?;
         Turn(None)
     };
-    limit_allocations(&cgroup).context("cannot set a memory limit for this command")?;
+    limit_allocations(&cgroup).map_err(MemoryError::SetLimit)?;
     let watcher = std::thread::Builder::new().stack_size(WATCHER_STACK_BYTES);
-    let watching = watcher.spawn(move || watch(&cgroup));
-    watching.context("cannot monitor this command's memory usage")?;
+    let watching = watcher.spawn(move || watch(&cgroup, abort));
+    watching.map_err(MemoryError::Monitor)?;
     Ok(turn)
 }
 
-fn refuse_if_crowded(cgroup: &Cgroup) -> anyhow::Result<()> {
+fn refuse_if_crowded(cgroup: &Cgroup) -> Result<(), MemoryError> {
     let commands = cgroup
         .others()
         .iter()
         .filter(|one| one.is_command())
         .count();
     if commands >= MAX_COMMANDS {
-        bail!(
-            "too many commands ({commands}) are already running in the backup server's \
-             container; starting another could exceed its memory limit. Try again later"
-        );
+        return Err(MemoryError::TooManyCommands(commands));
     }
     Ok(())
 }
 
 /// The lock is on the cgroup's own limit file, which exactly these processes share, and which needs
 /// no writable directory.
-fn wait_for_turn(cgroup: &Cgroup) -> anyhow::Result<File> {
-    let failed = || format!("cannot lock {}", cgroup.limit_file.display());
-    let file = File::open(&cgroup.limit_file).with_context(failed)?;
+fn wait_for_turn(cgroup: &Cgroup) -> Result<File, MemoryError> {
+    let failed = |source| MemoryError::Lock {
+        path: cgroup.limit_file.clone(),
+        source,
+    };
+    let file = File::open(&cgroup.limit_file).map_err(failed)?;
     let start = Instant::now();
     let mut next_report = Duration::ZERO;
     loop {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(file),
             Err(Errno::WOULDBLOCK) => {}
-            Err(error) => return Err(error).with_context(failed),
+            Err(error) => return Err(failed(error.into())),
         }
         if next_report.is_zero() {
             refuse_if_crowded(cgroup)?;
         }
         let waited = start.elapsed();
         if waited >= MAX_WAIT {
-            bail!(
-                "timed out after {}s waiting for other commands in the backup server's \
-                 container to finish; try again later, or run etcd-lifeboat directly on the \
-                 node",
-                waited.as_secs()
-            );
+            return Err(MemoryError::Timeout(waited));
         }
         if waited >= next_report {
-            output::note(&format!(
-                "{PROGRESS_PREFIX}waiting for another command in the backup server's \
-                 container to finish (commands are queued to limit memory usage)"
-            ));
+            report(Progress::Waiting);
             next_report = waited + REPORT_EVERY;
         }
         std::thread::sleep(RETRY_EVERY);
@@ -172,7 +228,7 @@ fn must_exit(own: Process, others: &[Process], limit_bytes: u64) -> bool {
 }
 
 /// Runs until the process ends.
-fn watch(cgroup: &Cgroup) {
+fn watch(cgroup: &Cgroup, abort: fn(OutOfMemory) -> !) {
     let pid = std::process::id();
     let (start, mut next_report) = (Instant::now(), REPORT_EVERY);
     let mut cpu_ticks = main_thread_cpu_ticks();
@@ -180,14 +236,10 @@ fn watch(cgroup: &Cgroup) {
         if let Some(own) = Process::new(pid)
             && must_exit(own, &cgroup.others(), cgroup.limit_bytes)
         {
-            output::error(&format!(
-                "out of memory: this command was aborted while using {}. The backup server's \
-                 container is close to its {} memory limit. Select fewer objects, or run \
-                 etcd-lifeboat directly on the node",
-                output::bytes(own.anonymous_bytes),
-                output::bytes(cgroup.limit_bytes)
-            ));
-            std::process::exit(exit_code::FAILED.into());
+            abort(OutOfMemory {
+                used_bytes: own.anonymous_bytes,
+                limit_bytes: cgroup.limit_bytes,
+            });
         }
         let elapsed = start.elapsed();
         if HAS_TURN.load(Ordering::Relaxed) && elapsed >= next_report {
@@ -196,8 +248,7 @@ fn watch(cgroup: &Cgroup) {
             // node.
             let before = std::mem::replace(&mut cpu_ticks, main_thread_cpu_ticks());
             if cpu_ticks != before {
-                let seconds = elapsed.as_secs();
-                output::note(&format!("{PROGRESS_PREFIX}working ({seconds}s elapsed)"));
+                report(Progress::Working(elapsed));
             }
         }
         std::thread::sleep(CHECK_EVERY);

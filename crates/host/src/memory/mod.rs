@@ -1,8 +1,8 @@
-//! The memory limit that commands share with a server in its container.
+//! Keeps commands within the memory limit that they share with a server in its container.
 
 mod cgroup;
 mod guard;
 
-#[cfg(feature = "kubernetes")]
-pub(crate) use guard::PROGRESS_PREFIX;
-pub(crate) use guard::{Weight, enter, take_turn};
+pub use guard::{
+    MemoryError, OutOfMemory, PROGRESS_PREFIX, Progress, Turn, Weight, enter, take_turn,
+};

@@ -2,17 +2,11 @@
 
 pub(crate) mod ask;
 pub(crate) mod color;
-#[cfg(feature = "offsite")]
-pub(crate) mod copies;
 pub(crate) mod duration;
 pub(crate) mod exit_code;
 pub(crate) mod flags;
 pub(crate) mod help;
-#[cfg(feature = "offsite")]
-pub(crate) mod logged_copy;
 pub(crate) mod logging;
-#[cfg(feature = "offsite")]
-mod newer_copies;
 pub(crate) mod output;
 pub(crate) mod progress_bar;
 pub(crate) mod report;

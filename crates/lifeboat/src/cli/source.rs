@@ -7,17 +7,22 @@ use std::path::Path;
 
 #[cfg(feature = "offsite")]
 use {
-    super::copies::{Bringing, WantedCopy},
+    super::output,
     super::progress_bar::Bar,
+    super::work::Work,
+    backup::stop::UntilStopped,
     disk::durable_file,
     disk::hidden_dir::HiddenDir,
     offsite::download::error::FetchError,
     offsite::download::foreign_snapshots,
     offsite::encryption::Identities,
     offsite::format::{Holder, LineageId},
-    offsite::store::{StoreSettings, StoreUrl},
+    offsite::select::notice::Notice,
+    offsite::select::request::{BackupRequest, DownloadOptions},
+    offsite::store::{Store, StoreSettings, StoreUrl},
     repository::directory::time_of_name,
     repository::transfer::TransferError,
+    repository::verify::report::Report,
     std::path::PathBuf,
 };
 
@@ -183,6 +188,46 @@ impl SourceArgs {
     }
 }
 
+/// Selects, downloads and verifies an off-site backup, with prompts, warnings and a progress bar.
+#[cfg(feature = "offsite")]
+pub(crate) fn download(
+    request: &BackupRequest<'_>,
+    store: &dyn Store,
+    options: &DownloadOptions<'_>,
+) -> anyhow::Result<(PathBuf, Report)> {
+    let notify = |notice: Notice<'_>| output::note(&notice.to_string());
+    let selection = request.select(
+        store,
+        options,
+        &|question, choices| Ok(ask::choose(question, choices)?.into()),
+        &notify,
+    )?;
+    let bar = Bar::new();
+    let work = Work::begin()?;
+    let monitor = UntilStopped(work.stop.clone(), bar.clone());
+    let fetched = request.download(
+        store,
+        &selection,
+        options,
+        &monitor,
+        &|| bar.finish(),
+        &notify,
+    );
+    bar.finish();
+    // What was not checked to its end looks damaged, and nobody wants the next step of the command.
+    anyhow::ensure!(!work.stop.wanted(), "interrupted");
+    let needs_other_key = fetched.as_ref().is_err_and(FetchError::needs_other_key);
+    fetched.map_err(|error| match needs_other_key && request.name.is_none() {
+        // After a cluster was lost, the next one can have another key.
+        true => anyhow::anyhow!(
+            "{error}. Your key may still decrypt older backups; choose one from `{}` \
+             and download it by name",
+            text::shell::ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
+        ),
+        false => error.into(),
+    })
+}
+
 /// `latest` can mean several backups, if etcd has begun again.
 fn meant(chosen: Chosen, root: &Path) -> anyhow::Result<Chosen> {
     let several = chosen.latest.as_ref().filter(|one| !one.others.is_empty());
@@ -278,19 +323,19 @@ impl<'n> NamedCopy<'n> {
             Some(Wanted::Revision(revision)) if self.backup.is_none() => (None, Some(revision)),
             _ => (None, None),
         };
-        let wanted = WantedCopy {
+        let wanted = BackupRequest {
             name: self.backup,
             node: self.node,
             not_after,
             not_above,
-            ..WantedCopy::default()
+            ..BackupRequest::default()
         };
-        let how = Bringing {
+        let how = DownloadOptions {
             identities: identities.as_ref(),
             signer: None,
             to,
         };
-        let (path, report) = wanted.bring(&*store, &how)?;
+        let (path, report) = download(&wanted, &*store, &how)?;
         anyhow::ensure!(
             report.ok,
             "the off-site backup is corrupt; run `{}` to find another one",

@@ -13,7 +13,6 @@ use crate::cli::runtime::runtime;
 use crate::http::listener;
 #[cfg(feature = "kubernetes")]
 use crate::http::secure;
-use crate::sandbox;
 use crate::server::beside;
 use crate::server::next_upgrade;
 use crate::server::observed::{Fixed, Observed};
@@ -30,6 +29,7 @@ use crate::server::{follow, node_backup};
 use anyhow::Context;
 use backup::stop::Stop;
 use disk::Disk;
+use host::sandbox;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 #[cfg(feature = "kubernetes")]

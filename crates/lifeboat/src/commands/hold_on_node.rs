@@ -4,12 +4,8 @@ use crate::cli::exit_code;
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use anyhow::{Context, bail, ensure};
-use cluster_client::pods::exec;
-use cluster_client::pods::exec::{ANSWER_WITHIN, BackupOnNode};
-use tokio::io::AsyncReadExt;
-
-const MAX_ANSWER_BYTES: u64 = 4096;
+use cluster_client::pods::exec::BackupOnNode;
+use cluster_client::pods::hold::set_hold;
 
 /// Protect a node's backup from automatic removal until you release it
 ///
@@ -45,32 +41,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return Ok(exit_code::USAGE);
     };
     let runtime = runtime()?;
-    let mut command = vec!["hold"];
-    if args.release {
-        command.push("--release");
-    }
-    command.push(&name);
     let node = &backup.node;
     runtime.block_on(async {
         let client = args.cluster.client().await?;
-        let pod = exec::find(&client, node).await?;
-        let mut process = exec::start(&client, &pod, &backup.directory(), &command).await?;
-        let ending = exec::ending(&mut process);
-        let status = tokio::time::timeout(ANSWER_WITHIN, ending)
-            .await
-            .context("the node is not responding")?;
-        ensure!(
-            status.is_some(),
-            "lost the connection to the API server: run `list` to check whether the backup is held"
-        );
-        if let Some(complaint) = exec::complaint(&mut process, status, ANSWER_WITHIN).await {
-            bail!("{node}: {complaint}");
-        }
-        let mut answer = String::new();
-        if let Some(out) = process.stdout() {
-            let reading = out.take(MAX_ANSWER_BYTES).read_to_string(&mut answer).await;
-            reading.context("cannot read the node's response")?;
-        }
+        let answer = set_hold(&client, &backup, &name, args.release).await?;
         let etcd = backup.etcd.as_ref();
         let etcd = etcd.map_or_else(String::new, |etcd| format!("{etcd}/"));
         let answer = output::one_line(answer.trim());

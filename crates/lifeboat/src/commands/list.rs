@@ -4,16 +4,14 @@ use crate::cli::color::Painter;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use jiff::Timestamp;
-use policy::metadata::{Level, Record, SpaceRecord, names_of};
+use policy::metadata::names_of;
 use policy::quota::usage::{fullness, warning};
 use repository::change_log::{ChangeLog, Reach};
 use repository::directory::Provenance;
-use repository::directory::disk_use::DiskUse;
-use repository::directory::{DEFAULT_ROOT, Entry, Kind, Repository, RepositoryError};
+use repository::directory::{DEFAULT_ROOT, Entry, Repository};
+use repository::status::Status;
 use repository::timeline::Timeline;
 use restore::{RestoreError, reach};
-use serde::Serialize;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use text::escape::counted;
 
@@ -32,105 +30,6 @@ pub(crate) struct Args {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
-}
-
-/// A line of the list. Scripts depend on its JSON.
-#[derive(Serialize)]
-struct Listed {
-    name: String,
-    /// The etcd, if it is not the one with all objects of Kubernetes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    etcd: Option<String>,
-    origin: Option<String>,
-    kind: &'static str,
-    /// Whether the backup was made in this directory.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    provenance: Option<Provenance>,
-    time: Option<Timestamp>,
-    revision: Option<i64>,
-    size_bytes: Option<u64>,
-    written_bytes: Option<u64>,
-    /// What its removal would free. What it shares with others is not in it.
-    own_disk_bytes: Option<u64>,
-    verified: Vec<Level>,
-    /// How full etcd was. Missing in older backups.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    space: Option<SpaceRecord>,
-    /// Whether the backup is protected from automatic removal.
-    held: bool,
-    /// Why the backup is unreadable, or what the disk has damaged, or what is missing from it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    problem: Option<String>,
-    /// Whether a restore would refuse the backup although it is intact.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    not_restorable: bool,
-    /// What the problem is about, for people.
-    #[serde(skip)]
-    what: &'static str,
-}
-
-impl Listed {
-    fn of(entry: Entry, etcd: Option<String>, disk_use: &DiskUse) -> Self {
-        let (kind, problem) = match &entry.kind {
-            Kind::Backup(backup) => ("backup", backup.record.problem().map(String::from)),
-            Kind::Unreadable(problem) => ("unreadable", Some(problem.clone())),
-            Kind::Foreign => ("foreign", None),
-            Kind::Partial => ("partial", None),
-        };
-        let what = match &entry.kind {
-            Kind::Backup(backup) if backup.record.damage.is_some() => {
-                "disk corruption detected in backup"
-            }
-            Kind::Backup(backup) if backup.record.incomplete.is_some() => {
-                "records are missing from backup"
-            }
-            Kind::Backup(_) => "cannot restore backup",
-            _ => "cannot read backup",
-        };
-        let record = entry.record().cloned();
-        let own_disk_bytes = disk_use.freed_by(&BTreeSet::from([entry.name.as_str()]));
-        Listed {
-            own_disk_bytes: (kind != "foreign").then_some(own_disk_bytes),
-            name: entry.name,
-            etcd,
-            kind,
-            provenance: entry.provenance,
-            held: entry.held,
-            problem,
-            not_restorable: record
-                .as_ref()
-                .is_some_and(|one| one.not_restorable.is_some()),
-            what,
-            origin: record.as_ref().map(|record| record.origin.clone()),
-            time: record.as_ref().map(|record| record.started_at),
-            revision: record.as_ref().map(|record| record.snapshot.revision),
-            size_bytes: record.as_ref().map(|record| record.snapshot.size_bytes),
-            written_bytes: record.as_ref().map(Record::written_on_disk_bytes),
-            space: record.as_ref().and_then(|record| record.space.clone()),
-            verified: record
-                .map(|record| record.verified.clone())
-                .unwrap_or_default(),
-        }
-    }
-}
-
-/// The entries of a repository, and the disk space that they use together.
-fn listed_of(
-    repository: &Repository,
-    etcd: Option<&str>,
-) -> Result<(Vec<Listed>, u64), RepositoryError> {
-    let entries = repository.entries()?;
-    let ours: Vec<_> = entries
-        .iter()
-        .filter(|entry| !matches!(entry.kind, Kind::Foreign))
-        .cloned()
-        .collect();
-    let disk_use = DiskUse::of(repository, &ours, &|| ());
-    let used_bytes = disk_use.used_bytes();
-    let listed = entries
-        .into_iter()
-        .map(|entry| Listed::of(entry, etcd.map(String::from), &disk_use));
-    Ok((listed.collect(), used_bytes))
 }
 
 /// Which moments can be restored, as a line.
@@ -165,15 +64,9 @@ fn reach_of(repository: &Repository) -> String {
 }
 
 /// How full each etcd was at its newest verified backup, as lines, and what to do.
-fn space_of(listed: &[Listed]) -> (String, Vec<String>) {
+fn space_of(status: &Status) -> (String, Vec<String>) {
     let (mut text, mut warnings) = (String::new(), Vec::new());
-    let mut known = BTreeSet::new();
-    let mut verified: Vec<_> = listed
-        .iter()
-        .filter(|line| line.verified.contains(&Level::Content))
-        .collect();
-    verified.sort_by_key(|line| line.provenance != Some(Provenance::Local));
-    for newest in verified.into_iter().filter(|line| known.insert(&line.etcd)) {
+    for newest in status.newest_verified() {
         let bytes = newest.size_bytes.unwrap_or_default();
         let space = newest.space.as_ref();
         let etcd = newest.etcd.as_ref();
@@ -226,13 +119,9 @@ fn change_log_of(repository: &Repository) -> String {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let repository = Repository::open_own(&args.backup_path)?;
-    let (mut listed, mut used_bytes) = listed_of(&repository, None)?;
-    for (etcd, repository) in repository.other_etcds()? {
-        let (of_other, bytes) = listed_of(&repository, Some(&etcd))?;
-        listed.extend(of_other);
-        used_bytes = used_bytes.saturating_add(bytes);
-    }
-    let problems: Vec<_> = listed
+    let status = Status::read(&repository)?;
+    let problems: Vec<_> = status
+        .entries
         .iter()
         .filter_map(|line| {
             let problem = line.problem.as_ref()?;
@@ -240,9 +129,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             Some(output::one_line(&text))
         })
         .collect();
-    let (space, warnings) = space_of(&listed);
+    let (space, warnings) = space_of(&status);
     let text = match args.output {
-        Format::Json => output::json(&listed)?,
+        Format::Json => output::json(&status.entries)?,
         Format::Table => {
             let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".into());
             let table = output::table(
@@ -257,7 +146,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
                     "VERIFIED",
                     "HELD",
                 ],
-                listed.into_iter().map(|line| {
+                status.entries.into_iter().map(|line| {
                     let name = match &line.etcd {
                         // As its path below the directory of the backups.
                         Some(etcd) => format!("etcd-{etcd}/{}", line.name),
@@ -287,7 +176,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             text += &format!(
                 "Backups use {} of disk space in total. EXCLUSIVE shows how much space \
                  removing each backup would free.\n",
-                output::bytes(used_bytes)
+                output::bytes(status.used_bytes)
             );
             text += &space;
             text += &former_clusters(&repository, &repository.entries()?);

@@ -1,14 +1,12 @@
 //! One file for each subcommand: its flags, its help, and what it prints.
 
+pub(crate) mod backup;
 pub(crate) mod backup_server;
-pub(crate) mod cluster_backup;
 pub(crate) mod cluster_restore;
 pub(crate) mod completions;
 pub(crate) mod diff;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod export;
-#[cfg(feature = "kubernetes")]
-pub(crate) mod gather;
 pub(crate) mod hold;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod hold_on_node;
@@ -24,7 +22,7 @@ pub(crate) mod objects;
 pub(crate) mod offsite;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod operator;
-pub(crate) mod prune_backups;
+pub(crate) mod prune;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod put_back;
 pub(crate) mod raw;
@@ -41,6 +39,8 @@ pub(crate) mod sidecar_credential;
 pub(crate) mod space;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod status;
+#[cfg(feature = "kubernetes")]
+pub(crate) mod support_bundle;
 pub(crate) mod verify;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod volume_server;

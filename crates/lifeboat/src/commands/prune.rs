@@ -3,11 +3,9 @@
 use crate::cli::exit_code;
 use crate::cli::flags::retention::{DEFAULT_NUMBER, RetentionArgs, Type};
 use crate::cli::output::{self, Format};
-use disk::progress::Silent;
-use policy::retention::rules::{Policy, Removal};
-use policy::retention::tiers::Keep;
+use policy::retention::rules::Policy;
 use repository::directory::{DEFAULT_ROOT, Repository};
-use repository::prune;
+use repository::prune::{Outcome, Request};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -83,37 +81,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
         return Ok(exit_code::USAGE);
     };
     let repository = Repository::open_own(&args.backup_path)?;
-    let mut problems: Vec<String> = Vec::new();
-    let planned = || match (&args.forget, policy) {
-        (Some(name), _) => {
-            let planned = prune::planned_forgetting(&repository, name)?;
-            planned.map_err(|problem| anyhow::anyhow!("{name}: {problem}"))
-        }
-        (None, policy) => Ok(prune::planned_removals(&repository, policy, None)?),
+    let request = match &args.forget {
+        Some(name) => Request::Forget(name),
+        None => Request::Policy(policy),
     };
-    let removals: Vec<Removal> = if args.dry_run {
-        planned()?
-    } else {
-        let locked = repository.lock()?;
-        let swept = locked.sweep()?;
-        let pruned = match &args.forget {
-            Some(_) => prune::remove_all(&locked, planned()?, &|| ()),
-            None => prune::prune(&locked, Keep::newest(policy), None, &Silent)?,
-        };
-        let stuck = swept
-            .stuck
-            .iter()
-            .map(|(name, error)| format!("cannot remove {name}: {error}"));
-        problems.extend(stuck.chain(pruned.failed));
-        pruned.removed
-    };
-    let removed: Vec<_> = removals.iter().map(|removal| &removal.name).collect();
-    let kept: Vec<_> = repository
-        .entries()?
-        .into_iter()
-        .filter(|entry| entry.record().is_some() && !removed.contains(&&entry.name))
-        .map(|entry| entry.name)
-        .collect();
+    let Outcome {
+        removals,
+        kept,
+        problems,
+    } = request.run(&repository, args.dry_run)?;
     let text = match args.output {
         Format::Json => {
             let pruned = Pruned {

@@ -6,9 +6,8 @@ use crate::cli::output;
 use crate::cli::runtime::runtime;
 use anyhow::{Context, anyhow, bail};
 use backup::stop::Stop;
-use cluster_api::resources::NodeBackup;
+use cluster_client::node_backups::offsite_url;
 use cluster_client::request_result::RequestResult;
-use kube::api::{Api, ListParams};
 use operator::requests::etcd_backup;
 use operator::requests::etcd_backup::{Owner, RequestOptions};
 use std::time::Duration;
@@ -73,10 +72,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     let (ended, copies) = runtime.block_on(async {
         let stop = Stop::on_signals().context("cannot install signal handlers")?;
         let client = args.cluster.client().await?;
-        let nodes: Api<NodeBackup> = Api::all(client.clone());
         let report = |what: &str| eprintln!("{}", output::one_line(what));
         let requested = tokio::select! {
-            requested = etcd_backup::run(client, &options, &report) => requested,
+            requested = etcd_backup::run(client.clone(), &options, &report) => requested,
             () = stop.wait() => bail!("interrupted. If the EtcdBackup was already created, the backup will continue; \
              check its status with `kubectl get etcdbackups`"),
         };
@@ -87,12 +85,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             )
         })?;
         // A person may think that it is in the copies at once. Who cannot read the NodeBackups is not told.
-        let nodes = match is_for_a_person {
-            true => nodes.list(&ListParams::default()).await.ok(),
+        let url = match is_for_a_person {
+            true => offsite_url(&client).await,
             false => None,
         };
-        let mut copies = nodes.into_iter().flatten().filter_map(|node| node.status?.offsite);
-        anyhow::Ok((requested, copies.next().map(|copies| copies.url)))
+        anyhow::Ok((requested, url))
     })?;
     match ended {
         RequestResult::Completed { name, message } => {

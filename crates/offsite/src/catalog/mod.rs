@@ -3,4 +3,5 @@
 pub mod cluster_backups;
 pub(crate) mod creation_times;
 pub mod filter;
+pub mod listing;
 pub mod restorability;

@@ -1,14 +1,17 @@
 //! Reads a copy back, and compares it with what the node has copied. Nothing is written to a disk.
 
-use crate::download::backup::{Copy, manifest_of};
+use crate::catalog::filter::Whose;
+use crate::download::backup::{Copy, copies, manifest_of};
 use crate::download::error::FetchError;
 use crate::download::packs::read_packs;
 use crate::encryption::Identities;
-use crate::format::{File, ManifestError, UNIT_BYTES, from_hex};
-use crate::store::Store;
+use crate::format::{File, ManifestError, UNIT_BYTES, from_hex, last_of_lost};
+use crate::store::{Store, StoreError};
 use crate::upload_state::{Hash, HashKey, UNUSED};
 use disk::progress::Monitor;
 use etcd_file::snapshot_file::Trailer;
+use jiff::Timestamp;
+use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 /// No database of etcd is nearly so large.
@@ -110,4 +113,31 @@ impl Hashes {
         }
         hasher.finalize().to_hex().to_string()
     }
+}
+
+/// Returns each node's newest backup or, with `all`, also the other unexpired ones. The count is
+/// that of the backups skipped because they have expired.
+pub fn backups_to_verify(
+    store: &dyn Store,
+    filter: &Whose<'_>,
+    all: bool,
+) -> Result<(Vec<Copy>, u32), StoreError> {
+    let mut nodes = BTreeSet::new();
+    let mut expired = 0;
+    let copies = copies(store, filter)?;
+    let now = store
+        .clock()
+        .map_or_else(Timestamp::now, |(theirs, _)| theirs);
+    let lost = last_of_lost(copies.iter().map(|copy| &copy.key));
+    let lost: Vec<_> = lost.into_values().cloned().collect();
+    let wanted = |copy: &Copy| {
+        let holder = &copy.key.holder;
+        // The newest of each node comes first, and stays also after its time.
+        let is_newest = nodes.insert((holder.cluster, holder.node.clone()));
+        let is_expired = copy.key.expires < now && !lost.contains(&copy.key);
+        expired += u32::from(all && is_expired && !is_newest);
+        is_newest || all && !is_expired
+    };
+    let copies: Vec<_> = copies.into_iter().filter(wanted).collect();
+    Ok((copies, expired))
 }

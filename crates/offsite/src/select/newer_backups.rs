@@ -1,19 +1,19 @@
-//! What other copies in its place have that a copy off the node has not. What the store does not answer is left out: the copy is wanted all the same.
+//! Detects off-site backups with more recent data than the selected one. A failure to list them
+//! does not prevent the download.
 
-use crate::cli::output;
-use offsite::catalog::cluster_backups::is_other_cluster;
-use offsite::catalog::filter::{Whose, clusters_of_nodes};
-use offsite::catalog::restorability::conditions;
-use offsite::download::backup::{Copy, copies};
-use offsite::format::{Key, Kind};
-use offsite::select::stale_members::{newer_than, with_more};
-use offsite::store::{Store, StoreError};
+use crate::catalog::cluster_backups::is_other_cluster;
+use crate::catalog::filter::{Whose, clusters_of_nodes};
+use crate::catalog::restorability::conditions;
+use crate::download::backup::{Copy, copies};
+use crate::format::{Key, Kind};
+use crate::select::notice::{Notice, Notify};
+use crate::select::stale_members::{newer_than, with_more};
+use crate::store::{Store, StoreError};
 use repository::directory::Repository;
 use repository::transfer::chosen;
 use restore::new_cluster::revision_bump::MARGIN;
 use std::collections::BTreeSet;
 use std::path::Path;
-use text::shell::ShellCommand;
 
 fn of_cluster(store: &dyn Store, cluster: u64) -> Result<Vec<Copy>, StoreError> {
     let (node, cluster) = (None, Some(cluster));
@@ -28,11 +28,12 @@ fn nodes_of(copies: &[Copy], cluster: u64) -> BTreeSet<String> {
 
 /// The copies of the cluster of a chosen one, and those that its nodes have made in other clusters: a restore makes another cluster ID. `listed` has the
 /// copies of `whose`. Warns if some cannot be listed.
-pub(crate) fn related(
+pub(super) fn related(
     store: &dyn Store,
     chosen: &Copy,
     listed: &[Copy],
     whose: &Whose<'_>,
+    notify: Notify<'_>,
 ) -> Vec<Copy> {
     let mut all = listed.to_vec();
     if *whose == Whose::default() {
@@ -57,39 +58,34 @@ pub(crate) fn related(
         all.extend(copies.filter(|copy| nodes.contains(&copy.key.holder.node)));
     }
     if let Some(error) = failure.or(clusters.err()) {
-        output::note(&format!(
-            "warning: cannot list the other off-site backups: {error}\nIf the cluster was \
-             restored after this backup was taken, the revision bump may be too small and watch \
-             clients could miss changes.\nTo retry, move the downloaded backup out of the way \
-             and download it again. Alternatively, set the revision manually with `restore \
-             --bump-to-revision`."
-        ));
+        notify(Notice::ListFailed(&error));
     }
     all
 }
 
 /// Who asks for the newest copy of a node may not know that this one was lost before the others, or left behind by a restore, which makes another cluster ID.
-pub(crate) fn of_other_node(
+pub(super) fn check_other_nodes(
     chosen: &Copy,
     related: &[Copy],
     counts: &dyn Fn(&Copy) -> bool,
-) -> Option<String> {
+    notify: Notify<'_>,
+) {
     let mut all: Vec<_> = related.iter().filter(|copy| counts(copy)).collect();
     all.sort_by(|one, other| other.made.cmp(&one.made));
-    let newer = newer_than(chosen, &all)?;
-    let (node, other) = (&chosen.key.holder.node, &newer.copy.key.holder.node);
-    Some(format!(
-        "warning: node {other} has a more recent off-site backup ({}). The data from node {node} \
-         has not changed since backup {} and may be out of date. To use the more recent backup, \
-         specify `{}` or URL#NODE",
-        newer.copy.backup,
-        newer.unchanged_since.backup,
-        ShellCommand::fragment().option("--node", other)
-    ))
+    if let Some(newer) = newer_than(chosen, &all) {
+        notify(Notice::NewerOnOtherNode {
+            chosen,
+            newer: newer.copy,
+            unchanged_since: newer.unchanged_since,
+        });
+    }
 }
 
 /// A node announces each manifest just before it sends it. Otherwise, nothing would show that the newest one was removed.
-pub(crate) fn without_manifest(chosen: &Copy, missing: &BTreeSet<Key>) -> Option<String> {
+pub(super) fn without_manifest<'k>(
+    chosen: &Copy,
+    missing: &'k BTreeSet<Key>,
+) -> Option<Notice<'k>> {
     let cluster = chosen.key.holder.cluster;
     let own = missing.iter().filter(|key| key.holder.cluster == cluster);
     let later = own.filter_map(|key| match &key.kind {
@@ -101,17 +97,16 @@ pub(crate) fn without_manifest(chosen: &Copy, missing: &BTreeSet<Key>) -> Option
         _ => None,
     });
     let (revision, backup, node) = later.max()?;
-    Some(format!(
-        "warning: node {node} has a more recent backup ({backup}, revision {revision}), but it \
-         cannot be used because its manifest is missing. Either the upload did not finish or the \
-         manifest was deleted. If the bucket is versioned, you may be able to recover the \
-         manifest"
-    ))
+    Some(Notice::MissingManifest {
+        node,
+        backup,
+        revision: *revision,
+    })
 }
 
 /// The highest revision that clients have seen, if a restore has raised it far above that of the chosen copy. A restore knows only the revisions that the disk of its node
 /// shows. If that was lost, the copies are all that is left of these.
-pub(crate) fn seen_revision(chosen: &Copy, related: &[Copy]) -> Option<i64> {
+pub(super) fn seen_revision(chosen: &Copy, related: &[Copy]) -> Option<i64> {
     /// No cluster comes so far. Everybody who can write to the store can name a revision that leaves no room for a restore.
     const BELIEVED: i64 = 1 << 50;
     let nodes = nodes_of(related, chosen.key.holder.cluster);
@@ -125,11 +120,12 @@ pub(crate) fn seen_revision(chosen: &Copy, related: &[Copy]) -> Option<i64> {
 }
 
 /// A member that is cut off goes on to back up what it had. `dir` is where the copy was brought to.
-pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Option<String> {
-    let brought = chosen(&Repository::open(dir).ok()?, Some(&copy.backup)).ok()?;
-    if brought.record.linearized {
-        return None;
-    }
+pub(super) fn check_quorum(store: &dyn Store, copy: &Copy, dir: &Path, notify: Notify<'_>) {
+    let repository = Repository::open(dir).ok();
+    let brought = repository.and_then(|repository| chosen(&repository, Some(&copy.backup)).ok());
+    let Some(brought) = brought.filter(|brought| !brought.record.linearized) else {
+        return;
+    };
     let mut all = of_cluster(store, copy.key.holder.cluster).unwrap_or_default();
     // A cluster that was built again can have the same ID.
     let _ = conditions(store, &mut all);
@@ -137,21 +133,9 @@ pub(crate) fn without_quorum(store: &dyn Store, copy: &Copy, dir: &Path) -> Opti
         all.retain(|other| !is_other_cluster(other, &own));
     }
     let life = brought.record.life.as_ref();
-    let advice = match life.and_then(|since| with_more(copy, &all, since)) {
-        Some(more) => format!(
-            "Backup {} from {} has more recent data (revision {}). To use that backup, specify \
-             its name without selecting a node",
-            more.backup, more.key.holder.node, more.revision
-        ),
-        None => format!(
-            "If the other members kept running, their backups may be more recent; run `{}` to \
-             find them",
-            ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
-        ),
-    };
-    Some(format!(
-        "warning: {} had no quorum when backup {} was taken, so changes after revision {} \
-         may be missing. {advice}",
-        copy.key.holder.node, copy.backup, copy.revision
-    ))
+    notify(Notice::NoQuorum {
+        copy,
+        newer: life.and_then(|since| with_more(copy, &all, since)),
+        store: &store.name(),
+    });
 }

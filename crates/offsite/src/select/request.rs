@@ -1,64 +1,118 @@
-//! Chooses a copy off the node, and brings it back.
+//! Selects the off-site backup that the user asked for and downloads it, falling back to older
+//! backups if the newest one is lost.
 
-use crate::cli::progress_bar::Bar;
-use crate::cli::work::Work;
-use crate::cli::{ask, newer_copies, output};
-use backup::stop::UntilStopped;
+use crate::catalog::cluster_backups::{TOGETHER, is_other_cluster, of_clusters};
+use crate::catalog::filter::Whose;
+use crate::catalog::restorability::conditions;
+use crate::download::backup::{Copy, Listed, fetch, listed};
+use crate::download::error::FetchError;
+use crate::encryption::Identities;
+use crate::format::Holder;
+use crate::select::latest::latest;
+use crate::select::newer_backups;
+use crate::select::notice::{Notice, Notify, list_command};
+use crate::select::stale_members::most_data_first;
+use crate::select::succession::is_one_line;
+use crate::store::{Store, StoreError};
+use disk::progress::Monitor;
 use jiff::{SignedDuration, Timestamp};
-use offsite::catalog::cluster_backups::{TOGETHER, is_other_cluster, of_clusters};
-use offsite::catalog::filter::Whose;
-use offsite::catalog::restorability::conditions;
-use offsite::download::backup::{Copy, Listed, fetch, listed};
-use offsite::download::error::FetchError;
-use offsite::encryption::Identities;
-use offsite::format::Holder;
-use offsite::select::latest::latest;
-use offsite::select::stale_members::most_data_first;
-use offsite::select::succession::is_one_line;
-use offsite::store::Store;
 use repository::directory::{name_of, time_of_name};
 use repository::verify::report::Report;
 use restore::{QUESTION, described};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// How many copies are tried at most if the newest ones are lost.
-const MOST_TRIES: usize = 100;
+const MAX_TRIES: usize = 100;
 /// How many nodes of a cluster a message names.
-const MOST_NAMED: usize = 5;
+const MAX_NAMED: usize = 5;
 
 /// Which copy is wanted: of several, the newest.
 #[derive(Debug, Default)]
-pub(crate) struct WantedCopy<'w> {
-    pub(crate) node: Option<&'w str>,
-    pub(crate) cluster: Option<u64>,
+pub struct BackupRequest<'w> {
+    pub node: Option<&'w str>,
+    pub cluster: Option<u64>,
     /// The name of the backup, also with its revision, as that of the object has it.
-    pub(crate) name: Option<&'w str>,
-    pub(crate) not_after: Option<Timestamp>,
+    pub name: Option<&'w str>,
+    pub not_after: Option<Timestamp>,
     /// If the newest one has a higher revision, an earlier one of the same cluster is wanted.
-    pub(crate) not_above: Option<i64>,
+    pub not_above: Option<i64>,
 }
 
 /// How a copy is brought back.
-pub(crate) struct Bringing<'b> {
-    pub(crate) identities: Option<&'b Identities>,
+pub struct DownloadOptions<'b> {
+    pub identities: Option<&'b Identities>,
     /// Who must have signed it.
-    pub(crate) signer: Option<&'b str>,
+    pub signer: Option<&'b str>,
     /// The directory in which it gets a directory of its own.
-    pub(crate) to: &'b Path,
+    pub to: &'b Path,
+}
+
+/// Asks the user a question, given the name and description of each option. Returns the chosen name.
+pub type Prompt = dyn Fn(&str, &[(&str, String)]) -> Result<String, Box<dyn Error + Send + Sync>>;
+
+/// The reason why no off-site backup was selected.
+#[derive(Debug, thiserror::Error)]
+pub enum SelectError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error(transparent)]
+    Prompt(Box<dyn Error + Send + Sync>),
+    #[error(
+        "{store} contains several different backups with this name; specify one of the following: {}",
+        .names.join(", ")
+    )]
+    AmbiguousName { store: String, names: Vec<String> },
+    #[error(
+        "{store} contains backups from several clusters; select one with `{}`. Clusters: {clusters}",
+        ShellCommand::new("etcd-lifeboat offsite fetch").arg(.store).arg(.wanted).flag("--cluster ID")
+    )]
+    SeveralClusters {
+        store: String,
+        wanted: String,
+        clusters: String,
+    },
+    #[error(
+        "no matching backup found in {store}; run `{}` to see the available backups",
+        list_command(.store)
+    )]
+    NotFound { store: String },
+    #[error(
+        "cannot use {backup}: it is newer than the requested revision ({revision}), and the same \
+         member has no backup that is old enough. Run `{}` to find another backup, then \
+         specify it as URL#NAME",
+        list_command(.store)
+    )]
+    TooNew {
+        store: String,
+        backup: String,
+        revision: i64,
+    },
+}
+
+/// The backup that a [`BackupRequest`] resolved to.
+pub struct Selection {
+    copy: Copy,
+    /// The listed backups, among which fallbacks are found.
+    all: Vec<Copy>,
+    seen_revision: Option<i64>,
 }
 
 type Fetched = Result<(PathBuf, Report), FetchError>;
 
 /// Who wants the newest copy wants the newest one that comes back.
-fn newest_whole<'c>(
+fn newest_intact<'c>(
     mut fetched: Fetched,
     newest: &Copy,
     older: impl Iterator<Item = &'c Copy>,
     bring: &dyn Fn(&Copy) -> Fetched,
+    notify: Notify<'_>,
 ) -> Fetched {
     let age =
         |copy: &Copy| Some(time_of_name(&newest.made)?.duration_since(time_of_name(&copy.made)?));
@@ -74,11 +128,11 @@ fn newest_whole<'c>(
         }
         let brought = bring(copy);
         if brought.is_ok() {
-            output::note(&format!(
-                "warning: the newest off-site backup, {}, is not restorable; using {} from \
-                 {} instead. Cause: {error}",
-                newest.backup, copy.backup, copy.key.holder.node
-            ));
+            notify(Notice::Fallback {
+                newest,
+                used: copy,
+                error,
+            });
         }
         // The first error says why it is not the newest one.
         if brought.is_ok() || brought.as_ref().is_err_and(|error| !can_be_whole(error)) {
@@ -88,7 +142,7 @@ fn newest_whole<'c>(
     fetched
 }
 
-impl WantedCopy<'_> {
+impl BackupRequest<'_> {
     fn is(&self, holder: &Holder) -> bool {
         self.node.is_none_or(|node| node == holder.node)
             && self.cluster.is_none_or(|cluster| cluster == holder.cluster)
@@ -107,7 +161,7 @@ impl WantedCopy<'_> {
     }
 
     /// If the name is that of the copy of another node, notes of which clusters the copies of that time are.
-    fn note_clusters(&self, store: &dyn Store, all: &mut [Copy]) -> anyhow::Result<()> {
+    fn note_clusters(&self, store: &dyn Store, all: &mut [Copy]) -> Result<(), SelectError> {
         let is_wanted = |copy: &Copy| self.has_name(copy) && self.is(&copy.key.holder);
         if self.name.is_none() || self.node.is_none() || all.iter().any(is_wanted) {
             return Ok(());
@@ -131,7 +185,7 @@ impl WantedCopy<'_> {
     }
 
     /// Two clusters whose etcds have the same addresses have the same ID, and can have backups of the same second.
-    fn is_one_backup(&self, all: &[Copy], store: &dyn Store) -> anyhow::Result<()> {
+    fn is_one_backup(&self, all: &[Copy], store: &dyn Store) -> Result<(), SelectError> {
         let Some(name) = self.name else {
             return Ok(());
         };
@@ -161,14 +215,18 @@ impl WantedCopy<'_> {
             Some(format!("{name}-r{revision} from {node}"))
         });
         let names: Vec<_> = names.collect();
-        anyhow::bail!(
-            "{} contains several different backups with this name; specify one of the following: {}",
-            store.name(),
-            names.join(", ")
-        );
+        Err(SelectError::AmbiguousName {
+            store: store.name(),
+            names,
+        })
     }
 
-    fn choose<'c>(&self, all: &'c [Copy], store: &str) -> anyhow::Result<&'c Copy> {
+    fn choose<'c>(
+        &self,
+        all: &'c [Copy],
+        store: &str,
+        notify: Notify<'_>,
+    ) -> Result<&'c Copy, SelectError> {
         let ours = || all.iter().filter(|copy| self.is(&copy.key.holder));
         // `list` shows one name for the copies of all nodes. Two clusters can have made a backup in the same second.
         let named = all.iter().filter(|copy| self.has_name(copy));
@@ -179,7 +237,7 @@ impl WantedCopy<'_> {
             let described = clusters.iter().map(|id| {
                 let copies = || all.iter().filter(|copy| copy.key.holder.cluster == *id);
                 let nodes: BTreeSet<_> = copies().map(|copy| &*copy.key.holder.node).collect();
-                let nodes: Vec<_> = nodes.into_iter().take(MOST_NAMED).collect();
+                let nodes: Vec<_> = nodes.into_iter().take(MAX_NAMED).collect();
                 let newest = copies().next().map_or("", |copy| &copy.made);
                 format!("{id:x} ({}; newest backup {newest})", nodes.join(", "))
             });
@@ -188,23 +246,17 @@ impl WantedCopy<'_> {
         // The newest copy of all clusters is that of another one sooner or later.
         let is_one_line = self.name.is_none() && is_one_line(ours().rev());
         if clusters.len() > 1 && !is_one_line {
-            let wanted = self.name.unwrap_or("latest");
-            anyhow::bail!(
-                "{store} contains backups from several clusters; select one with `{}`. Clusters: {}",
-                ShellCommand::new("etcd-lifeboat offsite fetch")
-                    .arg(store)
-                    .arg(wanted)
-                    .flag("--cluster ID"),
-                described(&clusters),
-            );
+            return Err(SelectError::SeveralClusters {
+                store: store.into(),
+                wanted: self.name.unwrap_or("latest").into(),
+                clusters: described(&clusters),
+            });
         }
         if clusters.len() > 1 {
-            output::note(&format!(
-                "{store} contains backups with different cluster IDs because the cluster was \
-                 restored or rebuilt. To select a cluster, use `offsite fetch --cluster ID`. \
-                 Clusters: {}",
-                described(&clusters)
-            ));
+            notify(Notice::SeveralClusterIds {
+                store,
+                clusters: described(&clusters),
+            });
         }
         let mut fitting = ours().filter(|copy| self.has_name(copy) && self.is_in_time(copy));
         let fitting = match self.name {
@@ -220,12 +272,11 @@ impl WantedCopy<'_> {
                 ours().find(|copy| has_name && backup.contains(copy))
             })
         };
-        fitting.or_else(of_node).ok_or_else(|| {
-            anyhow::anyhow!(
-                "no matching backup found in {store}; run `{}` to see the available backups",
-                ShellCommand::new("etcd-lifeboat offsite list").arg(store)
-            )
-        })
+        fitting
+            .or_else(of_node)
+            .ok_or_else(|| SelectError::NotFound {
+                store: store.into(),
+            })
     }
 
     /// What `latest` means on a node, too: the newest copy can be of a cluster that has just begun again. Asks, if a person can mean several.
@@ -234,8 +285,10 @@ impl WantedCopy<'_> {
         store: &dyn Store,
         all: &[Copy],
         newest: &Copy,
-        how: &Bringing<'_>,
-    ) -> anyhow::Result<Option<Copy>> {
+        how: &DownloadOptions<'_>,
+        prompt: &Prompt,
+        notify: Notify<'_>,
+    ) -> Result<Option<Copy>, SelectError> {
         let cluster = newest.key.holder.cluster;
         // With a time, what was the latest one then.
         let of_node = || {
@@ -249,9 +302,7 @@ impl WantedCopy<'_> {
             return Ok(None);
         };
         for problem in found.left_out {
-            output::note(&format!(
-                "skipped an older off-site backup while resolving `latest`: {problem}"
-            ));
+            notify(Notice::Skipped(&problem));
         }
         if found.possible.is_empty() {
             return Ok(Some(found.best));
@@ -279,8 +330,8 @@ impl WantedCopy<'_> {
             }
             false => QUESTION,
         };
-        let meant = ask::choose(question, &options)?;
-        let meant = named.iter().find(|(name, _, _)| name == meant);
+        let meant = prompt(question, &options).map_err(SelectError::Prompt)?;
+        let meant = named.iter().find(|(name, _, _)| *name == meant);
         Ok(meant.map(|(_, _, copy)| Copy::clone(copy)))
     }
 
@@ -290,30 +341,30 @@ impl WantedCopy<'_> {
         all: &'c [Copy],
         newest: &'c Copy,
         store: &dyn Store,
-    ) -> anyhow::Result<&'c Copy> {
+    ) -> Result<&'c Copy, SelectError> {
         let Some(most) = self.not_above.filter(|most| newest.revision > *most) else {
             return Ok(newest);
         };
         let mut earlier = all
             .iter()
             .filter(|copy| copy.key.holder == newest.key.holder && copy.made <= newest.made);
-        earlier.find(|copy| copy.revision <= most).ok_or_else(|| {
-            anyhow::anyhow!(
-                "cannot use {}: it is newer than the requested revision ({most}), and the same \
-                 member has no backup that is old enough. Run `{}` to find another backup, then \
-                 specify it as URL#NAME",
-                newest.backup,
-                ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
-            )
-        })
+        earlier
+            .find(|copy| copy.revision <= most)
+            .ok_or_else(|| SelectError::TooNew {
+                store: store.name(),
+                backup: newest.backup.clone(),
+                revision: most,
+            })
     }
 
-    /// Brings the copy back, and proves it.
-    pub(crate) fn bring(
+    /// Resolves the request to one backup, and warns if more recent data exists.
+    pub fn select(
         &self,
         store: &dyn Store,
-        how: &Bringing<'_>,
-    ) -> anyhow::Result<(PathBuf, Report)> {
+        how: &DownloadOptions<'_>,
+        prompt: &Prompt,
+        notify: Notify<'_>,
+    ) -> Result<Selection, SelectError> {
         let whose = Whose {
             cluster: self.cluster,
             // A name can be that of the copy of another node.
@@ -324,34 +375,48 @@ impl WantedCopy<'_> {
             missing,
         } = listed(store, &whose)?;
         self.note_clusters(store, &mut all)?;
-        let copy = self.choose(&all, &store.name())?;
+        let copy = self.choose(&all, &store.name(), notify)?;
         self.is_one_backup(&all, store)?;
         let meant = match self.name {
-            None => self.latest(store, &all, copy, how)?,
+            None => self.latest(store, &all, copy, how, prompt, notify)?,
             Some(_) => None,
         };
         let copy = self.before_revision(&all, meant.as_ref().unwrap_or(copy), store)?;
         if !self.has_name(copy) {
-            output::note(&format!(
-                "using the corresponding backup from node {}: {} (revision {})",
-                copy.key.holder.node, copy.backup, copy.revision
-            ));
+            notify(Notice::Corresponding(copy));
         }
-        let related = newer_copies::related(store, copy, &all, &whose);
+        let related = newer_backups::related(store, copy, &all, &whose, notify);
         if self.node.is_some() && self.name.is_none() {
             let counts = |copy: &Copy| {
                 self.is_in_time(copy) && self.cluster.is_none_or(|id| id == copy.key.holder.cluster)
             };
-            let warning = newer_copies::of_other_node(copy, &related, &counts);
-            warning.inspect(|warning| output::note(warning));
+            newer_backups::check_other_nodes(copy, &related, &counts, notify);
         }
-        if self.name.is_none() && self.not_after.is_none() && self.not_above.is_none() {
-            newer_copies::without_manifest(copy, &missing).inspect(|warning| output::note(warning));
+        if self.name.is_none()
+            && self.not_after.is_none()
+            && self.not_above.is_none()
+            && let Some(notice) = newer_backups::without_manifest(copy, &missing)
+        {
+            notify(notice);
         }
-        let seen = newer_copies::seen_revision(copy, &related);
-        let bar = Bar::new();
-        let work = Work::begin()?;
-        let monitor = UntilStopped(work.stop.clone(), bar.clone());
+        Ok(Selection {
+            seen_revision: newer_backups::seen_revision(copy, &related),
+            copy: copy.clone(),
+            all,
+        })
+    }
+
+    /// Downloads and verifies the selected backup. Calls `end_progress` once a backup is on disk.
+    pub fn download(
+        &self,
+        store: &dyn Store,
+        selection: &Selection,
+        how: &DownloadOptions<'_>,
+        monitor: &dyn Monitor,
+        end_progress: &dyn Fn(),
+        notify: Notify<'_>,
+    ) -> Result<(PathBuf, Report), FetchError> {
+        let (copy, all, seen) = (&selection.copy, &selection.all, selection.seen_revision);
         let bring = |copy: &Copy| {
             let fetched = fetch(
                 store,
@@ -360,22 +425,14 @@ impl WantedCopy<'_> {
                 how.signer,
                 how.to,
                 seen,
-                &monitor,
+                monitor,
             );
             if let (Some(seen), Err(FetchError::Brought { place })) = (seen, &fetched) {
-                output::note(&format!(
-                    "warning: this backup was already downloaded, and its revision bump may be \
-                     too small. Other off-site backups show that the cluster reached revision \
-                     {seen}. If the restore plan shows a lower starting revision, watch clients \
-                     could miss changes. In that case, move {} out of the way and download the \
-                     backup again",
-                    place.display()
-                ));
+                notify(Notice::StaleRevisionBump { seen, path: place });
             }
             if matches!(fetched, Ok(_) | Err(FetchError::Brought { .. })) {
-                bar.finish();
-                let warning = newer_copies::without_quorum(store, copy, how.to);
-                warning.inspect(|warning| output::note(warning));
+                end_progress();
+                newer_backups::check_quorum(store, copy, how.to, notify);
             }
             fetched
         };
@@ -394,22 +451,10 @@ impl WantedCopy<'_> {
             fetched = bring(other).or(fetched);
         }
         if self.name.is_none() && fetched.is_err() {
-            let older = self.older(&all, copy, store);
-            fetched = newest_whole(fetched, copy, older.iter(), &bring);
+            let older = self.older(all, copy, store);
+            fetched = newest_intact(fetched, copy, older.iter(), &bring, notify);
         }
-        bar.finish();
-        // What was not checked to its end looks damaged, and nobody wants the next step of the command.
-        anyhow::ensure!(!work.stop.wanted(), "interrupted");
-        let needs_other_key = fetched.as_ref().is_err_and(FetchError::needs_other_key);
-        fetched.map_err(|error| match needs_other_key && self.name.is_none() {
-            // After a cluster was lost, the next one can have another key.
-            true => anyhow::anyhow!(
-                "{error}. Your key may still decrypt older backups; choose one from `{}` \
-                 and download it by name",
-                ShellCommand::new("etcd-lifeboat offsite list").arg(store.name())
-            ),
-            false => error.into(),
-        })
+        fetched
     }
 
     /// The older copies of the same life of the cluster, the best one first.
@@ -430,7 +475,7 @@ impl WantedCopy<'_> {
                 && copy.revision <= than.revision
                 && !is_beside(copy)
         };
-        let older = all.iter().filter(is_older).take(MOST_TRIES);
+        let older = all.iter().filter(is_older).take(MAX_TRIES);
         let mut known: Vec<_> = std::iter::once(than).chain(older).cloned().collect();
         // Without an answer, it stays unknown. Then the copies do not come back either.
         let _ = conditions(store, &mut known);
@@ -444,7 +489,7 @@ impl WantedCopy<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use offsite::store::{StoreSettings, StoreUrl};
+    use crate::store::{StoreSettings, StoreUrl};
 
     fn copy(node: &str, cluster: u64, backup: &str) -> Copy {
         let name = format!(
@@ -474,11 +519,13 @@ mod tests {
             ..copy(node, 1, name)
         };
         let choose = |name: &str, all: &[Copy]| {
-            let wanted = WantedCopy {
+            let wanted = BackupRequest {
                 name: Some(name),
-                ..WantedCopy::default()
+                ..BackupRequest::default()
             };
-            let chosen = wanted.choose(all, "STORE").map(|copy| copy.revision);
+            let chosen = wanted
+                .choose(all, "STORE", &|_| ())
+                .map(|copy| copy.revision);
             let is_one = wanted.is_one_backup(all, &*store);
             is_one.and(chosen).map_err(|error| error.to_string())
         };
@@ -507,13 +554,13 @@ mod tests {
             copy("c", 1, other),
         ];
         let choose = |node, cluster, name| {
-            let wanted = WantedCopy {
+            let wanted = BackupRequest {
                 node,
                 cluster,
                 name: Some(name),
-                ..WantedCopy::default()
+                ..BackupRequest::default()
             };
-            let copy = wanted.choose(&all, "STORE");
+            let copy = wanted.choose(&all, "STORE", &|_| ());
             copy.map(|copy| copy.key.holder.cluster)
                 .map_err(|error| error.to_string())
         };

@@ -1,6 +1,6 @@
-//! Writes into the logbook of a node that a backup was copied off it, or why not.
+//! Records the result of an upload in the node's logbook.
 
-use offsite::upload::latest_backup::Signed;
+use crate::upload::latest_backup::Signed;
 use repository::logbook::Event;
 use repository::logbook::event::{Copied, CopyFailure, short};
 use repository::logbook::file::note_in;
@@ -8,11 +8,7 @@ use std::path::Path;
 
 /// Returns a warning if that cannot be written. A copy that existed already is nothing new.
 #[must_use]
-pub(crate) fn log_copy(
-    backup_path: &Path,
-    place: &str,
-    copied: Result<&Signed, &str>,
-) -> Option<String> {
+pub fn log_copy(backup_path: &Path, place: &str, copied: Result<&Signed, &str>) -> Option<String> {
     let place = short(place);
     let event = match copied {
         Ok(signed) if signed.copied.existed => return None,

@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod health;
 pub mod latest_backup;
+pub mod logbook;
 mod previous_cluster;
 mod reconcile;
 mod scrub;

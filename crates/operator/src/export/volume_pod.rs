@@ -1,18 +1,15 @@
-//! A pod that has the volume of a node: that of the node itself, or, if the node is lost, one that is created to read it.
+//! Finds the pod that mounts a node's backup volume, or creates one if the node is lost.
 
-use anyhow::{Context, anyhow, bail};
-use cluster_client::api_error_message;
+use super::error::{ExportError, ExportEvent};
+use crate::volume_reader;
 use cluster_client::cluster_info::read_namespace;
+use cluster_client::pods::exec::ANSWER_WITHIN;
 use cluster_client::pods::servers;
 use cluster_client::pods::servers::ServerPod;
 use kube::Client;
-use operator::volume_reader;
-use std::time::Duration;
-
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 /// A pod that has the volume of a node.
-pub(crate) struct VolumePod {
+pub(super) struct VolumePod {
     client: Client,
     pod: ServerPod,
     /// Whether it was created here, and must be deleted.
@@ -21,12 +18,12 @@ pub(crate) struct VolumePod {
 
 impl VolumePod {
     /// Finds it, or creates one if the node is lost.
-    pub(crate) async fn of(
+    pub(super) async fn find_or_create(
         client: &Client,
         node: &str,
-        report: &(dyn Fn(&str) + Sync),
-    ) -> anyhow::Result<VolumePod> {
-        let failed = |error: kube::Error| anyhow!("{}", api_error_message(&error));
+        notify: &dyn Fn(ExportEvent<'_>),
+    ) -> Result<VolumePod, ExportError> {
+        let failed = |error: kube::Error| ExportError::Api(Box::new(error));
         let looking = async {
             let namespace = read_namespace(client).await?;
             let pod = servers::of_volume(client, namespace, node).await?;
@@ -34,7 +31,7 @@ impl VolumePod {
         };
         let (namespace, found) = tokio::time::timeout(ANSWER_WITHIN, looking)
             .await
-            .context("the API server is not responding")?
+            .map_err(ExportError::ApiServerTimeout)?
             .map_err(failed)?;
         if let Some(pod) = found {
             return Ok(VolumePod {
@@ -47,29 +44,21 @@ impl VolumePod {
             .await
             .map_err(failed)?
         else {
-            bail!(
-                "node {node} has no backup volume; omit --from-volume to read from the \
-                 node's local disk"
-            )
+            return Err(ExportError::NoVolume(node.into()));
         };
         if let Some(why) = volume_reader::not_fenced(client, node)
             .await
             .map_err(failed)?
         {
-            bail!(
-                "cannot safely mount the backup volume: the volume pod is not running, but {why}. \
-                 The volume may still be mounted there, and mounting it on a second node could \
-                 corrupt it. If {node} has failed, make sure it is powered off. Then either \
-                 delete its Node object or taint it with node.kubernetes.io/out-of-service, and \
-                 try again"
-            );
+            return Err(ExportError::NotFenced {
+                node: node.into(),
+                why,
+            });
         }
-        report(&format!(
-            "node {node} is unavailable; creating a pod to read its backup volume (PVC {pvc})"
-        ));
+        notify(ExportEvent::CreatingPod { node, pvc: &pvc });
         let pod = volume_reader::create(client, namespace, &pvc, node)
             .await
-            .map_err(anyhow::Error::msg)?;
+            .map_err(ExportError::VolumePod)?;
         Ok(VolumePod {
             client: client.clone(),
             pod,
@@ -77,17 +66,17 @@ impl VolumePod {
         })
     }
 
-    pub(crate) fn pod(&self) -> &ServerPod {
+    pub(super) fn pod(&self) -> &ServerPod {
         &self.pod
     }
 
-    pub(crate) async fn wait_until_it_runs(&self) -> anyhow::Result<()> {
+    pub(super) async fn wait_until_it_runs(&self) -> Result<(), ExportError> {
         let waited = volume_reader::wait_until_it_runs(&self.client, &self.pod).await;
-        waited.map_err(anyhow::Error::msg)
+        waited.map_err(ExportError::VolumePod)
     }
 
     /// Deletes the pod, if it was created here.
-    pub(crate) async fn end(self) {
+    pub(super) async fn end(self) {
         if self.is_own {
             volume_reader::delete(&self.client, &self.pod).await;
         }

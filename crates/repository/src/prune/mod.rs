@@ -5,7 +5,7 @@
 
 use crate::directory::disk_use::SharedSpace;
 use crate::directory::{Entry, Locked, Repository, RepositoryError, Space};
-use disk::progress::Monitor;
+use disk::progress::{Monitor, Silent};
 use policy::metadata::Record;
 use policy::retention::rules;
 use policy::retention::rules::{Candidate, NotForgotten, Policy, Removal, forgotten};
@@ -18,6 +18,78 @@ pub struct Pruned {
     pub taken_over: Vec<String>,
     /// One error message for each backup that could not be removed or moved.
     pub failed: Vec<String>,
+}
+
+/// The backups that the user wants removed.
+#[derive(Debug, Clone, Copy)]
+pub enum Request<'r> {
+    /// Those that a policy does not retain.
+    Policy(Policy),
+    /// Those retained from the previous cluster that the named backup belongs to.
+    Forget(&'r str),
+}
+
+/// The result of a [`Request`].
+#[derive(Debug)]
+pub struct Outcome {
+    pub removals: Vec<Removal>,
+    /// Names of the remaining backups.
+    pub kept: Vec<String>,
+    /// One error message for each entry that could not be removed.
+    pub problems: Vec<String>,
+}
+
+/// The reason why a [`Request`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum PruneError {
+    #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    #[error("{name}: {reason}")]
+    NotForgotten { name: String, reason: NotForgotten },
+}
+
+impl Request<'_> {
+    /// Locks the repository and removes the backups. With `dry_run`, only plans the removals.
+    pub fn run(self, repository: &Repository, dry_run: bool) -> Result<Outcome, PruneError> {
+        let mut problems = Vec::new();
+        let planned = || match self {
+            Request::Forget(name) => {
+                planned_forgetting(repository, name)?.map_err(|reason| PruneError::NotForgotten {
+                    name: name.into(),
+                    reason,
+                })
+            }
+            Request::Policy(policy) => Ok(planned_removals(repository, policy, None)?),
+        };
+        let removals: Vec<Removal> = if dry_run {
+            planned()?
+        } else {
+            let locked = repository.lock()?;
+            let swept = locked.sweep()?;
+            let pruned = match self {
+                Request::Forget(_) => remove_all(&locked, planned()?, &|| ()),
+                Request::Policy(policy) => prune(&locked, Keep::newest(policy), None, &Silent)?,
+            };
+            let stuck = swept
+                .stuck
+                .iter()
+                .map(|(name, error)| format!("cannot remove {name}: {error}"));
+            problems.extend(stuck.chain(pruned.failed));
+            pruned.removed
+        };
+        let removed: Vec<_> = removals.iter().map(|removal| &removal.name).collect();
+        let kept: Vec<_> = repository
+            .entries()?
+            .into_iter()
+            .filter(|entry| entry.record().is_some() && !removed.contains(&&entry.name))
+            .map(|entry| entry.name)
+            .collect();
+        Ok(Outcome {
+            removals,
+            kept,
+            problems,
+        })
+    }
 }
 
 /// Removes the backups of `origin` (or of all origins) that the policy does not retain, oldest

@@ -4,13 +4,13 @@
 use super::line::{DID_NOT_EXIST, Line};
 use crate::cli::flags::cluster::ClusterArgs;
 use crate::cli::output;
-use crate::memory::PROGRESS_PREFIX;
 use anyhow::{Context, bail, ensure};
 use cluster_client::names::REPOSITORY;
 use cluster_client::pods::exec;
 use cluster_client::pods::exec::{ANSWER_WITHIN, CHUNK_BYTES};
 use cluster_client::pods::servers;
 use futures::future::join_all;
+use host::memory::PROGRESS_PREFIX;
 use kube::Client;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;

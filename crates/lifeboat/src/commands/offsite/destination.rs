@@ -1,4 +1,4 @@
-//! Where copies are, and which ones are meant.
+//! Defines the arguments that name an off-site destination and filter its backups.
 
 use jiff::Timestamp;
 use offsite::catalog::filter::Whose;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 /// Where copies are.
 #[derive(Debug, clap::Args)]
-pub(super) struct PlaceArgs {
+pub(super) struct DestinationArgs {
     /// Off-site destination: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or
     /// file:///DIRECTORY
     #[arg(value_name = "URL")]
@@ -18,7 +18,7 @@ pub(super) struct PlaceArgs {
     credentials: Option<PathBuf>,
 }
 
-impl PlaceArgs {
+impl DestinationArgs {
     pub(super) fn open(&self) -> anyhow::Result<Box<dyn Store + Send>> {
         self.open_with(StoreSettings::default())
     }
@@ -36,7 +36,7 @@ impl PlaceArgs {
 
 /// Which copies are meant.
 #[derive(Debug, clap::Args)]
-pub(super) struct Which {
+pub(super) struct FilterArgs {
     /// Only include backups from this node
     #[arg(long, value_name = "NAME")]
     pub(super) node: Option<String>,
@@ -45,7 +45,7 @@ pub(super) struct Which {
     pub(super) cluster: Option<u64>,
 }
 
-impl Which {
+impl FilterArgs {
     pub(super) fn whose(&self) -> Whose<'_> {
         Whose {
             node: self.node.as_deref(),

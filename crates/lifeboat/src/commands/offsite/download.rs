@@ -1,14 +1,15 @@
 //! `etcd-lifeboat offsite fetch`.
 
-use super::place::{PlaceArgs, Which};
-use crate::cli::copies::{Bringing, WantedCopy};
+use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code;
 use crate::cli::output;
 use crate::cli::report;
+use crate::cli::source::download;
 use anyhow::Context;
 use disk::durable_file;
 use jiff::{Timestamp, Zoned};
 use offsite::encryption::Identities;
+use offsite::select::request::{BackupRequest, DownloadOptions};
 use policy::point_in_time::moment;
 use repository::directory::Repository;
 use restore::LATEST;
@@ -27,11 +28,11 @@ Examples:
       --node node-1 --not-after 2026-11-22T03:15:00Z")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: DestinationArgs,
     /// Name of the backup, or `latest`
     name: String,
     #[command(flatten)]
-    which: Which,
+    which: FilterArgs,
     /// Ignore backups taken after this time. Accepts values such as 1h (one hour ago), "yesterday
     /// 22:00" or 2026-11-22T03:15:00Z
     #[arg(long, value_name = "TIME", value_parser = |text: &str| moment(text, &Zoned::now()))]
@@ -75,19 +76,19 @@ pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     output::require_directory(&args.to)?;
     let identities = args.key.as_deref().map(Identities::read).transpose()?;
     let store = args.place.open()?;
-    let wanted = WantedCopy {
+    let wanted = BackupRequest {
         node: args.which.node.as_deref(),
         cluster: args.which.cluster,
         name: Some(&*args.name).filter(|name| *name != LATEST),
         not_after: args.not_after,
         not_above: None,
     };
-    let how = Bringing {
+    let how = DownloadOptions {
         identities: identities.as_ref(),
         signer: args.signer.as_deref(),
         to: &args.to,
     };
-    let (place, report) = wanted.bring(&*store, &how)?;
+    let (place, report) = download(&wanted, &*store, &how)?;
     output::print(&report::for_people(&place.display().to_string(), &report));
     hold(&args.to, &place);
     Ok(if report.ok {

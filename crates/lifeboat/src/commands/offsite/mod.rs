@@ -1,13 +1,13 @@
 //! `etcd-lifeboat offsite`: copies of backups outside of the node.
 
-mod copy;
-mod fetch;
+mod destination;
+mod download;
 mod keygen;
 mod lifecycle;
 mod list;
-mod place;
 mod probe;
 mod prune;
+mod upload;
 mod verify;
 
 /// Manage off-site backups in object storage or on another disk
@@ -19,8 +19,8 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    Copy(copy::Args),
-    Fetch(fetch::Args),
+    Copy(upload::Args),
+    Fetch(download::Args),
     Keygen(keygen::Args),
     Lifecycle(lifecycle::Args),
     List(list::Args),
@@ -31,8 +31,8 @@ enum Command {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
     match args.command {
-        Command::Copy(args) => copy::run(args),
-        Command::Fetch(args) => fetch::run(args),
+        Command::Copy(args) => upload::run(args),
+        Command::Fetch(args) => download::run(args),
         Command::Keygen(args) => keygen::run(args),
         Command::Lifecycle(args) => lifecycle::run(args),
         Command::List(args) => list::run(args),

@@ -1,6 +1,6 @@
 //! `etcd-lifeboat offsite probe`.
 
-use super::place::PlaceArgs;
+use super::destination::DestinationArgs;
 use crate::cli::exit_code;
 use crate::cli::output;
 use jiff::Timestamp;
@@ -21,7 +21,7 @@ Examples:
   etcd-lifeboat offsite probe s3://backups/etcd")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: DestinationArgs,
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {

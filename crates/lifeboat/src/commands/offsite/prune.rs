@@ -1,6 +1,6 @@
 //! `etcd-lifeboat offsite prune`.
 
-use super::place::{PlaceArgs, Which};
+use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code;
 use crate::cli::output;
 use offsite::download::backup::{Copy, copies};
@@ -22,9 +22,9 @@ Examples:
   etcd-lifeboat offsite prune s3://backups/etcd --forget --node node-9")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: DestinationArgs,
     #[command(flatten)]
-    which: Which,
+    which: FilterArgs,
     /// Delete all expired backups, even if they are the node's most recent
     #[arg(long)]
     forget: bool,

@@ -1,8 +1,7 @@
 //! `etcd-lifeboat offsite copy`.
 
-use super::place::{PlaceArgs, shown};
+use super::destination::{DestinationArgs, shown};
 use crate::cli::exit_code;
-use crate::cli::logged_copy::log_copy;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::Bar;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -11,6 +10,7 @@ use offsite::encryption::Recipients;
 use offsite::format::Keep;
 use offsite::store::{Lock, Store, StoreSettings, StoreUrl};
 use offsite::upload::latest_backup::{NodeCopies, Signed};
+use offsite::upload::logbook::log_copy;
 use repository::directory::{DEFAULT_ROOT, time_of_name};
 use serde::Serialize;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ Examples:
   etcd-lifeboat offsite copy file:///mnt/nfs/etcd --recipients backup.pub --keep h=24,d=7")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: DestinationArgs,
     /// File containing the public keys to encrypt the backup with, one per line (see `keygen`)
     #[arg(long, value_name = "FILE")]
     recipients: Option<PathBuf>,

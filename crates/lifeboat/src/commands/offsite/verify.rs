@@ -1,14 +1,12 @@
 //! `etcd-lifeboat offsite verify`.
 
-use super::place::{PlaceArgs, Which};
+use super::destination::{DestinationArgs, FilterArgs};
 use crate::cli::exit_code;
 use crate::cli::output;
 use crate::cli::progress_bar::Bar;
 use jiff::Timestamp;
-use offsite::download::backup::{Copy, copies};
-use offsite::download::verify::verify;
+use offsite::download::verify::{backups_to_verify, verify};
 use offsite::encryption::Identities;
-use offsite::format::last_of_lost;
 use offsite::key_marker;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -26,9 +24,9 @@ Examples:
   etcd-lifeboat offsite verify s3://backups/etcd --offsite-key backup.key --all --node node-1")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: DestinationArgs,
     #[command(flatten)]
-    which: Which,
+    which: FilterArgs,
     /// Private key file for decrypting the backups
     #[arg(long = "offsite-key", alias = "key", value_name = "FILE")]
     key: Option<PathBuf>,
@@ -44,23 +42,7 @@ pub(super) struct Args {
 pub(super) fn run(args: Args) -> anyhow::Result<u8> {
     let identities = args.key.as_deref().map(Identities::read).transpose()?;
     let store = args.place.open()?;
-    let mut nodes = BTreeSet::new();
-    let mut expired = 0;
-    let copies = copies(&*store, &args.which.whose())?;
-    let now = store
-        .clock()
-        .map_or_else(Timestamp::now, |(theirs, _)| theirs);
-    let lost = last_of_lost(copies.iter().map(|copy| &copy.key));
-    let lost: Vec<_> = lost.into_values().cloned().collect();
-    let wanted = |copy: &Copy| {
-        let holder = &copy.key.holder;
-        // The newest of each node comes first, and stays also after its time.
-        let is_newest = nodes.insert((holder.cluster, holder.node.clone()));
-        let is_expired = copy.key.expires < now && !lost.contains(&copy.key);
-        expired += u32::from(args.all && is_expired && !is_newest);
-        is_newest || args.all && !is_expired
-    };
-    let copies: Vec<_> = copies.into_iter().filter(wanted).collect();
+    let (copies, expired) = backups_to_verify(&*store, &args.which.whose(), args.all)?;
     if copies.is_empty() {
         output::error(&format!("no matching backups found in {}", store.name()));
         return Ok(exit_code::FAILED);

@@ -1,0 +1,57 @@
+//! Places or releases a hold on a node's backup by running `hold` in its backup server's pod.
+
+use crate::pods::exec;
+use crate::pods::exec::{ANSWER_WITHIN, BackupOnNode, ExecError};
+use kube::Client;
+use tokio::io::AsyncReadExt;
+use tokio::time::error::Elapsed;
+
+const MAX_ANSWER_BYTES: u64 = 4096;
+
+/// A failure to place or release a hold.
+#[derive(Debug, thiserror::Error)]
+pub enum HoldError {
+    #[error(transparent)]
+    Exec(#[from] ExecError),
+    #[error("the node is not responding")]
+    Timeout(#[from] Elapsed),
+    #[error(
+        "lost the connection to the API server: run `list` to check whether the backup is held"
+    )]
+    ConnectionLost,
+    #[error("{node}: {message}")]
+    Command { node: String, message: String },
+    #[error("cannot read the node's response")]
+    Read(#[from] std::io::Error),
+}
+
+/// Holds or releases the backup `name` in the directory of `backup`. Returns the command's output.
+pub async fn set_hold(
+    client: &Client,
+    backup: &BackupOnNode,
+    name: &str,
+    release: bool,
+) -> Result<String, HoldError> {
+    let mut command = vec!["hold"];
+    if release {
+        command.push("--release");
+    }
+    command.push(name);
+    let pod = exec::find(client, &backup.node).await?;
+    let mut process = exec::start(client, &pod, &backup.directory(), &command).await?;
+    let status = tokio::time::timeout(ANSWER_WITHIN, exec::ending(&mut process)).await?;
+    if status.is_none() {
+        return Err(HoldError::ConnectionLost);
+    }
+    if let Some(message) = exec::complaint(&mut process, status, ANSWER_WITHIN).await {
+        let node = backup.node.clone();
+        return Err(HoldError::Command { node, message });
+    }
+    let mut answer = String::new();
+    if let Some(out) = process.stdout() {
+        out.take(MAX_ANSWER_BYTES)
+            .read_to_string(&mut answer)
+            .await?;
+    }
+    Ok(answer)
+}

@@ -1,0 +1,201 @@
+//! Groups off-site backups by cluster backup, with their restorability and previous cluster.
+
+use crate::catalog::cluster_backups::{end_of_life, of_clusters};
+use crate::catalog::restorability::{Condition, MOST_LINEAGES, conditions};
+use crate::download::backup::{Copy, manifest};
+use crate::encryption::Identities;
+use crate::format::{Key, last_of_lost};
+use crate::store::{Store, StoreError};
+use jiff::Timestamp;
+use policy::metadata::Record;
+use repository::directory::time_of_name;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Off-site backups whose restorability has been checked.
+pub struct Listing {
+    copies: Vec<Copy>,
+    conditions: BTreeMap<Key, Condition>,
+    pub unchecked: Option<Unchecked>,
+}
+
+/// The reason why the restorability of some backups is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unchecked {
+    /// There are too many lineages to check.
+    TooMany,
+    /// The credentials lack read access, or an older version uploaded the backups.
+    Unknown,
+}
+
+impl Listing {
+    /// Checks whether each of `copies` is restorable.
+    pub fn new(store: &dyn Store, mut copies: Vec<Copy>) -> Result<Self, StoreError> {
+        let found = conditions(store, &mut copies)?;
+        let lineages: BTreeSet<_> = copies.iter().map(|copy| &copy.key.holder).collect();
+        let unchecked = if lineages.len() > MOST_LINEAGES {
+            Some(Unchecked::TooMany)
+        } else {
+            found
+                .contains(&Condition::Unknown)
+                .then_some(Unchecked::Unknown)
+        };
+        let keys = copies.iter().map(|copy| copy.key.clone());
+        let conditions: BTreeMap<_, _> = keys.zip(found).collect();
+        leave_out_healed(&mut copies, &conditions);
+        Ok(Listing {
+            copies,
+            conditions,
+            unchecked,
+        })
+    }
+
+    /// Groups the backups, newest first. `identities` reveal when previous clusters were created.
+    pub fn into_backups(
+        self,
+        store: &dyn Store,
+        identities: Option<&Identities>,
+    ) -> Vec<ClusterBackup> {
+        let Listing {
+            copies, conditions, ..
+        } = self;
+        let lost = last_of_lost(copies.iter().map(|copy| &copy.key));
+        let is_last = |copy: &&Copy| {
+            copy.key.is_last_of_former() || lost.get(&copy.key.holder) == Some(&&copy.key)
+        };
+        let last: Vec<_> = copies.iter().filter(is_last).cloned().collect();
+        let former = former(&last, store, identities);
+        of_clusters(copies)
+            .into_iter()
+            .filter_map(|backup| ClusterBackup::new(backup, &former, &conditions))
+            .collect()
+    }
+}
+
+/// A backup of a cluster. Scripts depend on its JSON.
+#[derive(Serialize)]
+pub struct ClusterBackup {
+    /// The name of the copy with the highest revision: that is the newest one, unless a member was behind.
+    pub name: String,
+    pub cluster: String,
+    pub revision: i64,
+    /// One of each node, newest first.
+    pub copies: Vec<NodeBackup>,
+}
+
+#[derive(Serialize)]
+pub struct NodeBackup {
+    pub name: String,
+    pub node: String,
+    /// When the store got it, if its name is in the future because a clock was wrong.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arrived_at: Option<Timestamp>,
+    pub revision: i64,
+    pub expires: Timestamp,
+    pub encrypted: bool,
+    /// Whether the store has everything that it needs. Missing if that is not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub whole: Option<bool>,
+    /// Why it cannot come back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// When the part of it that waits longest was read back or sent. Missing if its node has never read anything.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_at: Option<Timestamp>,
+    /// The former cluster that it is of, if another one runs on the node now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_cluster: Option<PreviousCluster>,
+}
+
+#[derive(Serialize, Clone, PartialEq)]
+pub struct PreviousCluster {
+    /// When it was created, if its last copy can be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created_at: Option<Timestamp>,
+    /// When its last backup was made.
+    pub ended_at: Timestamp,
+}
+
+/// The former clusters, by their last copies.
+fn former<'c>(
+    last: &'c [Copy],
+    store: &dyn Store,
+    identities: Option<&Identities>,
+) -> Vec<(&'c Copy, PreviousCluster)> {
+    let described = last.iter().filter_map(|copy| {
+        let can_read = identities.is_some() || !copy.key.encrypted;
+        let read = can_read.then(|| manifest(store, &copy.key, identities, None).ok());
+        let record = read
+            .flatten()
+            .and_then(|read| Record::from_json(read.head.record.as_bytes()).ok());
+        let former = PreviousCluster {
+            created_at: record.and_then(|record| record.cluster?.created_at),
+            ended_at: time_of_name(&copy.backup)?,
+        };
+        Some((copy, former))
+    });
+    described.collect()
+}
+
+impl ClusterBackup {
+    fn new(
+        backup: Vec<Copy>,
+        former: &[(&Copy, PreviousCluster)],
+        conditions: &BTreeMap<Key, Condition>,
+    ) -> Option<Self> {
+        let last: Vec<_> = former.iter().map(|(copy, _)| *copy).collect();
+        let former_of = |copy: &Copy| {
+            let end = end_of_life(copy, &last)?;
+            let (_, former) = former.iter().find(|(copy, _)| *copy == end)?;
+            Some(former.clone())
+        };
+        let newest = backup.iter().rev().max_by_key(|copy| copy.revision)?;
+        Some(ClusterBackup {
+            name: newest.backup.clone(),
+            cluster: format!("{:x}", newest.key.holder.cluster),
+            revision: newest.revision,
+            copies: backup
+                .into_iter()
+                .map(|copy| {
+                    let condition = conditions.get(&copy.key).copied();
+                    let (whole, problem, read_at) = match condition {
+                        Some(Condition::Whole { read_at }) => (Some(true), None, read_at),
+                        Some(Condition::Lost(loss)) => (
+                            Some(false),
+                            Some(format!("part of the backup {loss}")),
+                            None,
+                        ),
+                        Some(Condition::Unknown) | None => (None, None, None),
+                    };
+                    NodeBackup {
+                        former_cluster: former_of(&copy),
+                        arrived_at: copy.arrived_at,
+                        name: copy.backup,
+                        node: copy.key.holder.node,
+                        revision: copy.revision,
+                        expires: copy.key.expires,
+                        encrypted: copy.key.encrypted,
+                        whole,
+                        problem,
+                        read_at,
+                    }
+                })
+                .collect(),
+        })
+    }
+}
+
+/// What was lost and sent once more is one copy.
+fn leave_out_healed(copies: &mut Vec<Copy>, conditions: &BTreeMap<Key, Condition>) {
+    let id = |copy: &Copy| {
+        let holder = &copy.key.holder;
+        let name = (copy.backup.clone(), copy.revision);
+        (holder.cluster, holder.node.clone(), name)
+    };
+    let condition = |copy: &Copy| conditions.get(&copy.key);
+    let is_whole = |copy: &&Copy| matches!(condition(copy), Some(Condition::Whole { .. }));
+    let whole: BTreeSet<_> = copies.iter().filter(is_whole).map(id).collect();
+    copies.retain(|copy| {
+        !matches!(condition(copy), Some(Condition::Lost(_))) || !whole.contains(&id(copy))
+    });
+}

@@ -1,0 +1,107 @@
+//! Defines the notes and warnings that arise while an off-site backup is selected and downloaded.
+
+use crate::download::backup::Copy;
+use crate::download::error::FetchError;
+use crate::store::StoreError;
+use std::path::Path;
+use text::shell::ShellCommand;
+
+/// Receives each notice as it arises.
+pub type Notify<'n> = &'n dyn Fn(Notice<'_>);
+
+/// Something that the user should know, but that does not prevent the download.
+#[derive(Debug, thiserror::Error)]
+pub enum Notice<'n> {
+    #[error(
+        "{store} contains backups with different cluster IDs because the cluster was restored or \
+         rebuilt. To select a cluster, use `offsite fetch --cluster ID`. Clusters: {clusters}"
+    )]
+    SeveralClusterIds { store: &'n str, clusters: String },
+    #[error("skipped an older off-site backup while resolving `latest`: {0}")]
+    Skipped(&'n FetchError),
+    #[error(
+        "using the corresponding backup from node {}: {} (revision {})",
+        .0.key.holder.node, .0.backup, .0.revision
+    )]
+    Corresponding(&'n Copy),
+    #[error(
+        "warning: cannot list the other off-site backups: {0}\nIf the cluster was \
+         restored after this backup was taken, the revision bump may be too small and watch \
+         clients could miss changes.\nTo retry, move the downloaded backup out of the way \
+         and download it again. Alternatively, set the revision manually with `restore \
+         --bump-to-revision`."
+    )]
+    ListFailed(&'n StoreError),
+    #[error(
+        "warning: node {} has a more recent off-site backup ({}). The data from node {} \
+         has not changed since backup {} and may be out of date. To use the more recent backup, \
+         specify `{}` or URL#NODE",
+        .newer.key.holder.node, .newer.backup, .chosen.key.holder.node, .unchanged_since.backup,
+        ShellCommand::fragment().option("--node", &.newer.key.holder.node)
+    )]
+    NewerOnOtherNode {
+        chosen: &'n Copy,
+        newer: &'n Copy,
+        unchanged_since: &'n Copy,
+    },
+    #[error(
+        "warning: node {node} has a more recent backup ({backup}, revision {revision}), but it \
+         cannot be used because its manifest is missing. Either the upload did not finish or the \
+         manifest was deleted. If the bucket is versioned, you may be able to recover the \
+         manifest"
+    )]
+    MissingManifest {
+        node: &'n str,
+        backup: &'n str,
+        revision: i64,
+    },
+    #[error(
+        "warning: this backup was already downloaded, and its revision bump may be \
+         too small. Other off-site backups show that the cluster reached revision \
+         {seen}. If the restore plan shows a lower starting revision, watch clients \
+         could miss changes. In that case, move {path} out of the way and download the \
+         backup again"
+    )]
+    StaleRevisionBump { seen: i64, path: &'n Path },
+    #[error(
+        "warning: {} had no quorum when backup {} was taken, so changes after revision {} \
+         may be missing. {}",
+        .copy.key.holder.node, .copy.backup, .copy.revision, quorum_advice(*.newer, .store)
+    )]
+    NoQuorum {
+        copy: &'n Copy,
+        newer: Option<&'n Copy>,
+        store: &'n str,
+    },
+    #[error(
+        "warning: the newest off-site backup, {}, is not restorable; using {} from \
+         {} instead. Cause: {error}",
+        .newest.backup, .used.backup, .used.key.holder.node
+    )]
+    Fallback {
+        newest: &'n Copy,
+        used: &'n Copy,
+        error: &'n FetchError,
+    },
+}
+
+fn quorum_advice(newer: Option<&Copy>, store: &str) -> String {
+    match newer {
+        Some(newer) => format!(
+            "Backup {} from {} has more recent data (revision {}). To use that backup, specify \
+             its name without selecting a node",
+            newer.backup, newer.key.holder.node, newer.revision
+        ),
+        None => format!(
+            "If the other members kept running, their backups may be more recent; run `{}` to \
+             find them",
+            list_command(store)
+        ),
+    }
+}
+
+pub(super) fn list_command(store: &str) -> String {
+    ShellCommand::new("etcd-lifeboat offsite list")
+        .arg(store)
+        .to_string()
+}

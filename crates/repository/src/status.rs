@@ -1,0 +1,143 @@
+//! Summarizes the backups in a directory, including those of additional etcd instances.
+
+use crate::directory::disk_use::DiskUse;
+use crate::directory::{Entry, Kind, Provenance, Repository, RepositoryError};
+use jiff::Timestamp;
+use policy::metadata::{Level, Record, SpaceRecord};
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// The contents of a backup directory.
+pub struct Status {
+    /// The entries of each etcd instance, newest first.
+    pub entries: Vec<EntryStatus>,
+    /// The disk space that the backups use together.
+    pub used_bytes: u64,
+}
+
+impl Status {
+    pub fn read(repository: &Repository) -> Result<Self, RepositoryError> {
+        let (mut entries, mut used_bytes) = read_entries(repository, None)?;
+        for (etcd, repository) in repository.other_etcds()? {
+            let (of_other, bytes) = read_entries(&repository, Some(&etcd))?;
+            entries.extend(of_other);
+            used_bytes = used_bytes.saturating_add(bytes);
+        }
+        Ok(Status {
+            entries,
+            used_bytes,
+        })
+    }
+
+    /// Returns the newest verified backup of each etcd instance, preferring local backups.
+    pub fn newest_verified(&self) -> Vec<&EntryStatus> {
+        let mut known = BTreeSet::new();
+        let mut verified: Vec<_> = self
+            .entries
+            .iter()
+            .filter(|line| line.verified.contains(&Level::Content))
+            .collect();
+        verified.sort_by_key(|line| line.provenance != Some(Provenance::Local));
+        verified.retain(|&line| known.insert(&line.etcd));
+        verified
+    }
+}
+
+/// A line of the list. Scripts depend on its JSON.
+#[derive(Serialize)]
+pub struct EntryStatus {
+    pub name: String,
+    /// The etcd, if it is not the one with all objects of Kubernetes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<String>,
+    pub origin: Option<String>,
+    pub kind: &'static str,
+    /// Whether the backup was made in this directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<Provenance>,
+    pub time: Option<Timestamp>,
+    pub revision: Option<i64>,
+    pub size_bytes: Option<u64>,
+    pub written_bytes: Option<u64>,
+    /// What its removal would free. What it shares with others is not in it.
+    pub own_disk_bytes: Option<u64>,
+    pub verified: Vec<Level>,
+    /// How full etcd was. Missing in older backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub space: Option<SpaceRecord>,
+    /// Whether the backup is protected from automatic removal.
+    pub held: bool,
+    /// Why the backup is unreadable, or what the disk has damaged, or what is missing from it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// Whether a restore would refuse the backup although it is intact.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub not_restorable: bool,
+    /// What the problem is about, for people.
+    #[serde(skip)]
+    pub what: &'static str,
+}
+
+impl EntryStatus {
+    fn new(entry: Entry, etcd: Option<String>, disk_use: &DiskUse) -> Self {
+        let (kind, problem) = match &entry.kind {
+            Kind::Backup(backup) => ("backup", backup.record.problem().map(String::from)),
+            Kind::Unreadable(problem) => ("unreadable", Some(problem.clone())),
+            Kind::Foreign => ("foreign", None),
+            Kind::Partial => ("partial", None),
+        };
+        let what = match &entry.kind {
+            Kind::Backup(backup) if backup.record.damage.is_some() => {
+                "disk corruption detected in backup"
+            }
+            Kind::Backup(backup) if backup.record.incomplete.is_some() => {
+                "records are missing from backup"
+            }
+            Kind::Backup(_) => "cannot restore backup",
+            _ => "cannot read backup",
+        };
+        let record = entry.record().cloned();
+        let own_disk_bytes = disk_use.freed_by(&BTreeSet::from([entry.name.as_str()]));
+        EntryStatus {
+            own_disk_bytes: (kind != "foreign").then_some(own_disk_bytes),
+            name: entry.name,
+            etcd,
+            kind,
+            provenance: entry.provenance,
+            held: entry.held,
+            problem,
+            not_restorable: record
+                .as_ref()
+                .is_some_and(|one| one.not_restorable.is_some()),
+            what,
+            origin: record.as_ref().map(|record| record.origin.clone()),
+            time: record.as_ref().map(|record| record.started_at),
+            revision: record.as_ref().map(|record| record.snapshot.revision),
+            size_bytes: record.as_ref().map(|record| record.snapshot.size_bytes),
+            written_bytes: record.as_ref().map(Record::written_on_disk_bytes),
+            space: record.as_ref().and_then(|record| record.space.clone()),
+            verified: record
+                .map(|record| record.verified.clone())
+                .unwrap_or_default(),
+        }
+    }
+}
+
+/// The entries of a repository, and the disk space that they use together.
+fn read_entries(
+    repository: &Repository,
+    etcd: Option<&str>,
+) -> Result<(Vec<EntryStatus>, u64), RepositoryError> {
+    let entries = repository.entries()?;
+    let ours: Vec<_> = entries
+        .iter()
+        .filter(|entry| !matches!(entry.kind, Kind::Foreign))
+        .cloned()
+        .collect();
+    let disk_use = DiskUse::of(repository, &ours, &|| ());
+    let used_bytes = disk_use.used_bytes();
+    let listed = entries
+        .into_iter()
+        .map(|entry| EntryStatus::new(entry, etcd.map(String::from), &disk_use));
+    Ok((listed.collect(), used_bytes))
+}
