@@ -7,6 +7,7 @@
 //! - `operations`, [`journal`]: start, resume and roll back journaled operations.
 //! - `control_plane`: stops and starts components, and moves manifests and member directories.
 //! - [`instructions`]: the recovery steps that are shown to the user.
+//! - `runbook`: those steps as a printable document.
 
 pub mod compatibility;
 mod console;
@@ -24,6 +25,8 @@ mod operations;
 mod peers;
 mod platform_tools;
 mod preflight;
+#[cfg(feature = "kubernetes")]
+pub mod runbook;
 
 pub use console::{Console, Shown};
 pub use control_plane::{JournalFile, NodeError};

@@ -11,7 +11,7 @@ use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
 use crate::cli::runtime::runtime;
 use crate::commands::objects::upgrade_check;
-use crate::sandbox;
+use host::sandbox;
 use anyhow::Context;
 use backup::node::NodeOptions;
 use backup::stop::Stop;

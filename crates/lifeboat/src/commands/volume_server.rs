@@ -5,7 +5,7 @@ use crate::cli::flags::retention::{RetentionArgs, Type};
 use crate::cli::logging::{self, LogFormat};
 use crate::cli::output;
 use crate::cli::runtime::runtime;
-use crate::sandbox;
+use host::sandbox;
 use anyhow::Context;
 use backup::stop::Stop;
 use repository::directory::DEFAULT_ROOT;

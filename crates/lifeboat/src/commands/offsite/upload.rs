@@ -1,6 +1,6 @@
 //! `etcd-lifeboat offsite copy`.
 
-use super::place::{PlaceArgs, shown};
+use super::destination::{DestinationArgs, shown};
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use crate::cli::progress_bar::Bar;
@@ -37,7 +37,7 @@ Examples:
   etcd-lifeboat offsite copy file:///mnt/nfs/etcd --recipients backup.pub --keep h=24,d=7")]
 pub(super) struct Args {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: DestinationArgs,
     /// File containing the public keys to encrypt the backup with, one per line (see `keygen`)
     #[arg(long, value_name = "FILE")]
     recipients: Option<PathBuf>,

@@ -1,0 +1,355 @@
+//! Streams a backup from a node's disk or volume to this machine.
+//!
+//! The received backup must match the entry in the node's `NodeBackup`.
+//!
+//! A connection that breaks can look like the end of the data. So a file that is too short is a transfer that was cut, and is tried once
+//! more. It is not reported as a file with another SHA-256.
+
+use super::error::{ExportError, ExportEvent};
+use super::volume_pod::VolumePod;
+use cluster_client::names::VOLUME_MOUNT;
+use cluster_client::pods::exec;
+use cluster_client::pods::exec::{ANSWER_WITHIN, BackupOnNode, CHUNK_BYTES, Ending};
+use cluster_client::pods::servers;
+use disk::progress::SharedMonitor;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
+use kube::Client;
+use repository::transfer::{Arrived, TransferError, take};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+use text::escape::one_line;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// If a node sends nothing for this time, the export fails.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+const CHUNKS_WAITING: usize = 8;
+/// How long to wait for the sender's error message after receiving has failed.
+const COMPLAINT_WITHIN: Duration = Duration::from_secs(2);
+
+/// What to download, and where to.
+pub struct ExportOptions<'o> {
+    pub backup: &'o BackupOnNode,
+    /// The directory that receives the backup.
+    pub to: &'o Path,
+    /// Skips the check against the node's `NodeBackup`.
+    pub unlisted: bool,
+    /// Reads the node's backup volume instead of its local disk.
+    pub from_volume: bool,
+}
+
+/// The entry of a backup in the node's `NodeBackup`. The received backup must match it.
+struct Expected {
+    name: String,
+    sequence: i64,
+    revision: i64,
+    sha256: String,
+}
+
+impl Expected {
+    /// Reads the entry of `name`, or of the newest backup.
+    async fn read(
+        client: &Client,
+        backup: &BackupOnNode,
+        on_volume: bool,
+    ) -> Result<Expected, ExportError> {
+        let (node, name) = (&backup.node, backup.name.as_deref());
+        let asking = servers::node_backup(client, node);
+        let found = tokio::time::timeout(ANSWER_WITHIN, asking)
+            .await
+            .map_err(ExportError::ApiServerTimeout)?
+            .map_err(ExportError::Lookup)?;
+        let status = found.and_then(|found| found.status).unwrap_or_default();
+        let backups = match &backup.etcd {
+            _ if on_volume => status.volume.unwrap_or_default().backups,
+            None => status.backups,
+            Some(etcd) => {
+                let mut others = status.other_etcds.into_iter();
+                let other = others.find(|other| format!("etcd-{}", other.name) == *etcd);
+                other
+                    .and_then(|other| other.last_verified)
+                    .into_iter()
+                    .collect()
+            }
+        };
+        let entry = match name {
+            Some(name) => backups.iter().find(|entry| entry.name == name),
+            None => backups.first(),
+        };
+        let what = name.unwrap_or("any verified backup");
+        let Some(entry) = entry else {
+            let listed: Vec<_> = backups.iter().map(|entry| one_line(&entry.name)).collect();
+            return Err(ExportError::NotListed {
+                node: node.clone(),
+                backup: what.into(),
+                listed,
+            });
+        };
+        let Some(sha256) = entry.sha256.clone() else {
+            return Err(ExportError::NoChecksum {
+                node: node.clone(),
+                backup: entry.name.clone(),
+            });
+        };
+        Ok(Expected {
+            name: entry.name.clone(),
+            sequence: entry.sequence,
+            revision: entry.revision,
+            sha256,
+        })
+    }
+
+    /// Checks that the received backup matches the entry.
+    fn check(&self, arrived: &Arrived, node: &str) -> Result<(), ExportError> {
+        let record = &arrived.record;
+        let snapshot = format!("snapshot_{}.db", arrived.name());
+        let sha256 = record.sha256.get(&snapshot).map_or("", String::as_str);
+        let sequence = i64::try_from(record.sequence).unwrap_or(i64::MAX);
+        let revision = record.snapshot.revision;
+        for (what, expected, found) in [
+            ("name", self.name.as_str(), arrived.name()),
+            (
+                "sequence",
+                &self.sequence.to_string(),
+                &sequence.to_string(),
+            ),
+            (
+                "revision",
+                &self.revision.to_string(),
+                &revision.to_string(),
+            ),
+            ("SHA-256", &self.sha256, sha256),
+        ] {
+            if expected != found {
+                return Err(ExportError::Mismatch {
+                    node: node.into(),
+                    what,
+                    expected: expected.into(),
+                    found: found.into(),
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Receives the backup under a temporary name. If the connection is lost, tries once more.
+///
+/// The caller verifies the result. The download is canceled when `stop` completes.
+pub async fn download(
+    client: &Client,
+    options: &ExportOptions<'_>,
+    monitor: &SharedMonitor,
+    notify: &dyn Fn(ExportEvent<'_>),
+    stop: impl Future<Output = ()>,
+) -> Result<Arrived, ExportError> {
+    let mut stop = pin!(stop);
+    let (expected, volume) = tokio::select! {
+        prepared = prepare(client, options, notify) => prepared?,
+        () = &mut stop => return Err(ExportError::Interrupted),
+    };
+    let fetched = tokio::select! {
+        fetched = fetch_from(client, options, volume.as_ref(), expected.as_ref(), monitor, notify) => fetched,
+        () = stop => Err(ExportError::Interrupted),
+    };
+    if let Some(volume) = volume {
+        volume.end().await;
+    }
+    let arrived = fetched?;
+    if let Some(expected) = expected {
+        expected.check(&arrived, &options.backup.node)?;
+    }
+    Ok(arrived)
+}
+
+/// Returns the entry that the backup must match, and the pod that mounts the volume.
+async fn prepare(
+    client: &Client,
+    options: &ExportOptions<'_>,
+    notify: &dyn Fn(ExportEvent<'_>),
+) -> Result<(Option<Expected>, Option<VolumePod>), ExportError> {
+    let backup = options.backup;
+    if !options.from_volume {
+        // If no backup server runs, report that first.
+        exec::find(client, &backup.node).await?;
+    }
+    // First, because for a node without a volume this is the clearer message.
+    let volume = if options.from_volume {
+        Some(VolumePod::find_or_create(client, &backup.node, notify).await?)
+    } else {
+        None
+    };
+    let expected = if options.unlisted {
+        Ok(None)
+    } else {
+        Expected::read(client, backup, options.from_volume)
+            .await
+            .map(Some)
+    };
+    match (expected, volume) {
+        (Ok(expected), volume) => Ok((expected, volume)),
+        (Err(problem), Some(volume)) => {
+            volume.end().await;
+            Err(problem)
+        }
+        (Err(problem), None) => Err(problem),
+    }
+}
+
+async fn fetch_from(
+    client: &Client,
+    options: &ExportOptions<'_>,
+    volume: Option<&VolumePod>,
+    expected: Option<&Expected>,
+    monitor: &SharedMonitor,
+    notify: &dyn Fn(ExportEvent<'_>),
+) -> Result<Arrived, ExportError> {
+    if let Some(volume) = volume {
+        volume.wait_until_it_runs().await?;
+    }
+    let name = expected
+        .map(|expected| expected.name.as_str())
+        .or(options.backup.name.as_deref());
+    match fetch_once(client, options, volume, name, monitor).await {
+        Err(error) if is_cut(&error) => {
+            notify(ExportEvent::Retrying(&error));
+            fetch_once(client, options, volume, name, monitor).await
+        }
+        fetched => fetched,
+    }
+}
+
+fn is_cut(error: &ExportError) -> bool {
+    matches!(
+        error,
+        ExportError::Transfer(TransferError::Cut(_)) | ExportError::ConnectionLost(_)
+    )
+}
+
+async fn fetch_once(
+    client: &Client,
+    options: &ExportOptions<'_>,
+    volume: Option<&VolumePod>,
+    name: Option<&str>,
+    monitor: &SharedMonitor,
+) -> Result<Arrived, ExportError> {
+    let backup = options.backup;
+    let node = &backup.node;
+    let mut command = vec!["send-backup"];
+    command.extend(name);
+    let (pod, directory) = match volume {
+        Some(volume) => (volume.pod().clone(), VOLUME_MOUNT.to_string()),
+        None => (exec::find(client, node).await?, backup.directory()),
+    };
+    let mut sender = exec::start(client, &pod, &directory, &command).await?;
+    let stream = sender.stdout().ok_or(ExportError::NoStream)?;
+    let ending = exec::ending(&mut sender);
+    let (arrived, mut status) = receive(stream, &ending, options.to.into(), monitor.clone()).await;
+    if status.is_none() {
+        // The sender's error message is better than the message that the stream ended too soon.
+        let within = if arrived.is_ok() {
+            ANSWER_WITHIN
+        } else {
+            COMPLAINT_WITHIN
+        };
+        status = tokio::time::timeout(within, ending).await.ok().flatten();
+    }
+    let complaint = exec::complaint(&mut sender, status, COMPLAINT_WITHIN).await;
+    match complaint {
+        Some(message) => Err(ExportError::Command {
+            node: node.clone(),
+            message,
+        }),
+        None => arrived,
+    }
+}
+
+/// Receives the stream. A separate thread writes to the disk.
+async fn receive(
+    mut stream: impl AsyncRead + Unpin,
+    ending: &Ending,
+    to: PathBuf,
+    monitor: SharedMonitor,
+) -> (Result<Arrived, ExportError>, Option<Status>) {
+    let (sender, chunks) = sync_channel(CHUNKS_WAITING);
+    let taking = tokio::task::spawn_blocking(move || take(Chunks::new(chunks), &to, &*monitor));
+    let mut status = None;
+    let forwarded = forward_chunks(&mut stream, ending, &mut status, sender).await;
+    let arrived = match (taking.await, forwarded) {
+        (Err(error), _) => Err(error.into()),
+        (Ok(_), Err(error)) => Err(error),
+        (Ok(taken), Ok(())) => taken.map_err(Into::into),
+    };
+    (arrived, status)
+}
+
+/// Passes chunks to the writing thread until the stream ends or the thread stops.
+async fn forward_chunks(
+    stream: &mut (impl AsyncRead + Unpin),
+    ending: &Ending,
+    status: &mut Option<Status>,
+    sender: SyncSender<Vec<u8>>,
+) -> Result<(), ExportError> {
+    loop {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let count = tokio::select! {
+            count = tokio::time::timeout(STALLED_AFTER, stream.read(&mut chunk)) => count
+                .map_err(|source| ExportError::Stalled { after: STALLED_AFTER, source })?
+                .map_err(ExportError::ConnectionLost)?,
+            ended = ending.clone(), if status.is_none() => match ended {
+                Some(ended) => {
+                    // Data that was sent before may still arrive.
+                    *status = Some(ended);
+                    continue;
+                }
+                None => return Err(ExportError::ConnectionLost(io::ErrorKind::ConnectionAborted.into())),
+            },
+        };
+        if count == 0 {
+            return Ok(());
+        }
+        chunk.truncate(count);
+        let sender = sender.clone();
+        let wanted = tokio::task::spawn_blocking(move || sender.send(chunk).is_ok());
+        if !wanted.await.unwrap_or(false) {
+            return Ok(());
+        }
+    }
+}
+
+/// Reads the received chunks as one stream.
+struct Chunks {
+    coming: Receiver<Vec<u8>>,
+    chunk: Vec<u8>,
+    read: usize,
+}
+
+impl Chunks {
+    fn new(coming: Receiver<Vec<u8>>) -> Self {
+        Chunks {
+            coming,
+            chunk: Vec::new(),
+            read: 0,
+        }
+    }
+}
+
+impl Read for Chunks {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        if self.read == self.chunk.len() {
+            match self.coming.recv() {
+                Ok(chunk) => (self.chunk, self.read) = (chunk, 0),
+                Err(_) => return Ok(0),
+            }
+        }
+        let rest = self.chunk.get(self.read..).unwrap_or_default();
+        let count = rest.len().min(buf.len());
+        if let (Some(to), Some(from)) = (buf.get_mut(..count), rest.get(..count)) {
+            to.copy_from_slice(from);
+        }
+        self.read += count;
+        Ok(count)
+    }
+}
