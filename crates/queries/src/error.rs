@@ -32,9 +32,9 @@ pub enum QueryError {
     #[error("{} is not an {ENCRYPTION_CONFIGURATION}", .0.display())]
     InvalidEncryptionConfig(PathBuf),
     #[error("{0}")]
-    InvalidSelector(String),
+    InvalidSelector(kubernetes_objects::selection::InvalidSelection),
     #[error("{0}")]
-    UnknownUpgrade(String),
+    UnknownUpgrade(upgrade_check::VersionError),
     #[error(
         "--at cannot be used with --from: a backup or snapshot captures only one point in time"
     )]

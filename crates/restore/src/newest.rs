@@ -35,7 +35,7 @@ pub fn options(
         latest: latest.and_then(|path| path.file_name()?.to_str()),
         is_of_cluster: &|_| true,
     };
-    let etcd = |_: &Path| Err(restore::RestoreError::not_replayed(NO_REPLAY));
+    let etcd = |_: &Path| Err(crate::RestoreError::not_replayed(NO_REPLAY));
     let member = replaced.map(|(data_dir, wal_dir)| MemberFiles {
         data_dir,
         wal_dir,

@@ -3,7 +3,7 @@
 use super::history::HistoryError;
 use cluster_client::api_error_message;
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use text::time::local;
 use std::io;
 use std::path::PathBuf;
 
@@ -66,9 +66,4 @@ pub enum UndoFileError {
     LastAlreadyUndone(Timestamp, PathBuf),
     #[error("cannot identify the last restore (specify an undo file with --undo=FILE)")]
     LastUnknown(#[source] Box<UndoFileError>),
-}
-
-fn local(time: Timestamp) -> String {
-    let time = time.to_zoned(TimeZone::system());
-    time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string()
 }

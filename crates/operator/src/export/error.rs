@@ -29,10 +29,10 @@ pub enum ExportError {
     Api(Box<kube::Error>),
     /// The node's `NodeBackup` could not be read.
     #[error("{0}")]
-    Lookup(String),
+    Lookup(cluster_client::ApiError),
     /// The pod that reads the volume could not be created or did not start.
     #[error("{0}")]
-    VolumePod(String),
+    VolumePod(crate::volume_reader::ReaderError),
     #[error("node {0} has no backup volume; omit --from-volume to read from the node's local disk")]
     NoVolume(String),
     #[error(

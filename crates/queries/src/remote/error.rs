@@ -9,7 +9,7 @@ pub enum RemoteError {
     #[error("the API server is not responding")]
     ApiServerTimeout(#[source] tokio::time::error::Elapsed),
     #[error("{0}")]
-    ListNodes(String),
+    ListNodes(cluster_client::ApiError),
     #[error("no backups found on any node; run `kubectl lifeboat status` for details")]
     NoBackups,
     #[error("{}", Vec::from_iter(.0.iter().map(ToString::to_string)).join("\n"))]

@@ -1,11 +1,12 @@
 //! Answers the history queries of a restore by asking the backup servers on the nodes.
 
 use super::past::Past;
-use crate::commands::objects::from_nodes::NodesArgs;
-use crate::commands::objects::in_cluster::{get_command, log_command, top_command};
-use crate::commands::objects::line::Line;
-use crate::commands::objects::which::{BEFORE_DELETION, WhenArgs, WhichArgs};
+use crate::commands::objects::in_cluster::NodesArgs;
+use crate::commands::objects::in_cluster::{get_command, log_command};
+use queries::line::Line;
+use crate::commands::objects::which::{WhenArgs, WhichArgs};
 use kube::Client;
+use queries::BEFORE_DELETION;
 use object_restore::cluster::{Found, History, HistoryError, Log, LogEntry, PointInTime};
 
 pub(super) struct NodeHistory<'n> {
@@ -62,7 +63,7 @@ impl History for NodeHistory<'_> {
     }
 
     async fn free_bytes(&self) -> Option<u64> {
-        let lines = self.nodes.ask(&self.client, &top_command()).await.ok()?;
+        let lines = self.nodes.ask(&self.client, &queries::remote::command::top()).await.ok()?;
         lines.iter().find_map(|line| match line {
             Line::Top(top) => top.database.as_ref()?.room_bytes(),
             _ => None,

@@ -3,7 +3,7 @@
 use super::changes::diff;
 use crate::cli::ask::report_step;
 use crate::cli::output;
-use crate::commands::objects::print::{for_reader, local, yaml};
+use crate::commands::objects::print::{for_reader, yaml};
 use jiff::Timestamp;
 use object_restore::cluster::{Event, Manifest, Outcome, UndoPlan, counted_kind};
 use object_restore::plan::{Action, Id, Item, Plan};

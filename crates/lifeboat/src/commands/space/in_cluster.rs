@@ -7,7 +7,7 @@ use crate::cli::ask::Consent;
 use crate::cli::exit_code;
 use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
-use crate::commands::objects::from_nodes::NodesArgs;
+use crate::commands::objects::in_cluster::NodesArgs;
 use anyhow::{anyhow, bail};
 use etcd_space::remote::BackupServer;
 use text::causes::with_causes;

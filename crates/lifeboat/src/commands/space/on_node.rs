@@ -11,6 +11,8 @@ use crate::cli::output::{self, Format};
 use crate::cli::runtime::runtime;
 use crate::commands::cluster_restore::terminal::Terminal;
 use crate::commands::objects::top;
+use crate::commands::objects::which::PrefixArgs;
+use queries::line::Top;
 use etcd_space::SpaceError;
 #[cfg(feature = "kubernetes")]
 use etcd_space::look_when_running;

@@ -2,8 +2,8 @@
 
 use crate::cli::exit_code;
 use crate::cli::output::{self, one_line};
-use crate::commands::objects::line::Used;
-use crate::commands::objects::print::local;
+use queries::line::Used;
+use text::time::local;
 use etcd_space::plan::{
     Done, Facts, Limits, Refusal, Serving, State, Step, caveats, deletion, refusals, steps,
 };
