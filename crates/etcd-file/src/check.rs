@@ -1,51 +1,49 @@
-//! Everything about a database file in one pass: its structure, its content, its numbers.
+//! Checks a database's structure and content and summarizes it, all in one pass.
 //!
-//! The SHA-256 of a snapshot is apart from this: it needs the bytes in the order of the file, and the trees have another order.
+//! A snapshot's SHA-256 is checked separately, because it needs file order, not tree order.
 
 use crate::bolt::{self, Bolt, Meta, OpenError};
 use crate::finding::{Finding, Findings};
 use crate::mvcc::{Content, Noticed, Summary};
 use crate::{Failure, Progress, ReadAhead, ReadAt, ScratchSource};
 
-/// Where a file comes from. This decides how strictly its two meta pages are checked.
+/// The source of a file, which determines how strictly its meta pages are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// The data of a snapshot with a trailer: the server wrote both meta pages for the snapshot, so both must be valid.
+    /// A snapshot with a trailer. The server wrote both meta pages for it, so both must be valid.
     Snapshot,
-    /// A member's own file, or a copy of it: after a crash one meta page may be partly written.
+    /// A member's database or a copy of it. One meta page may be torn after a crash.
     Database,
 }
 
-/// Both meta pages, and the list of free pages.
+/// The two meta pages and the free list.
 const PAGES_BESIDE_TREES: u64 = 3;
 const MAX_TXID: u64 = 1 << 62;
 
 /// The result of a check.
 #[derive(Debug, Clone)]
 pub struct Checked {
-    /// The valid meta with the higher transaction id. `None` if the file has no valid meta, or is truncated.
+    /// The newest valid meta. `None` if there is none or the file is truncated.
     pub meta: Option<Meta>,
-    /// High-water mark × page size, in bytes. `None` like `meta`.
+    /// The high-water mark times the page size. `None` if `meta` is.
     pub logical_bytes: Option<u64>,
     /// Number of pages that the trees use, including overflow pages.
     pub tree_pages: u64,
-    /// Problems of the pages.
+    /// Structural problems.
     pub structure: Findings,
-    /// Problems of the content. Not reliable if the structure has errors.
+    /// Content problems. Unreliable if the structure has errors.
     pub content: Findings,
-    /// Records that are missing: the file has lost data, or mixes two states of a database. Not reliable if the structure has
-    /// errors. Apart from `content`, because everything that the file still has is intact.
+    /// Missing records, which mean that the file lost data or mixes two database states. Separate
+    /// from `content` because the remaining data is intact. Unreliable if the structure has errors.
     pub missing: Findings,
-    /// The numbers of the content. `None` if the structure has errors.
+    /// A summary of the content. `None` if the structure has errors.
     pub summary: Option<Summary>,
 }
 
-/// Checks structure and content of a database, or of a snapshot without its trailer.
+/// Checks a database, or a snapshot without its trailer. Corruption is reported as findings, not as
+/// an error.
 ///
-/// Uses at most about 16 MiB of memory for any file; more data goes to `scratch`.
-///
-/// # Errors
-/// Why the check could not be completed. Damage is not an error but a finding.
+/// Uses at most about 16 MiB of memory for any file, and spills the rest to `scratch`.
 pub fn check(
     file: &dyn ReadAt,
     origin: Origin,
@@ -55,10 +53,7 @@ pub fn check(
     check_and_notice(file, origin, Noticed::default(), scratch, progress)
 }
 
-/// The same, and keeps the values of some keys.
-///
-/// # Errors
-/// Why the check could not be completed.
+/// Like [`check`], but also captures the values of the keys in `noticed`.
 pub fn check_and_notice(
     file: &dyn ReadAt,
     origin: Origin,
@@ -114,7 +109,7 @@ fn judge_metas(bolt: &Bolt<'_>, origin: Origin, findings: &mut Findings) {
             Origin::Database => finding.as_warning(),
         });
     }
-    // After the largest possible id comes 0, and then bbolt frees pages that are in use.
+    // When the ID wraps around to 0, bbolt frees pages that are in use.
     if bolt.meta.txid > MAX_TXID {
         findings.push(Finding::error(format!(
             "transaction ID {} is implausibly high",

@@ -1,9 +1,9 @@
-//! Why a check could not be made. A failure says nothing about the file.
+//! Defines errors that abort an operation without implying anything about the file.
 
 use std::io;
 use std::ops::ControlFlow;
 
-/// The check could not be completed. This does not mean that the file is damaged, or that it is intact.
+/// An I/O error or cancellation. The file may be either intact or corrupt.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
@@ -12,16 +12,16 @@ pub enum Failure {
     Read {
         /// Offset in the file where the read started, in bytes.
         offset_bytes: u64,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The temporary file could not be written or read back.
     #[error("cannot use the temporary file: {source}")]
     Scratch {
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The caller's [`Progress`] returned that the check should stop.
+    /// The [`Progress`] callback canceled the operation.
     #[error("cancelled")]
     Cancelled,
 }
@@ -39,7 +39,7 @@ impl Failure {
     }
 }
 
-/// Receives the number of bytes done since the last call, and returns whether to continue.
+/// Receives the number of bytes processed since the last call, and returns whether to continue.
 pub type Progress<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
 
 pub(crate) fn report(

@@ -1,33 +1,33 @@
-//! What a check found, and where.
+//! Collects the problems that a check finds, with their locations.
 
 use std::fmt;
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Unusual, but etcd reads the file and loses nothing. It is reported, but the file is not refused.
+    /// Unusual, but etcd reads the file without losing data, so it is accepted.
     Warning,
-    /// The file is damaged: it must not be used as a backup.
+    /// The file is corrupt and must not be used as a backup.
     Error,
 }
 
-/// A problem in a file, with its place.
+/// A problem in a file, with its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// Whether the file is damaged, or only unusual.
+    /// Whether the file is corrupt or merely unusual.
     pub severity: Severity,
-    /// The page of the problem. `None` if it does not belong to one page.
+    /// The affected page, if any.
     pub page: Option<u64>,
-    /// Offset in the file, in bytes. `None` if the problem has no place.
+    /// The file offset, if any.
     pub offset_bytes: Option<u64>,
-    /// The name of the bucket, shortened and made printable. `None` if the problem does not belong to one bucket.
+    /// The affected bucket, if any, truncated and escaped.
     pub bucket: Option<String>,
     /// What was expected and what was found.
     pub problem: String,
 }
 
 impl Finding {
-    /// An error that belongs to the whole file.
+    /// Creates an error finding without a location.
     pub fn error(problem: impl fmt::Display) -> Self {
         Finding {
             severity: Severity::Error,
@@ -38,14 +38,14 @@ impl Finding {
         }
     }
 
-    /// The same finding as a warning.
+    /// Downgrades the finding to a warning.
     #[must_use]
     pub fn as_warning(mut self) -> Self {
         self.severity = Severity::Warning;
         self
     }
 
-    /// The same finding with its page and the page's offset.
+    /// Sets the page and file offset.
     #[must_use]
     pub fn on_page(mut self, page: u64, offset_bytes: u64) -> Self {
         self.page = Some(page);
@@ -53,14 +53,14 @@ impl Finding {
         self
     }
 
-    /// The same finding with its offset in the file.
+    /// Sets the file offset.
     #[must_use]
     pub fn at_offset(mut self, offset_bytes: u64) -> Self {
         self.offset_bytes = Some(offset_bytes);
         self
     }
 
-    /// The same finding with its bucket's name, shortened and made printable.
+    /// Sets the bucket name, truncated and escaped.
     #[must_use]
     pub fn in_bucket(mut self, name: &[u8]) -> Self {
         self.bucket = Some(printable(name));
@@ -90,7 +90,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// A name from a file as text that can be shown: escaped, and not longer than a line.
+/// Escapes and truncates a name from a file for display.
 #[must_use]
 pub fn printable(name: &[u8]) -> String {
     const SHOWN_BYTES: usize = 48;
@@ -102,7 +102,7 @@ pub fn printable(name: &[u8]) -> String {
     text
 }
 
-/// Findings in the order in which they are found. All are counted, but only the first ones are kept.
+/// Findings in order of discovery. All are counted, but only the first few are kept.
 #[derive(Debug, Clone, Default)]
 pub struct Findings {
     kept: Vec<Finding>,
@@ -111,7 +111,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// How many findings of each severity are kept, so that a badly damaged file does not fill the memory.
+    /// The number of findings kept per severity, which bounds memory for a badly corrupted file.
     pub const KEPT: usize = 50;
 
     /// Counts a finding, and keeps it if it is among the first of its severity.
@@ -126,19 +126,19 @@ impl Findings {
         }
     }
 
-    /// How many errors there were.
+    /// Returns the total number of errors.
     #[must_use]
     pub fn errors(&self) -> u64 {
         self.errors
     }
 
-    /// How many warnings there were.
+    /// Returns the total number of warnings.
     #[must_use]
     pub fn warnings(&self) -> u64 {
         self.warnings
     }
 
-    /// The kept findings of one severity, in the order they were found.
+    /// Returns the kept findings of one severity, in order of discovery.
     pub fn of(&self, severity: Severity) -> impl Iterator<Item = &Finding> {
         self.kept
             .iter()

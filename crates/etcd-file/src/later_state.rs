@@ -1,7 +1,8 @@
-//! A later state of a database: the changes that were made since are added to it, as etcd stored them.
+//! Rolls a database forward by appending later changes in etcd's own format, or back by truncating.
 //!
-//! Everything before the last revision is marked as compacted, as after a raise of the revision. etcd removes it when it starts. So a change that
-//! another one has replaced can come without its value: etcd only counts it.
+//! As after a revision bump, everything before the final revision is marked as compacted, and etcd
+//! removes it at startup. A superseded change may therefore omit its value, since etcd only counts
+//! it.
 
 use crate::bolt::{Appending, Bolt, FullPages, Rewrite, RewriteError};
 use crate::keyspace::KeyspaceError;
@@ -13,11 +14,8 @@ use std::ops::ControlFlow;
 
 const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 
-/// The opposite direction: removes the changes after a revision, which must not be compacted. Leases
-/// that have ended since get a TTL of `ended_lease_ttl_s`, so that their keys still expire.
-///
-/// # Errors
-/// The database can't be read.
+/// Removes all changes after `revision`, which must not have been compacted. Leases that have ended
+/// since get a TTL of `ended_lease_ttl_s`, so that their keys still expire.
 pub fn go_back<'b, 'f>(
     bolt: &'b Bolt<'f>,
     rewrite: &mut Rewrite<'b, 'f>,
@@ -40,17 +38,14 @@ pub fn go_back<'b, 'f>(
     Ok(LaterState { records, last }.finish(revision, &leases)?)
 }
 
-/// A database to which changes are added.
+/// Appends later changes to a database.
 pub struct LaterState<'r, 'b, 'f> {
     records: Appending<'r, 'b, 'f>,
     last: i64,
 }
 
 impl<'r, 'b, 'f> LaterState<'r, 'b, 'f> {
-    /// Begins after the last record.
-    ///
-    /// # Errors
-    /// The records can't be read.
+    /// Starts appending after the last record.
     pub fn after(rewrite: &'r mut Rewrite<'b, 'f>) -> Result<Self, RewriteError> {
         Ok(LaterState {
             records: rewrite.appending(KEY_BUCKET)?,
@@ -58,10 +53,8 @@ impl<'r, 'b, 'f> LaterState<'r, 'b, 'f> {
         })
     }
 
-    /// Adds a change, and returns the pages that are complete and must be written now. Changes come in the order of their revisions.
-    ///
-    /// # Errors
-    /// It is not after all others, or there are too many pages.
+    /// Appends a change, in revision order. Returns any completed pages, which the caller must
+    /// write now.
     pub fn push(
         &mut self,
         key: RecordKey,
@@ -72,10 +65,8 @@ impl<'r, 'b, 'f> LaterState<'r, 'b, 'f> {
         Ok(self.records.full_pages())
     }
 
-    /// Ends at a revision. `leases` says how many seconds the leases live that the new records have. Those that the database knows stay as they are.
-    ///
-    /// # Errors
-    /// The leases can't be read, or there are too many pages.
+    /// Finishes at `revision`. `leases` maps the new records' lease IDs to TTLs in seconds; leases
+    /// already in the database are left unchanged.
     pub fn finish(
         mut self,
         revision: i64,
@@ -86,7 +77,7 @@ impl<'r, 'b, 'f> LaterState<'r, 'b, 'f> {
             sub: 0,
         };
         if self.last < revision {
-            // The same marker as after a raise of the revision.
+            // Write the same marker as a revision bump.
             self.records.push(&end.to_key(), b"")?;
         }
         let rewrite = self.records.finish()?;

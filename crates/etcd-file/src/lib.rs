@@ -1,22 +1,21 @@
-//! etcd's files: bytes in, values out.
+//! Reads, verifies and writes etcd's on-disk formats.
 //!
-//! This crate reads the formats that etcd stores on disk, and checks whether they are intact. It does not use the
-//! network or the clock. It uses a disk only through [`ReadAt`] and [`Scratch`], so that the caller decides where bytes
-//! come from and where temporary data is stored. Every length that comes from a file is checked before it is used, and
-//! memory does not grow with the file.
+//! This crate uses neither the network nor the clock. It accesses the disk only through [`ReadAt`]
+//! and [`Scratch`], so the caller controls all I/O. Every length read from a file is checked before
+//! use, and memory does not grow with the file size.
 //!
-//! - [`bolt`]: bbolt, the database file: pages, metas, cursor, structural check.
-//! - [`mvcc`]: what etcd stores in it: revisions, records, hashes, semantic checks.
-//! - [`membership`], [`raft`]: members and their ids, the log, the snapshot of raft.
-//! - [`new_cluster`]: a database with which a new cluster begins.
-//! - [`later_state`]: a database to which later changes are added.
-//! - [`keyspace`]: the keys at the end of a database, ordered, compared with those of another.
-//! - [`snapshot_file`]: the SHA-256 trailer that `etcdctl snapshot save` leaves at the end.
-//! - [`sorter`]: sorts more records than memory can hold.
-//! - [`wire`]: protobuf messages.
-//! - [`check`]: all of it together, in one pass.
+//! - [`bolt`]: bbolt pages, cursors, rewrites and the structural check.
+//! - [`mvcc`]: etcd's records, revisions, hashes and the content check.
+//! - [`check`], [`finding`]: all checks in a single pass, and their results.
+//! - [`membership`], [`raft`]: members, the WAL and raft snapshots.
+//! - [`new_cluster`]: preparing a database to seed a new cluster.
+//! - [`later_state`]: rolling a database forward or back.
+//! - [`keyspace`]: listing and comparing live keys, and replaying the WAL onto them.
+//! - [`snapshot_file`]: the SHA-256 trailer that `etcdctl snapshot save` writes.
+//! - [`sorter`]: external sorting.
+//! - [`wire`]: protobuf encoding.
 
-// Others read these formats with its help, so each item says what it promises.
+// Other projects can use this crate to read these formats, so every public item is documented.
 #![deny(missing_docs)]
 
 pub mod bolt;

@@ -1,4 +1,5 @@
-//! Members of a cluster, their ids, and how they are stored (etcd-io/etcd: `server/etcdserver/api/membership/{member,cluster}.go`).
+//! Derives member and cluster IDs and encodes members as etcd does (etcd-io/etcd:
+//! `server/etcdserver/api/membership/{member,cluster}.go`).
 
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY as SHA1};
 use serde::Deserialize;
@@ -7,16 +8,16 @@ use std::fmt::Write;
 /// A voting member of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberIdentity {
-    /// Follows from the peer URLs and the token of the cluster.
+    /// The member ID, derived from the peer URLs and the cluster token.
     pub id: u64,
     /// The name, unique in the cluster.
     pub name: String,
-    /// The URLs for other members, in bytewise order.
+    /// The peer URLs, sorted bytewise.
     pub peer_urls: Vec<String>,
 }
 
 impl MemberIdentity {
-    /// A member of the cluster that has this token. Its id does not depend on its name.
+    /// Creates a member of the cluster with this token. The name does not affect the ID.
     #[must_use]
     pub fn new(name: &str, mut peer_urls: Vec<String>, token: &str) -> Self {
         peer_urls.sort();
@@ -32,13 +33,14 @@ impl MemberIdentity {
         }
     }
 
-    /// The key in bucket `members`: the id in hex digits, without leading zeros.
+    /// Returns the key in the `members` bucket: the hexadecimal ID without leading zeros.
     #[must_use]
     pub fn key(&self) -> Vec<u8> {
         format!("{:x}", self.id).into_bytes()
     }
 
-    /// The value in bucket `members`, and the context of the entry that adds the member to the cluster.
+    /// Returns the value in the `members` bucket, which is also the context of the raft entry that
+    /// adds the member.
     #[must_use]
     pub fn json(&self) -> Vec<u8> {
         let name = match self.name.as_str() {
@@ -49,32 +51,32 @@ impl MemberIdentity {
         format!("{{\"id\":{},\"peerURLs\":{urls}{name}}}", self.id).into_bytes()
     }
 
-    /// The value of `raftAttributes` in the old store of members.
+    /// Returns the value of `raftAttributes` in the v2 store.
     pub(crate) fn raft_attributes(&self) -> String {
         format!("{{\"peerURLs\":{}}}", json_list(&self.peer_urls))
     }
 }
 
-/// A member as a database lists it, in bucket `members`.
+/// A member as stored in the `members` bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct StoredMember {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Its name; empty before it has started.
+    /// The name, which is empty until the member has started.
     #[serde(default)]
     pub name: String,
-    /// The URLs for other members.
+    /// The peer URLs.
     #[serde(default, rename = "peerURLs")]
     pub peer_urls: Vec<String>,
-    /// The URLs for clients; none before it has started.
+    /// The client URLs, which are empty until the member has started.
     #[serde(default, rename = "clientURLs")]
     pub client_urls: Vec<String>,
-    /// Whether it has no vote yet.
+    /// Whether the member is a non-voting learner.
     #[serde(default, rename = "isLearner")]
     pub is_learner: bool,
 }
 
-/// The id of a cluster that begins with these members.
+/// Derives the ID of a cluster from its initial members.
 #[must_use]
 pub fn cluster_id(members: &[MemberIdentity]) -> u64 {
     let mut ids: Vec<_> = members.iter().map(|member| member.id).collect();
@@ -96,7 +98,7 @@ fn json_list(texts: &[String]) -> String {
     format!("[{}]", texts.join(","))
 }
 
-/// A text as Go's JSON writes it.
+/// Quotes a string as Go's `encoding/json` does.
 pub(crate) fn json_text(text: &str) -> String {
     let mut json = String::from("\"");
     for c in text.chars() {
@@ -126,7 +128,8 @@ mod tests {
 
     #[test]
     fn ids_are_those_of_etcd() {
-        // The constants of etcd-io/etcd: `membership/member_test.go`, and of every cluster with one member on localhost.
+        // Expected values are from etcd-io/etcd (`membership/member_test.go`) and from a default
+        // single-member cluster on localhost.
         let one = member("mem1", &["http://10.0.0.8:2379"], "");
         assert_eq!(one.id, 14_544_069_596_553_697_298);
         for urls in [
@@ -149,7 +152,7 @@ mod tests {
         let stored: StoredMember = serde_json::from_slice(&m1.json()).unwrap();
         assert_eq!((stored.id, &stored.name), (m1.id, &m1.name));
         assert_eq!(stored.peer_urls, m1.peer_urls);
-        // As etcd 3.6 writes a learner that has started.
+        // A started learner, as etcd 3.6 stores it.
         let learner = br#"{"id":12,"peerURLs":["http://a:1"],"isLearner":true,"name":"m2","clientURLs":["http://a:2"]}"#;
         let learner: StoredMember = serde_json::from_slice(learner).unwrap();
         assert!(learner.is_learner && learner.client_urls == ["http://a:2"]);

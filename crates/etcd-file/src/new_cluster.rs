@@ -1,5 +1,5 @@
-//! A database with which a new cluster begins: other members, and the log begins again. Everything else stays as it is
-//! (etcd-io/etcd: `etcdutl/snapshot/v3_snapshot.go`).
+//! Prepares a database to seed a new cluster by replacing its members and resetting its raft
+//! position (etcd-io/etcd: `etcdutl/snapshot/v3_snapshot.go`).
 
 use crate::bolt::{Entries, Rewrite, RewriteError};
 use crate::membership::{MemberIdentity, StoredMember};
@@ -17,13 +17,13 @@ const STORAGE_VERSION: &[u8] = b"storageVersion";
 const TERM: &[u8] = b"term";
 const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
-/// The alarm of a member whose data differs (`AlarmType` of `api/etcdserverpb/rpc.proto`).
+/// `AlarmType.CORRUPT` in `api/etcdserverpb/rpc.proto`.
 const CORRUPT: u64 = 2;
 
-/// What a database says about itself.
+/// The revisions, versions, alarms and membership recorded in a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
-    /// The revision of the last record, 0 without records. `--bump-revision` of `etcdutl` counts from here.
+    /// The revision of the last record, or 0. `etcdutl --bump-revision` counts from here.
     pub last_record: i64,
     /// The revision at which a member starts from this database.
     pub current_revision: i64,
@@ -33,22 +33,22 @@ pub struct Facts {
     pub storage_version: Option<String>,
     /// The version that the members agreed on, from etcd 3.5 on.
     pub cluster_version: Option<String>,
-    /// Members with a `CORRUPT` alarm: their data differed from that of the others.
+    /// The IDs of members with a `CORRUPT` alarm.
     pub corrupt: Vec<u64>,
-    /// Whether a member has a `NOSPACE` alarm: etcd refuses writes then.
+    /// Whether a `NOSPACE` alarm is active, so that etcd rejects writes.
     pub has_no_space: bool,
-    /// The members of the cluster. `None` if etcd cannot decode one of them; a new cluster has others.
+    /// `None` if a member cannot be decoded, which is harmless because a new cluster replaces them.
     pub membership: Option<Membership>,
-    /// The version that a downgrade leads to, while one is in progress.
+    /// The target version of a downgrade in progress.
     pub downgrade: Option<String>,
 }
 
 /// The members of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Membership {
-    /// The members, in the order of their ids.
+    /// The current members, sorted by ID.
     pub members: Vec<StoredMember>,
-    /// Ids of members that were removed.
+    /// The IDs of removed members.
     pub removed: Vec<u64>,
 }
 
@@ -77,19 +77,19 @@ struct Downgrade {
     enabled: bool,
 }
 
-/// Why a database does not say what it must.
+/// An error reading a database's metadata.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FactsError {
     /// The database can't be read.
     #[error(transparent)]
     Read(#[from] RewriteError),
-    /// A key that is no revision.
+    /// A key or value is not a valid revision.
     #[error("{place}: {problem}")]
     NotARevision {
-        /// The bucket, or the key in bucket `meta`.
+        /// The location of the invalid revision.
         place: &'static str,
-        /// What it is instead.
+        /// The parse error.
         problem: RevisionError,
     },
     /// An alarm that can't be read.
@@ -97,10 +97,7 @@ pub enum FactsError {
     Alarm,
 }
 
-/// Reads what a database says about itself, from its last record and its small buckets.
-///
-/// # Errors
-/// See [`FactsError`].
+/// Reads a database's metadata from its last record and its small buckets.
 pub fn facts(rewrite: &Rewrite<'_, '_>) -> Result<Facts, FactsError> {
     let revision = |place, key: &[u8]| match RecordKey::parse(key) {
         Ok(key) => Ok(key.revision.main),
@@ -153,24 +150,23 @@ pub fn facts(rewrite: &Rewrite<'_, '_>) -> Result<Facts, FactsError> {
     })
 }
 
-/// What is changed.
+/// The changes to make for a new cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Changes {
-    /// The members of the new cluster. With them raft's index and term become those of a log in which only they were added.
+    /// The new members. Setting them also resets the raft index and term to match a WAL that only
+    /// adds these members.
     pub members: Option<Vec<MemberIdentity>>,
-    /// The revision at which the new cluster begins. All earlier ones are then compacted, so that clients that watch read
-    /// everything again. It must be higher than that of the last record.
+    /// The new cluster's initial revision, which must exceed the last record's. All earlier
+    /// revisions are marked as compacted, which forces watchers to relist.
     pub revision: Option<i64>,
 }
 
-/// Changes the buckets. Only what is named here changes; users, leases, versions and the keys stay as they are, and a `CORRUPT` alarm.
+/// Applies `changes`, leaving users, leases, versions, keys and any `CORRUPT` alarm intact.
 ///
-/// A `NOSPACE` alarm goes. It is of a member that the new cluster does not have, and etcd refuses every write until a person clears it, also with a
-/// larger quota. If the database is above the quota, etcd raises it again at the next write (etcd-io/etcd: `quotaAlarmer.check` in
+/// `NOSPACE` alarms are removed. They belong to members that the new cluster does not have, and
+/// would block writes until cleared manually, even with a larger quota. If the database still
+/// exceeds the quota, the next write raises the alarm again (etcd-io/etcd: `quotaAlarmer.check` in
 /// `server/etcdserver/api/v3rpc/quota.go`).
-///
-/// # Errors
-/// The database can't be read, or can't be changed.
 pub fn change(rewrite: &mut Rewrite<'_, '_>, changes: &Changes) -> Result<(), RewriteError> {
     let mut meta = rewrite.read(META_BUCKET)?;
     if let Some(members) = &changes.members {
@@ -190,11 +186,8 @@ pub fn change(rewrite: &mut Rewrite<'_, '_>, changes: &Changes) -> Result<(), Re
     rewrite.replace(META_BUCKET, meta)
 }
 
-/// Like [`change`] with these members, but keeps all alarms, because they decide which requests etcd
-/// refuses during a replay.
-///
-/// # Errors
-/// The database cannot be read or changed.
+/// Replaces the members like [`change`], but keeps all alarms, because they determine which
+/// requests etcd rejects during a replay.
 pub fn prepare_replay(
     rewrite: &mut Rewrite<'_, '_>,
     members: &[MemberIdentity],
@@ -204,10 +197,7 @@ pub fn prepare_replay(
     rewrite.replace(META_BUCKET, meta)
 }
 
-/// Whether a member has raised an alarm.
-///
-/// # Errors
-/// The database cannot be read.
+/// Returns whether a member has an active alarm.
 pub fn has_alarm(rewrite: &Rewrite<'_, '_>, member_id: u64) -> Result<bool, RewriteError> {
     let alarms = rewrite.read(ALARM)?;
     let mut alarms = alarms.keys().map(|key| crate::mvcc::start::alarm(key));

@@ -1,26 +1,20 @@
-//! Reads bytes at offsets.
+//! Abstracts over positioned reads.
 //!
-//! Files are read and never mapped: if a mapped file is truncated, the process is killed.
+//! Files are never memory-mapped, because truncating a mapped file kills the process.
 
 use std::cell::RefCell;
 use std::io;
 
-/// A file, or anything else with bytes at offsets.
+/// A source of bytes that supports positioned reads.
 ///
-/// Readers in this crate expect the bytes not to change while they read; if they do, the result is a
-/// finding or an error, never a panic.
+/// The bytes should not change while being read. If they do, the result is a finding or an error,
+/// never a panic.
 pub trait ReadAt {
-    /// Fills `buf` with the bytes at `offset`.
-    ///
-    /// # Errors
-    /// The error of the operating system; [`io::ErrorKind::UnexpectedEof`] if the bytes end before
-    /// `buf` is full.
+    /// Fills `buf` from `offset`, or fails with [`io::ErrorKind::UnexpectedEof`] if too few bytes
+    /// remain.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// The total number of bytes.
-    ///
-    /// # Errors
-    /// The error of the operating system.
+    /// Returns the total size.
     fn size_bytes(&self) -> io::Result<u64>;
 }
 
@@ -63,7 +57,7 @@ impl ReadAt for std::fs::File {
     }
 }
 
-/// The first bytes of another source, such as a snapshot without its trailer.
+/// A prefix of another source, such as a snapshot without its trailer.
 #[derive(Clone, Copy)]
 pub struct Part<'a> {
     whole: &'a dyn ReadAt,
@@ -71,7 +65,7 @@ pub struct Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    /// The first `size_bytes` of `whole`.
+    /// Limits `whole` to its first `size_bytes`.
     pub fn first(whole: &'a dyn ReadAt, size_bytes: u64) -> Self {
         Part { whole, size_bytes }
     }
@@ -108,7 +102,8 @@ struct Ahead {
 
 impl<'a> ReadAhead<'a> {
     const AHEAD_BYTES: usize = 128 * 1024;
-    /// Reads with a gap up to this size still count as sequential: the pages between may be free, or belong to another tree.
+    /// The largest gap that still counts as sequential. Skipped pages may be free or belong to
+    /// another tree.
     const GAP_BYTES: u64 = 16 * 1024;
 
     pub(crate) fn of(file: &'a dyn ReadAt) -> io::Result<Self> {
@@ -143,7 +138,7 @@ impl ReadAt for ReadAhead<'_> {
             ahead.valid_bytes = 0;
             let place = ahead.buf.get_mut(..wanted).unwrap_or_default();
             if self.file.read_exact_at(place, offset).is_err() {
-                // Perhaps only bytes that were not requested cannot be read. Only the requested bytes may cause an error.
+                // Retry without read-ahead, so that only the requested bytes can cause an error.
                 return self.file.read_exact_at(buf, offset);
             }
             ahead.start = offset;
@@ -174,7 +169,7 @@ mod tests {
         let ahead = ReadAhead::of(&file).unwrap();
         let mut offset = 0;
         for step in 0..5000usize {
-            // Mostly onwards, at times back or far away, up to the last byte.
+            // Mostly read forward, with occasional jumps and reads of the last byte.
             offset = match step % 17 {
                 0 => step * 7919 % file.len(),
                 1 => file.len() - 100,

@@ -1,14 +1,11 @@
-//! Temporary files for data that does not fit in the memory budget.
+//! Abstracts over temporary files for data that exceeds the memory budget.
 
 use crate::ReadAt;
 use std::io;
 
-/// A temporary file. It is removed when it is dropped.
+/// A temporary file that is removed on drop.
 pub trait Scratch: ReadAt {
-    /// Adds `bytes` at the end.
-    ///
-    /// # Errors
-    /// The error of the operating system, most likely that the disk is full.
+    /// Appends `bytes` to the file.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
@@ -21,10 +18,7 @@ impl Scratch for Vec<u8> {
 
 /// Creates scratch files when they are needed. Most databases need none.
 pub trait ScratchSource {
-    /// A new, empty scratch file.
-    ///
-    /// # Errors
-    /// The file cannot be created.
+    /// Creates an empty scratch file.
     fn create(&self) -> io::Result<Box<dyn Scratch>>;
 }
 

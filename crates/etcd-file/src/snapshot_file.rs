@@ -1,9 +1,8 @@
-//! The trailer of a snapshot file.
+//! Locates and verifies the SHA-256 trailer of a snapshot.
 //!
-//! `etcdctl snapshot save` writes the database as the server streamed it, and after it the 32 bytes of
-//! its SHA-256, which the server sent last. A database is a whole number of pages and so a multiple of
-//! 512 bytes: a file with 32 bytes more carries a trailer (etcd-io/etcd:
-//! `etcdutl/snapshot/v3_snapshot.go`, `hasChecksum`).
+//! `etcdctl snapshot save` writes the streamed database followed by its 32-byte SHA-256. A
+//! database's size is a multiple of 512 bytes, so a file with 32 extra bytes has a trailer
+//! (etcd-io/etcd: `etcdutl/snapshot/v3_snapshot.go`, `hasChecksum`).
 
 use crate::failure::report;
 use crate::{Failure, Progress, ReadAt};
@@ -12,28 +11,28 @@ use ring::digest::{Context, SHA256};
 /// Length of the trailer, in bytes.
 pub const TRAILER_BYTES: u64 = 32;
 
-/// Every page size is a multiple of it.
+/// Every page size is a multiple of this.
 const SECTOR_BYTES: u64 = 512;
 
-/// Whether a file has a trailer, by the length of the file.
+/// The presence of a trailer, as inferred from the file size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trailer {
     /// The last 32 bytes are the SHA-256 of the first `data_bytes`.
     Present {
-        /// Length of the database in front of the trailer.
+        /// The size of the database before the trailer.
         data_bytes: u64,
     },
     /// The file is a database without a trailer, such as a member's own `db`.
     Absent,
     /// Neither: the file is truncated, or data was added.
     Misplaced {
-        /// Bytes after the last full sector; 0 without and 32 with a trailer.
+        /// The number of bytes after the last full sector, which is neither 0 nor 32.
         odd_bytes: u64,
     },
 }
 
 impl Trailer {
-    /// Decides by the length of a file, in bytes. Reads nothing.
+    /// Classifies a file by its size alone.
     #[must_use]
     pub fn of(file_bytes: u64) -> Self {
         match file_bytes % SECTOR_BYTES {
@@ -46,7 +45,7 @@ impl Trailer {
     }
 }
 
-/// The two digests that must be equal.
+/// A snapshot's stored and computed digests, which match if it is intact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digests {
     /// The digest in the trailer.
@@ -55,10 +54,7 @@ pub struct Digests {
     pub computed: [u8; 32],
 }
 
-/// Hashes the `data_bytes` of a snapshot and reads the trailer after them.
-///
-/// # Errors
-/// Why the bytes could not be read.
+/// Hashes the first `data_bytes` of a snapshot and reads the trailer that follows.
 pub fn digests(
     file: &dyn ReadAt,
     data_bytes: u64,
@@ -71,10 +67,7 @@ pub fn digests(
     Ok(Digests { stored, computed })
 }
 
-/// The SHA-256 of the first `data_bytes` of a file.
-///
-/// # Errors
-/// Why the bytes could not be read.
+/// Computes the SHA-256 of the first `data_bytes` of a file.
 pub fn sha256(
     file: &dyn ReadAt,
     data_bytes: u64,

@@ -1,4 +1,4 @@
-//! A set of pages, with one bit per page.
+//! Stores a set of pages as one bit per page.
 
 /// A set of page numbers below a fixed bound.
 pub(crate) struct Bitmap {
@@ -12,7 +12,7 @@ impl Bitmap {
         }
     }
 
-    /// Adds `bit`. Returns false if the set already contains it, or if it is not below the bound.
+    /// Adds `bit`. Returns false if it is already present or out of range.
     pub(crate) fn insert(&mut self, bit: u64) -> bool {
         match self.words.get_mut((bit / 64) as usize) {
             Some(word) => {

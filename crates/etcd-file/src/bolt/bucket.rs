@@ -1,4 +1,4 @@
-//! Buckets: a leaf element's value that is the start of another tree.
+//! Parses bucket headers, the leaf values that point to a nested tree.
 
 use super::Bolt;
 use super::ByteOrder;
@@ -6,17 +6,17 @@ use super::page::{Element, Page, PageError, Value};
 
 pub(crate) const BUCKET_HEADER_BYTES: u64 = 16;
 
-/// Where the tree of a bucket starts.
+/// The location of a bucket's root page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BucketRoot {
-    /// On a page of its own.
     Page(u64),
-    /// In the value itself, at these offsets of the file.
+    /// Stored in the value itself, at these file offsets.
     Inline { start: u64, end: u64 },
 }
 
 impl BucketRoot {
-    /// Reads a bucket's header: root page and sequence number, and after it the page of an inline bucket.
+    /// Parses a bucket header: the root page ID and sequence number, followed by the page itself if
+    /// the bucket is inline.
     pub(crate) fn parse(
         bolt: &Bolt<'_>,
         element: &Element,
@@ -43,7 +43,7 @@ impl BucketRoot {
         }
     }
 
-    /// Loads the first page of the bucket's tree; `host` is the page that the bucket's header is on.
+    /// Loads the bucket's root page. `host` is the page that holds the bucket header.
     pub(crate) fn load(self, bolt: &Bolt<'_>, page: &mut Page, host: u64) -> Result<(), PageError> {
         match self {
             BucketRoot::Page(id) => page.load(bolt, id),

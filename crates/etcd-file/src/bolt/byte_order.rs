@@ -1,11 +1,11 @@
-//! Reading and writing numbers in the byte order of the machine that wrote the file.
+//! Reads and writes integers in the byte order of the machine that wrote the file.
 
 /// The byte order of a file: little-endian from x86-64, arm64 and ppc64le, big-endian from s390x.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ByteOrder {
-    /// Lowest byte first.
+    /// Little-endian.
     Little,
-    /// Highest byte first.
+    /// Big-endian.
     Big,
 }
 

@@ -1,10 +1,13 @@
-//! The structural check: everything that `bbolt check` checks, and damage that a hostile file could hide from it.
+//! Checks a file's structure: everything that `bbolt check` covers, plus corruption that a
+//! malicious file could hide from it.
 //!
-//! One iterative walk over the tree of the valid meta with the higher transaction id. A bitmap with one bit per page
-//! detects cycles, shared pages and overlapping overflow before they are followed, so the work is bounded by the
-//! high-water mark. The other meta's tree is never walked: in a file cloned from a live member it may be partly overwritten.
+//! The check iteratively walks the tree of the newest valid meta. A page bitmap detects cycles,
+//! shared pages and overlapping overflow pages before they are followed, so the high-water mark
+//! bounds the work. The other meta's tree is never walked, because it may be partly overwritten in
+//! a file cloned from a running member.
 //!
-//! Buckets inside inline buckets are refused, because the work on a page would not be bounded by its size. bbolt never writes them.
+//! Buckets nested in inline buckets are rejected, because the work per page would be unbounded.
+//! bbolt never writes them.
 
 use super::bitmap::Bitmap;
 use super::bucket::BucketRoot;
@@ -15,36 +18,33 @@ use crate::failure::report;
 use crate::finding::{Finding, Findings};
 use crate::{Failure, Progress};
 
-/// Receives every element of every top-level bucket while the structure is checked.
+/// Receives every element of every top-level bucket during the structural check.
 ///
-/// Elements come in the order of the tree, which is key order in an intact file. After the first error in
-/// the findings, a visitor may not receive all elements.
+/// Elements arrive in tree order, which is key order in an intact file. After the first error
+/// finding, some may be skipped.
 pub trait Visitor {
-    /// A top-level bucket starts.
+    /// Starts a top-level bucket.
     fn bucket(&mut self, name: &[u8]);
 
-    /// The next element of the bucket that started last.
-    ///
-    /// # Errors
-    /// Why the walk must end early.
+    /// Visits the next element of the current bucket. An error aborts the walk.
     fn entry(&mut self, entry: Entry<'_>) -> Result<(), Failure>;
 }
 
 /// An element of a top-level bucket.
 pub struct Entry<'a> {
-    /// The key as raw bytes. Never empty, and at most twice [`MAX_KEY_BYTES`].
+    /// The raw key. Never empty, and at most twice [`MAX_KEY_BYTES`].
     pub key: &'a [u8],
     /// Whether it is a nested bucket.
     pub is_bucket: bool,
     /// The value. Empty for a nested bucket, as in bbolt's own cursor.
     pub value: Value<'a>,
-    /// The page of the element. For an inline bucket, the page that contains the bucket.
+    /// The page that holds the element or, for an inline bucket, the bucket.
     pub page: u64,
     /// Offset of the key in the file, in bytes.
     pub offset_bytes: u64,
 }
 
-/// The numbers of the structural check.
+/// Counts from the structural check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Report {
     /// Number of pages that the trees use, including overflow pages.
@@ -53,10 +53,8 @@ pub struct Report {
     pub buckets: u64,
 }
 
-/// Checks the structure of `bolt`, and passes its elements to `visitor`.
-///
-/// # Errors
-/// Why the walk ended early. Damage is not an error but a finding.
+/// Checks the structure of `bolt` and passes its elements to `visitor`. Corruption is reported in
+/// `findings`, not as an error.
 pub fn check(
     bolt: &Bolt<'_>,
     visitor: &mut dyn Visitor,
@@ -103,9 +101,9 @@ struct Walk<'w, 'f> {
 struct Level {
     page: Page,
     next: u64,
-    /// Whether it is the first page of its bucket.
+    /// Whether this is its bucket's root page.
     starts_bucket: bool,
-    /// End of the data of the elements so far. In a file that bbolt wrote there are no gaps between elements.
+    /// The end of the element data so far. bbolt leaves no gaps between elements.
     data_end: u64,
     packed: bool,
 }
@@ -113,13 +111,13 @@ struct Level {
 /// A bucket on the path from the root to the current element.
 struct OpenBucket {
     name: Vec<u8>,
-    /// The last key. No later key may be less.
+    /// The previous key, a lower bound for the next.
     bound: Vec<u8>,
-    /// Whether the next key may equal `bound`: the first key of a child page equals its key in the parent page.
+    /// Whether the next key may equal `bound`, as a child page's first key does.
     may_equal: bool,
-    /// Depth of the bucket's leaf pages, as the first of them shows.
+    /// The depth of the bucket's first leaf page.
     leaf_depth: Option<usize>,
-    /// Index in the stack of the bucket's first page.
+    /// The stack index of the bucket's root page.
     base: usize,
 }
 
@@ -165,7 +163,7 @@ impl<'f> Walk<'_, 'f> {
         }
     }
 
-    /// Adds a page error to the findings, or ends the walk if the file cannot be read.
+    /// Records corruption as a finding, and propagates I/O failures.
     fn report_error(&mut self, page: u64, error: PageError) -> Result<(), Failure> {
         match error {
             PageError::Failed(failure) => Err(failure),
@@ -185,7 +183,7 @@ impl<'f> Walk<'_, 'f> {
         self.findings.push(finding);
     }
 
-    /// The name of the innermost bucket with one: the root bucket has none.
+    /// Returns the name of the innermost bucket, or `None` for the root bucket.
     fn bucket_name(&self) -> Option<&[u8]> {
         let bucket = self.buckets.last()?;
         (!bucket.name.is_empty()).then_some(bucket.name.as_slice())
@@ -205,7 +203,7 @@ impl<'f> Walk<'_, 'f> {
         Ok(())
     }
 
-    /// Puts a page on the stack, unless it cannot be read or was already visited.
+    /// Pushes a page onto the stack. Returns false if it is unreadable or already visited.
     fn enter_page(
         &mut self,
         root: BucketRoot,
@@ -270,7 +268,7 @@ impl<'f> Walk<'_, 'f> {
         Ok(true)
     }
 
-    /// Marks a page and its overflow as used.
+    /// Marks a page and its overflow pages as used.
     fn mark(&mut self, id: u64, overflow: u32) -> Result<(), Failure> {
         for used in id..=id + u64::from(overflow) {
             self.report.tree_pages += 1;
@@ -310,7 +308,7 @@ impl<'f> Walk<'_, 'f> {
         }
     }
 
-    /// Continues the walk by one element.
+    /// Advances the walk by one element.
     fn step(&mut self, visitor: &mut dyn Visitor) -> Result<(), Failure> {
         let Some(mut level) = self.stack.pop() else {
             return Ok(());
@@ -367,7 +365,7 @@ impl<'f> Walk<'_, 'f> {
         Ok(())
     }
 
-    /// Checks one leaf element and passes it to the visitor. Returns the nested bucket to enter, if it is one.
+    /// Checks a leaf element and passes it to the visitor. Returns the bucket to enter, if any.
     fn leaf_element(
         &mut self,
         level: &mut Level,
@@ -438,8 +436,8 @@ impl<'f> Walk<'_, 'f> {
         Ok(root)
     }
 
-    /// Reports gaps and overlaps between the elements' data. Returns false for an overlap: if overlaps were followed,
-    /// the work on a page would not be bounded by its size.
+    /// Reports gaps and overlaps in the element data. Returns false for an overlap, because
+    /// following overlaps would make the work per page unbounded.
     fn check_packed(&mut self, level: &mut Level, element: &Element) -> bool {
         let overlaps = element.key_at < level.data_end;
         if element.key_at != level.data_end && (overlaps || level.packed) {
@@ -472,7 +470,7 @@ impl<'f> Walk<'_, 'f> {
             std::cmp::Ordering::Equal => !may_equal,
             std::cmp::Ordering::Less => true,
         };
-        // bbolt always writes them equal, and finds the place of a changed page by that.
+        // bbolt keeps the two keys equal, and relies on that to locate a modified page.
         let differs_from_parent = may_equal && key > bucket.bound.as_slice();
         bucket.may_equal = false;
         if !unordered {
@@ -499,7 +497,8 @@ impl<'f> Walk<'_, 'f> {
         self.push(finding.on_page(page, key_at));
     }
 
-    /// With a stored free list every page must be used or free. Without one, every page that is not used is free.
+    /// Checks that every page is used or free. Without a stored free list, all unused pages are
+    /// implicitly free.
     fn check_all_accounted_for(&mut self) {
         let Some(list) = &self.freelist else {
             return;

@@ -1,4 +1,4 @@
-//! Reading a bucket's elements in key order.
+//! Iterates over a bucket's elements in key order.
 
 use super::bucket::BucketRoot;
 use super::page::{Element, Kind, Page, PageError};
@@ -6,14 +6,14 @@ use super::{Bolt, MAX_DEPTH, Value};
 use crate::Failure;
 use crate::finding::Finding;
 
-/// Why a cursor cannot continue.
+/// An error that stops a cursor.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CursorError {
     /// The file could not be read.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// The tree is damaged. [`super::check`] finds all such places.
+    /// The tree is corrupt. [`super::check`] reports all such problems.
     #[error("{0}")]
     Damaged(Finding),
 }
@@ -29,16 +29,16 @@ impl CursorError {
     }
 }
 
-/// Goes through the elements of one bucket in ascending key order, with bounded memory, also on a
-/// damaged tree.
+/// Iterates over a bucket in ascending key order, in bounded memory even if the tree is corrupt.
 pub struct Cursor<'b, 'f> {
     bolt: &'b Bolt<'f>,
     root: BucketRoot,
-    /// The page that the bucket's header is on.
+    /// The page that holds the bucket header.
     host: u64,
     stack: Vec<Level>,
     spare: Vec<Page>,
-    /// Limits the walk: a tree with shared pages could be endless. An intact tree has no more pages than the file.
+    /// Bounds the walk, which could be endless if pages are shared. An intact tree has no more
+    /// pages than the file.
     pages_left: u64,
 }
 
@@ -60,17 +60,14 @@ pub struct Item<'p> {
 }
 
 impl<'f> Bolt<'f> {
-    /// A cursor at the first top-level bucket.
+    /// Returns a cursor over the top-level buckets.
     pub(super) fn buckets<'b>(&'b self) -> Result<Cursor<'b, 'f>, CursorError> {
         let mut buckets = Cursor::at(self, BucketRoot::Page(self.meta.root), 0);
         buckets.seek(b"")?;
         Ok(buckets)
     }
 
-    /// A cursor at the start of the top-level bucket `name`, if there is one.
-    ///
-    /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// Returns a cursor at the start of the top-level bucket `name`, if it exists.
     pub fn cursor<'b>(&'b self, name: &[u8]) -> Result<Option<Cursor<'b, 'f>>, CursorError> {
         let mut buckets = Cursor::at(self, BucketRoot::Page(self.meta.root), 0);
         buckets.seek(name)?;
@@ -101,18 +98,12 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
         }
     }
 
-    /// Goes to the first element whose key is `key` or greater.
-    ///
-    /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// Moves to the first element whose key is at least `key`.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), CursorError> {
         self.descend(key, false)
     }
 
-    /// Goes to the last element whose key is less than `key`, or to the first element if there is none.
-    ///
-    /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// Moves to the last element whose key is less than `key`, or else to the first element.
     pub fn seek_before(&mut self, key: &[u8]) -> Result<(), CursorError> {
         self.descend(key, true)?;
         if let Some(leaf) = self.stack.last_mut() {
@@ -121,7 +112,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
         Ok(())
     }
 
-    /// Goes to the leaf that has `key`, or the last key before it.
+    /// Descends to the leaf that holds `key` or, with `is_before`, its predecessor.
     fn descend(&mut self, key: &[u8], is_before: bool) -> Result<(), CursorError> {
         self.spare
             .extend(self.stack.drain(..).map(|level| level.page));
@@ -139,10 +130,7 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
         Ok(())
     }
 
-    /// The next element, or nothing at the end of the bucket.
-    ///
-    /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// Returns the next element, or `None` at the end of the bucket.
     // Not an iterator: the returned element borrows a page that the next call may replace.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<Item<'_>>, CursorError> {
@@ -216,14 +204,15 @@ impl<'b, 'f: 'b> Cursor<'b, 'f> {
         Ok(page)
     }
 
-    /// The index of the next element after a seek. On a branch page, also the child page to continue with.
+    /// Returns the index of the next element after a seek and, for a branch, the child to enter.
     fn position(
         &self,
         page: &mut Page,
         key: &[u8],
         is_before: bool,
     ) -> Result<(u64, Option<u64>), PageError> {
-        // The first element whose key is greater (branch, unless only keys before `key` are wanted) or not less (leaf) than `key`.
+        // Find the first key that is at least `key` or, on a branch without `is_before`, greater
+        // than `key`.
         let branch = page.kind == Some(Kind::Branch);
         let (mut low, mut high) = (0, page.count);
         while low < high {

@@ -1,4 +1,4 @@
-//! The stored free list, where there is one.
+//! Reads and checks the free list, if the file stores one.
 
 use super::Bolt;
 use super::bitmap::Bitmap;
@@ -6,19 +6,19 @@ use super::page::{FLAG_FREELIST, PageError, PageHeader, flags_name};
 use crate::Failure;
 use crate::finding::{Finding, Findings};
 
-/// The count in a header if the number of ids does not fit there. The number is then stored in front of the ids.
+/// The header count that means that the real count is too large and precedes the IDs instead.
 const COUNT_ELSEWHERE: u16 = 0xFFFF;
 const HEADER_BYTES: u64 = 16;
 const ID_BYTES: u64 = 8;
 
-/// The free pages of a file, and the pages that the list itself is on.
+/// The free pages of a file, and the pages that hold the list itself.
 pub(crate) struct Freelist {
     pub(crate) free: Bitmap,
     pub(crate) first_page: u64,
     pub(crate) pages: u64,
 }
 
-/// Reads the free list at `page`. Reports ids that are out of range, out of order or listed twice.
+/// Reads the free list at `page`, reporting out-of-range, unsorted and duplicate IDs.
 pub(crate) fn read(
     bolt: &Bolt<'_>,
     page: u64,

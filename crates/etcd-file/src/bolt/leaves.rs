@@ -1,4 +1,4 @@
-//! The lengths of the leaves that lead to no other page, from one pass through the file. Nearly all pages are such leaves.
+//! Indexes the leaves without nested buckets (nearly all pages) in one sequential pass.
 
 use super::meta::PAGE_HEADER_BYTES;
 use super::page::{ELEMENT_BYTES, FLAG_LEAF, PageHeader};
@@ -7,9 +7,11 @@ use crate::Failure;
 
 const READ_BYTES: u64 = 1 << 20;
 
-/// For each page, the length in pages of the leaf without buckets that begins there. 0 if there is none, or if only all of it would show that.
+/// For each page, the length in pages of the bucket-free leaf that starts there, or 0 if there is
+/// none or the first page is not enough to tell.
 ///
-/// A free page, or a part of a value, can look like such a leaf. So it counts only for a page that a tree refers to.
+/// A free page or part of a value can look like a leaf, so an entry is meaningful only for pages
+/// that a tree references.
 #[derive(Default)]
 pub(super) struct Leaves(Vec<u8>);
 
@@ -43,7 +45,7 @@ fn length(order: ByteOrder, id: u64, page: &[u8]) -> Option<u8> {
     if header.id != id || header.flags != FLAG_LEAF {
         return None;
     }
-    // Each element begins with its flags, and only a bucket has one.
+    // Each element starts with its flags, which are nonzero only for a bucket.
     let flags = |index| order.u32_at(page, PAGE_HEADER_BYTES + index * ELEMENT_BYTES as usize);
     let has_only_values = (0..usize::from(header.count)).all(|index| flags(index) == Some(0));
     let pages = u8::try_from(header.overflow).ok()?.checked_add(1)?;

@@ -1,42 +1,41 @@
-//! The meta pages: where the tree of a transaction starts.
+//! Parses and encodes meta pages, which point to a transaction's root page.
 
 use super::ByteOrder;
 
-/// Bytes of a page header.
 pub(crate) const PAGE_HEADER_BYTES: usize = 16;
-/// Bytes of page header and meta together.
+/// The combined size of the page header and the meta.
 pub(crate) const META_END: usize = PAGE_HEADER_BYTES + 64;
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 const CHECKSUMMED_BYTES: usize = 56;
-/// `freelist` of a file whose writer does not store it; etcd on Linux never does.
+/// The `freelist` value when no free list is stored, as is always the case for etcd on Linux.
 const NO_FREELIST: u64 = u64::MAX;
 const MIN_PAGE_SIZE: u32 = 1 << 10;
 const MAX_PAGE_SIZE: u32 = 1 << 24;
 
-/// A meta whose magic, version and checksum are right.
+/// A meta with a valid magic number, version and checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Meta {
     /// Byte order of the whole file.
     pub byte_order: ByteOrder,
     /// Page size, in bytes.
     pub page_size: u32,
-    /// Page on which the tree of buckets starts.
+    /// The root page of the tree of buckets.
     pub root: u64,
-    /// First page of the free list, where one is stored.
+    /// The first page of the free list, if one is stored.
     pub freelist: Option<u64>,
     /// The first page number that was never allocated.
     pub high_water_mark: u64,
     /// The transaction that wrote this meta.
     pub txid: u64,
-    /// The page number in the header in front of the meta, which bbolt itself does not look at.
+    /// The page ID in the page header, which bbolt itself ignores.
     pub(crate) header_id: u64,
-    /// The page type in that header.
+    /// The page type in the page header.
     pub(crate) header_flags: u16,
 }
 
-/// Why a meta page can't be used.
+/// The reason why a meta page is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MetaProblem {
@@ -49,13 +48,13 @@ pub enum MetaProblem {
         /// The magic in the file, read as little-endian.
         found: u32,
     },
-    /// A format that did not exist when this was written.
+    /// An unsupported file format version.
     #[error("file format version is {found}, expected {VERSION}")]
     Version {
         /// The version in the file.
         found: u32,
     },
-    /// A torn or damaged meta.
+    /// A torn or corrupt meta.
     #[error("checksum is {found:016x}, expected {expected:016x}")]
     Checksum {
         /// The computed checksum.
@@ -71,12 +70,12 @@ pub enum MetaProblem {
         /// The page size in the file.
         found: u32,
     },
-    /// The meta page is not where its page size requires it.
+    /// The meta page's offset does not match its page size.
     #[error("page size is {found}, but the offset of the meta page implies {expected}")]
     Place {
-        /// The page size that its position requires.
+        /// The page size implied by the offset.
         expected: u64,
-        /// The page size that it contains.
+        /// The page size in the meta.
         found: u32,
     },
     /// This meta page and the other one were written by machines of different byte orders.
@@ -85,10 +84,7 @@ pub enum MetaProblem {
 }
 
 impl Meta {
-    /// Reads the meta of a page from the page's first 80 bytes.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses a meta from the first 80 bytes of its page.
     pub fn parse(page: &[u8]) -> Result<Meta, MetaProblem> {
         let meta = page
             .get(PAGE_HEADER_BYTES..META_END)
@@ -130,7 +126,7 @@ impl Meta {
 }
 
 impl Meta {
-    /// The page header and the meta, with its checksum.
+    /// Encodes the page header and the meta, including its checksum.
     pub(crate) fn to_bytes(self) -> Vec<u8> {
         let order = self.byte_order;
         let mut page = Vec::with_capacity(META_END);
@@ -153,8 +149,8 @@ impl Meta {
 }
 
 impl Meta {
-    /// The two meta pages of a snapshot of this transaction, as a member streams them: the second one is of the transaction before, with
-    /// the same content (etcd-io/bbolt: `tx.go`, `WriteTo`).
+    /// Returns the two meta pages as a member streams them in a snapshot. The second has the same
+    /// content but the previous transaction ID (etcd-io/bbolt: `tx.go`, `WriteTo`).
     #[must_use]
     pub fn snapshot_pages(self) -> [Vec<u8>; 2] {
         let first = Meta {
@@ -174,7 +170,7 @@ impl Meta {
     }
 }
 
-/// FNV-1a with 64 bits, the checksum of meta pages.
+/// Computes 64-bit FNV-1a, the checksum of meta pages.
 fn fnv1a_64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)

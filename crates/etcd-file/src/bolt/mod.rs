@@ -1,9 +1,15 @@
-//! bbolt: the database file of etcd, file format version 2.
+//! Reads, checks and modifies bbolt files (format version 2), etcd's database format.
 //!
-//! A file is an array of pages of one size. Two of them are metas, which name the root page of a
-//! copy-on-write B+tree of buckets; a transaction writes its changed pages to free places and then one
-//! meta. Numbers are in the byte order of the machine that wrote the file (etcd-io/bbolt:
+//! A file is an array of equally sized pages. Two meta pages point to the root of a copy-on-write
+//! B+tree of buckets; a transaction writes its modified pages to free space and then writes one
+//! meta. Integers use the byte order of the machine that wrote the file (etcd-io/bbolt:
 //! `internal/common/{page,meta,bucket,inode}.go`, `db.go`, `tx_check.go`).
+//!
+//! - `open`, `meta`, `page`, `bucket`, `freelist`: the file format.
+//! - `cursor`: iteration in key order.
+//! - `check`: the structural check.
+//! - `unused`: blocks that hold only free pages.
+//! - `rewrite`: new pages for a modified database.
 
 mod bitmap;
 mod bucket;

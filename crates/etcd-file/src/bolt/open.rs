@@ -1,4 +1,4 @@
-//! Opening a file: its page size, its byte order, and which of its two metas is used.
+//! Opens a bbolt file, determining its page size, byte order and active meta.
 
 use super::meta::META_END;
 use super::{MAX_PAGES, Meta, MetaProblem};
@@ -8,28 +8,29 @@ use crate::{Failure, ReadAt};
 pub struct Bolt<'a> {
     pub(crate) file: &'a dyn ReadAt,
     pub(crate) size_bytes: u64,
-    /// The valid meta with the higher transaction id.
+    /// The valid meta with the higher transaction ID.
     pub(crate) meta: Meta,
-    /// Both metas as they were found; page 0's first.
+    /// The results of parsing pages 0 and 1.
     pub(crate) metas: [Result<Meta, MetaProblem>; 2],
 }
 
-/// Why a file can't be walked at all.
+/// An error opening a bbolt file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The file could not be read.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// The file has 0 bytes.
+    /// The file is empty.
     #[error("the file is empty")]
     Empty,
-    /// Not a bbolt file, or both metas are damaged.
+    /// Not a bbolt file, or both metas are corrupt.
     #[error("no valid meta page: page 0: {first}; page 1: {second}")]
     NoMeta {
-        /// What is wrong with page 0.
+        /// The problem with page 0.
         first: MetaProblem,
-        /// What is wrong with page 1. If its place is unknown, the most specific problem at all possible places.
+        /// The problem with page 1. If its offset is unknown, the most specific problem at any
+        /// candidate offset.
         second: MetaProblem,
     },
     /// The file is truncated: pages are missing.
@@ -71,10 +72,7 @@ pub enum OpenError {
 }
 
 impl<'a> Bolt<'a> {
-    /// Reads both metas and takes the valid one with the higher transaction id, as bbolt does.
-    ///
-    /// # Errors
-    /// Why the file can't be walked.
+    /// Reads both metas and uses the valid one with the higher transaction ID, as bbolt does.
     pub fn open(file: &'a dyn ReadAt) -> Result<Self, OpenError> {
         let size_bytes = file.size_bytes().map_err(Failure::read(0))?;
         if size_bytes == 0 {
@@ -110,20 +108,20 @@ impl<'a> Bolt<'a> {
         Ok(bolt)
     }
 
-    /// The valid meta with the higher transaction id.
+    /// Returns the valid meta with the higher transaction ID.
     #[must_use]
     pub fn meta(&self) -> &Meta {
         &self.meta
     }
 
-    /// Bytes in use by the database: high-water mark × page size. The data of a snapshot has exactly this size.
+    /// Returns the high-water mark times the page size, which is the exact size of a snapshot
+    /// without its trailer.
     #[must_use]
     pub fn logical_bytes(&self) -> u64 {
         // Cannot overflow: `open` has checked that this is at most the size of the file.
         self.meta.high_water_mark * u64::from(self.meta.page_size)
     }
 
-    /// Offset of a page in the file.
     pub(crate) fn offset_of(&self, page: u64) -> u64 {
         page.saturating_mul(u64::from(self.meta.page_size))
     }
@@ -179,7 +177,8 @@ fn read_meta(
     Ok(Meta::parse(&page))
 }
 
-/// A meta is valid only at the place that its own page size requires. A copy elsewhere is part of a value, or old data.
+/// Rejects a meta whose offset does not match its page size. Such a copy is part of a value or
+/// stale data.
 fn at_own_place(meta: Result<Meta, MetaProblem>, page_size: u64) -> Result<Meta, MetaProblem> {
     match meta {
         Ok(meta) if u64::from(meta.page_size) != page_size => Err(MetaProblem::Place {
@@ -190,7 +189,7 @@ fn at_own_place(meta: Result<Meta, MetaProblem>, page_size: u64) -> Result<Meta,
     }
 }
 
-/// Without a valid page 0 the page size is unknown: looks for page 1 at every possible place.
+/// Searches every possible offset for page 1, since the page size is unknown without page 0.
 fn find_second_meta(
     file: &dyn ReadAt,
     size_bytes: u64,
@@ -199,7 +198,7 @@ fn find_second_meta(
     for page_size in (10..=24).map(|bits| 1u64 << bits) {
         match at_own_place(read_meta(file, size_bytes, page_size)?, page_size) {
             Ok(meta) => return Ok(Ok(meta)),
-            // The problem of a damaged meta is more specific than that of a place without a meta.
+            // A corrupt meta is a more specific problem than an offset without any meta.
             Err(problem @ (MetaProblem::Checksum { .. } | MetaProblem::Version { .. })) => {
                 reported = problem;
             }

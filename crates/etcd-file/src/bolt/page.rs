@@ -1,7 +1,7 @@
-//! Pages of the tree, read piece by piece so that no page is too large.
+//! Reads branch and leaf pages in bounded memory.
 //!
-//! A logical page is one page and the `overflow` pages after it, so that it can contain a value of any size. Therefore
-//! a page is never loaded completely, but through windows of 64 KiB. Most pages fit in the first window.
+//! A logical page includes its `overflow` pages and can be arbitrarily large, so it is read through
+//! 64 KiB windows. Most pages fit in the first window.
 
 use super::meta::PAGE_HEADER_BYTES;
 use super::{Bolt, ByteOrder, MAX_KEY_BYTES};
@@ -14,15 +14,12 @@ pub(crate) const FLAG_FREELIST: u16 = 0x10;
 pub(crate) const ELEMENT_BYTES: u64 = 16;
 pub(crate) const LEAF_FLAG_BUCKET: u32 = 0x01;
 const WINDOW_BYTES: u64 = 64 * 1024;
-/// Keys up to this length are read, so that a key that is too long is reported and the walk continues.
+/// Keys up to this length are read, so that the walk can report an oversized key and continue.
 const READABLE_KEY_BYTES: u32 = 2 * MAX_KEY_BYTES;
 
-/// Why a page can't be read further.
 #[derive(Debug)]
 pub(crate) enum PageError {
-    /// The disk failed.
     Failed(Failure),
-    /// The bytes are wrong.
     Damaged(String),
 }
 
@@ -32,12 +29,12 @@ impl From<Failure> for PageError {
     }
 }
 
-/// Bytes of the file that are in memory.
+/// A buffered range of the file.
 #[derive(Default)]
 pub(crate) struct Window {
     start: u64,
     valid_bytes: u64,
-    /// Never shrinks, so that its bytes need not be set to zero for each page.
+    /// Never shrinks, to avoid zeroing it for each page.
     buf: Vec<u8>,
 }
 
@@ -50,7 +47,7 @@ impl Window {
         self.valid_bytes = 0;
     }
 
-    /// Reads at least `len` bytes. Reads up to one window ahead, but nothing at or after `end`.
+    /// Reads at least `len` bytes, and up to one window ahead but not past `end`.
     fn fill(&mut self, file: &dyn ReadAt, at: u64, len: u64, end: u64) -> Result<(), Failure> {
         let bytes = len.max(WINDOW_BYTES.min(end.saturating_sub(at)));
         self.start = at;
@@ -105,7 +102,7 @@ impl PageHeader {
     }
 }
 
-/// The name of a page type, for messages.
+/// Returns the name of a page type, for messages.
 pub(crate) fn flags_name(flags: u16) -> String {
     match flags {
         FLAG_BRANCH => "branch".into(),
@@ -116,7 +113,7 @@ pub(crate) fn flags_name(flags: u16) -> String {
     }
 }
 
-/// Where one element's bytes are, as offsets in the file, all of them inside its page.
+/// The location of an element's data, as file offsets within its page.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Element {
     pub(crate) key_at: u64,
@@ -151,7 +148,7 @@ pub(crate) struct Page {
     pub(crate) overflow: u32,
     /// Whether this is the page of an inline bucket, which is inside a value of another page.
     pub(crate) inline: bool,
-    /// The start of the page: all of it if it is small, else its element array.
+    /// The start of the page: all of a small page, or the element array of a large one.
     head: Window,
     key: Window,
     value: Window,
@@ -182,7 +179,7 @@ impl Page {
         self.adopt(header, start + pages * page_size)
     }
 
-    /// Reads the page of an inline bucket, which is the part `start..end` of another page.
+    /// Reads an inline bucket's page, which occupies `start..end` within page `host`.
     pub(crate) fn load_inline(
         &mut self,
         bolt: &Bolt<'_>,
@@ -255,12 +252,12 @@ impl Page {
         Ok(())
     }
 
-    /// Offset in the file after the element array, where keys and values start.
+    /// Returns the file offset after the element array, where keys and values start.
     pub(crate) fn data_start(&self) -> u64 {
         self.start + PAGE_HEADER_BYTES as u64 + self.count * ELEMENT_BYTES
     }
 
-    /// Element `index`, with its bounds checked.
+    /// Returns element `index` after checking its bounds.
     pub(crate) fn element(&mut self, bolt: &Bolt<'_>, index: u64) -> Result<Element, PageError> {
         let order = bolt.meta.byte_order;
         let at = self.start + PAGE_HEADER_BYTES as u64 + index * ELEMENT_BYTES;
@@ -311,7 +308,8 @@ impl Page {
         Ok(element)
     }
 
-    /// The key of an element, and its value. A value of more than 64 KiB that is not in memory is not read yet.
+    /// Returns an element's key and value. A value over 64 KiB is read lazily unless it is already
+    /// buffered.
     pub(crate) fn key_and_value<'p>(
         &'p mut self,
         bolt: &Bolt<'p>,
@@ -340,7 +338,7 @@ impl Page {
     }
 }
 
-/// A value of a leaf element; a long one is read piece by piece.
+/// The value of a leaf element. Large values are read in chunks.
 pub struct Value<'a>(Inner<'a>);
 
 enum Inner<'a> {
@@ -354,13 +352,13 @@ enum Inner<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// A value that is in memory.
+    /// Wraps a value that is already in memory.
     #[must_use]
     pub fn whole(bytes: &'a [u8]) -> Self {
         Value(Inner::Whole(bytes))
     }
 
-    /// Length, in bytes.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
         match &self.0 {
@@ -369,13 +367,13 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Whether there are no bytes.
+    /// Returns whether the value is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The bytes, if all of them are in memory, as those of every value up to 64 KiB are.
+    /// Returns the bytes if they are all in memory, which is always true up to 64 KiB.
     #[must_use]
     pub fn in_memory(&self) -> Option<&[u8]> {
         match &self.0 {
@@ -384,11 +382,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The bytes from `at` on: `at_most` bytes, or fewer at the end of the value. At most 64 KiB of a value that is not
-    /// in memory.
-    ///
-    /// # Errors
-    /// Why the file could not be read.
+    /// Returns up to `at_most` bytes from offset `at`, limited to 64 KiB unless the value is in
+    /// memory.
     pub fn piece(&mut self, at: u64, at_most: u64) -> Result<&[u8], Failure> {
         match &mut self.0 {
             Inner::Whole(bytes) => {
@@ -410,10 +405,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Calls `each` with the bytes from `at` to `end`, in order, in as few pieces as possible.
-    ///
-    /// # Errors
-    /// Why the file could not be read.
+    /// Passes the bytes in `at..end` to `each`, in as few chunks as possible.
     pub fn pieces(
         &mut self,
         mut at: u64,

@@ -1,4 +1,4 @@
-//! Which parts of a file no page in use is in: bbolt keeps the pages that it frees, and writes them again later.
+//! Finds the parts of a file that hold only free pages, which bbolt keeps for later reuse.
 
 use super::bitmap::Bitmap;
 use super::bucket::BucketRoot;
@@ -10,20 +10,17 @@ use std::ops::Range;
 
 const HEADER_BYTES: usize = 16;
 
-/// The blocks of `block_bytes` in which no page is in use, as offsets in the file, adjoining ones together. What is behind the
-/// high-water mark is not among them.
-///
-/// # Errors
-/// The file can't be read, or is damaged.
+/// Returns the byte ranges of blocks of size `block_bytes` that hold no page in use. Adjacent
+/// blocks are merged, and anything past the high-water mark is excluded.
 pub fn unused_blocks(bolt: &Bolt<'_>, block_bytes: u64) -> Result<Vec<Range<u64>>, CursorError> {
     find(bolt, block_bytes, Leaves::default())
 }
 
-/// The same for a file that is read around the page cache. It reads the file from its beginning to its end, and only few pages once more. Page by page, a GiB takes
-/// more than 100,000 requests, and a disk in a cloud allows some thousands a second, which etcd needs, too.
+/// Like [`unused_blocks`], for reads that bypass the page cache: scans the file sequentially and
+/// rereads only a few pages.
 ///
-/// # Errors
-/// The file can't be read, or is damaged.
+/// Reading page by page takes over 100,000 requests per GiB, while a cloud disk allows a few
+/// thousand per second, shared with etcd.
 pub fn unused_blocks_with_few_reads(
     bolt: &Bolt<'_>,
     block_bytes: u64,
@@ -81,10 +78,10 @@ impl Used<'_, '_> {
         }
     }
 
-    /// Goes through the trees of all buckets.
+    /// Walks the trees of all buckets.
     fn walk(&mut self) -> Result<(), CursorError> {
         let bolt = self.bolt;
-        // For each page on the path, its children that are still to be entered, the next one last.
+        // For each page on the path, a stack of its unvisited children.
         let mut waiting: Vec<Vec<BucketRoot>> = vec![vec![BucketRoot::Page(bolt.meta.root)]];
         let mut hosts: Vec<u64> = vec![0];
         let mut page = Page::default();

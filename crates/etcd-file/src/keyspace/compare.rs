@@ -1,4 +1,4 @@
-//! Two sets of keys in one merge.
+//! Compares two sorted keyspaces in a single merge pass.
 
 use super::key_state::KeyState;
 use super::live_keys::LiveKeys;
@@ -7,7 +7,7 @@ use crate::{Failure, Progress};
 use serde::Serialize;
 use std::cmp::Ordering;
 
-/// What happens to a key when one database takes the place of another.
+/// The effect on a key of replacing one database with another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// Only the first database has it.
@@ -23,7 +23,7 @@ pub enum Change {
     },
 }
 
-/// What happens to a key, without its records.
+/// The kind of a [`Change`], without the key's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ChangeType {
@@ -35,10 +35,8 @@ pub enum ChangeType {
     Differs,
 }
 
-/// Shows what changes if the keys `to` take the place of the keys `from`, in the order of the keys. Returns the number of keys that stay.
-///
-/// # Errors
-/// The scratch file can't be read, or the caller stopped.
+/// Reports, in key order, the changes from replacing `from` with `to`. Returns the number of
+/// unchanged keys.
 pub fn compare(
     from: &mut LiveKeys<'_>,
     to: &mut LiveKeys<'_>,

@@ -1,4 +1,4 @@
-//! Why the keys of a database are not known.
+//! Defines the errors from reading a keyspace.
 
 use super::key_state::MAX_KEY_BYTES;
 use crate::Failure;
@@ -7,7 +7,7 @@ use crate::mvcc::{RecordsError, Revision};
 use crate::new_cluster::FactsError;
 use crate::raft::{TailProblem, WalError};
 
-/// Why the keys of a database can't be read.
+/// An error reading a database's keys.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyspaceError {
@@ -20,10 +20,10 @@ pub enum KeyspaceError {
     /// A small bucket can't be read.
     #[error(transparent)]
     Facts(#[from] FactsError),
-    /// The log can't be read.
+    /// The WAL can't be read.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// A key is longer than can be compared.
+    /// A key is too long to compare.
     #[error(
         "the key at revision {revision} is too long to compare: {found_bytes} bytes, limit \
          {MAX_KEY_BYTES}"
@@ -40,7 +40,7 @@ pub enum KeyspaceError {
     /// More entries, or more changed keys, than fit in the memory budget.
     #[error("the WAL is too far ahead of the database to replay: more than {limit} {what}")]
     TooMuch {
-        /// Of what.
+        /// The quantity that exceeded the limit.
         what: &'static str,
         /// The limit.
         limit: usize,
@@ -48,10 +48,7 @@ pub enum KeyspaceError {
 }
 
 impl KeyspaceError {
-    /// The failure that says nothing about the keys, if it is one.
-    ///
-    /// # Errors
-    /// Any other error, as it is.
+    /// Extracts an I/O error or cancellation, or returns any other error unchanged as `Err`.
     pub fn failure(self) -> Result<Failure, Self> {
         match self {
             KeyspaceError::Records(RecordsError::Cursor(CursorError::Failed(failure)))

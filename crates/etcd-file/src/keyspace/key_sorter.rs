@@ -1,4 +1,4 @@
-//! Makes [`SortedKeys`] out of records in the order of their revisions.
+//! Builds [`SortedKeys`] from records that arrive in revision order.
 
 use super::key_state::{KeyState, is_deleted};
 use super::sorted::{SortedKeys, SortedWriter};
@@ -19,13 +19,13 @@ impl<'s> KeySorter<'s> {
         }
     }
 
-    /// Takes a record. It is newer than all before.
+    /// Adds a record, which must be newer than all previous ones.
     pub(super) fn push(&mut self, state: &KeyState) -> Result<(), Failure> {
         let pushed = self.sorter.push(&state.key, &state.encode_numbers());
         pushed.map_err(Failure::scratch)
     }
 
-    /// Ends the records. Keys whose newest record deletes them are left out.
+    /// Returns the sorted keys, omitting those whose newest record is a tombstone.
     pub(super) fn finish(self) -> Result<SortedKeys, Failure> {
         let mut sorted = self.sorter.finish().map_err(Failure::scratch)?;
         let mut keys = SortedWriter::new(self.scratch)?;

@@ -1,16 +1,16 @@
-//! The newest record of a key, and its form in a scratch file.
+//! Defines the newest state of a key and its encoding in scratch files.
 
 use crate::Failure;
 use crate::mvcc::{KeyHash, Revision};
 use std::io;
 
-/// The longest key that can be compared, in bytes. Keys of Kubernetes have less than 1 KiB.
+/// The longest key that can be compared. Kubernetes keys are under 1 KiB.
 pub const MAX_KEY_BYTES: usize = 64 * 1024;
 pub(super) const KEY_LENGTH_BYTES: usize = 4;
 const FIXED_BYTES: usize = 8 * NUMBERS;
 const NUMBERS: usize = 9;
 
-/// The number of a label in [`super::Fingerprints`].
+/// The ID of a label in [`super::Fingerprints`].
 pub(super) type LabelNumber = u16;
 
 /// The newest record of a key.
@@ -35,7 +35,7 @@ pub struct KeyState {
 }
 
 impl KeyState {
-    /// All but the key.
+    /// Encodes every field except the key.
     pub(super) fn encode_numbers(&self) -> Vec<u8> {
         let numbers: [u64; NUMBERS] = [
             self.mod_revision.main.cast_unsigned(),
@@ -51,7 +51,7 @@ impl KeyState {
         numbers.map(u64::to_le_bytes).concat()
     }
 
-    /// Reads a record: what [`encode`] wrote.
+    /// Decodes a record written by [`encode`].
     pub(super) fn decode(record: &[u8]) -> Result<Self, Failure> {
         let key = key_of(record);
         let fixed = record.get(KEY_LENGTH_BYTES + key.len()..);
@@ -86,7 +86,7 @@ impl KeyState {
         })
     }
 
-    /// Whether a client would read the same from both records.
+    /// Returns whether both records look the same to a client.
     #[must_use]
     pub fn is_same_version(&self, other: &Self) -> bool {
         let metadata = |one: &Self| {
@@ -96,26 +96,24 @@ impl KeyState {
         metadata(self) == metadata(other) && self.has_same_value(other)
     }
 
-    /// Whether both records have the same value.
     pub(super) fn has_same_value(&self, other: &Self) -> bool {
         self.value_bytes == other.value_bytes && self.fingerprint == other.fingerprint
     }
 }
 
-/// Adds the record of a key to `out`.
+/// Appends an encoded record to `out`.
 pub(super) fn encode(key: &[u8], numbers: &[u8], out: &mut Vec<u8>) {
     out.extend((key.len() as u32).to_le_bytes());
     out.extend(key);
     out.extend(numbers);
 }
 
-/// Whether a record with these numbers deletes its key.
+/// Returns whether the output of `encode_numbers` describes a tombstone.
 pub(super) fn is_deleted(numbers: &[u8]) -> bool {
     let last = numbers.last_chunk();
     last.is_some_and(|last| u64::from_le_bytes(*last) & 1 != 0)
 }
 
-/// The key of an encoded record.
 pub(super) fn key_of(record: &[u8]) -> &[u8] {
     let Some((len, rest)) = record.split_first_chunk::<KEY_LENGTH_BYTES>() else {
         return &[];
@@ -124,7 +122,6 @@ pub(super) fn key_of(record: &[u8]) -> &[u8] {
         .unwrap_or_default()
 }
 
-/// Splits the first encoded record off.
 pub(super) fn split_first(records: &[u8]) -> Result<(&[u8], &[u8]), Failure> {
     let len = records.first_chunk::<KEY_LENGTH_BYTES>();
     let len = len.map(|len| u32::from_le_bytes(*len) as usize);

@@ -1,4 +1,4 @@
-//! Keys in order: those of a database, and over them what a log changed.
+//! Merges a database's keys with the changes replayed from its WAL.
 
 use super::Replayed;
 use super::key_state::{KeyState, key_of};
@@ -8,14 +8,14 @@ use crate::Failure;
 use std::collections::btree_map::Range;
 use std::iter::Peekable;
 
-/// Goes through keys in their order.
+/// Iterates over live keys in key order.
 pub struct LiveKeys<'k> {
     base: SortedReader<'k>,
     changed: Peekable<Range<'k, Vec<u8>, Option<Changed>>>,
 }
 
 impl<'k> LiveKeys<'k> {
-    /// All keys of a database, as a log left them.
+    /// Iterates over `base` with the changes in `log` applied.
     #[must_use]
     pub fn of(base: &'k SortedKeys, log: &'k Replayed) -> Self {
         LiveKeys {
@@ -24,11 +24,8 @@ impl<'k> LiveKeys<'k> {
         }
     }
 
-    /// The next key.
-    ///
-    /// # Errors
-    /// The scratch file can't be read.
-    // Not an iterator: it can fail, and nothing follows a failure.
+    /// Returns the next key.
+    // Not an `Iterator`, because iteration cannot continue after an error.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<KeyState>, Failure> {
         loop {

@@ -1,5 +1,7 @@
-//! The values of a few keys. Records are ordered by revision, not by key: a key whose revision is known is looked up, and all others are found in
-//! one pass over everything.
+//! Reads the values of selected keys.
+//!
+//! Records are ordered by revision, so a key can be looked up directly only if its revision is
+//! known. Otherwise a full scan is needed.
 
 use super::error::KeyspaceError;
 use crate::bolt::{Bolt, Value};
@@ -9,23 +11,20 @@ use crate::{Failure, ReadAhead, ReadAt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-/// How many keys are found at most.
 const MAX_KEYS: usize = 100_000;
 
-/// Which keys are looked for.
+/// Selects the keys to read.
 pub struct Wanted<'w> {
-    /// Whether a key is one of them.
+    /// Returns whether to select a key.
     pub is_wanted: &'w dyn Fn(&[u8]) -> bool,
-    /// The length of the longest one, in bytes.
+    /// The length of the longest selected key.
     pub max_key_bytes: u64,
-    /// A longer value is left out.
+    /// Longer values are omitted.
     pub max_value_bytes: u64,
 }
 
-/// Reads the newest values of these keys in one pass. A key that is deleted, or whose value is longer than `max_bytes`, is left out.
-///
-/// # Errors
-/// Why the database can't be read.
+/// Reads the newest values of `keys` in one scan, omitting deleted keys and values longer than
+/// `max_bytes`.
 pub fn newest_values(
     database: &dyn ReadAt,
     keys: &BTreeSet<Vec<u8>>,
@@ -40,10 +39,8 @@ pub fn newest_values(
     newest(database, &wanted, <[u8]>::to_vec)
 }
 
-/// Reads the newest values of some keys in one pass, and keeps of each what `part_of` returns. At most 100,000 keys are found.
-///
-/// # Errors
-/// Why the database can't be read.
+/// Reads the newest values of up to 100,000 selected keys in one scan, and maps each through
+/// `part_of`.
 pub fn newest<T>(
     database: &dyn ReadAt,
     wanted: &Wanted<'_>,
@@ -81,11 +78,8 @@ pub fn newest<T>(
     Ok(found)
 }
 
-/// Looks up the values of keys that were changed at these revisions, without a pass. A key without such a record is left out, and one whose value
-/// is longer than `max_bytes`.
-///
-/// # Errors
-/// Why the database can't be read.
+/// Looks up each key at the given mod revision, without a scan. Omits keys that have no such record
+/// and values longer than `max_bytes`.
 pub fn values_at(
     database: &dyn ReadAt,
     keys: &BTreeMap<Vec<u8>, i64>,

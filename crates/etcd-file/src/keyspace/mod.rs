@@ -1,8 +1,8 @@
-//! The keys that users see at the end of a database, in their order, in bounded memory.
+//! Lists and compares the live keys of databases, in key order and bounded memory.
 //!
-//! etcd stores every change of a key, ordered by revision. To compare two databases key by key, the newest record of each key is
-//! needed, ordered by key. So the records are sorted in a scratch file ([`read`]), what a log adds is laid over them
-//! ([`Replayed`]), and two sets of keys are compared in one merge ([`compare`]).
+//! etcd stores every change in revision order, but a comparison needs the newest record of each key
+//! in key order. So the records are sorted in a scratch file ([`read`]), overlaid with the changes
+//! from the WAL ([`Replayed`]) and compared in one merge pass ([`compare`]).
 
 mod compare;
 mod error;

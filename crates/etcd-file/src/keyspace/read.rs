@@ -1,4 +1,4 @@
-//! The newest record of each key of a database.
+//! Reads the newest record of each key in a database.
 
 use super::error::KeyspaceError;
 use super::key_sorter::KeySorter;
@@ -9,10 +9,7 @@ use crate::bolt::{Bolt, Value};
 use crate::mvcc::{KeyValue, RecordKey, Revision, each_record, user_record};
 use crate::{Failure, Progress, ReadAhead, ReadAt, ScratchSource};
 
-/// Reads the keys that a database has at its end.
-///
-/// # Errors
-/// Why they can't be read.
+/// Reads a database's live keys and fingerprints their values.
 pub fn read(
     database: &dyn ReadAt,
     fingerprints: &mut Fingerprints,
@@ -31,7 +28,6 @@ pub fn read(
     Ok(sorter.finish()?)
 }
 
-/// The key of a user.
 fn user_key(
     value: &mut Value<'_>,
     record: &KeyValue,

@@ -1,4 +1,4 @@
-//! The newest records of some keys, in the order of the keys, and the records themselves.
+//! Lists selected live keys in key order, and fetches their records by revision.
 
 use super::error::KeyspaceError;
 use super::key_sorter::KeySorter;
@@ -9,13 +9,11 @@ use crate::mvcc::buckets::KEY_BUCKET;
 use crate::mvcc::{KeyHash, Revision, each_record, user_record};
 use crate::{Failure, Progress, ReadAhead, ReadAt, ScratchSource};
 
-/// Keys of Kubernetes have less than 1 KiB. Longer ones are left out.
+/// Longer keys are skipped. Kubernetes keys are under 1 KiB.
 const MAX_SELECTED_KEY_BYTES: u64 = 4096;
 
-/// Reads the keys for which `is_wanted` answers yes. Reads no values, so it takes much less than [`super::read`].
-///
-/// # Errors
-/// Why the database can't be read.
+/// Reads the live keys that match `is_wanted`. Skips values, so it is much faster than
+/// [`super::read`].
 pub fn select(
     database: &dyn ReadAt,
     is_wanted: &dyn Fn(&[u8]) -> bool,
@@ -51,26 +49,20 @@ pub fn select(
     Ok(sorter.finish()?)
 }
 
-/// Looks records up by their revisions.
+/// Looks up records by revision.
 pub struct RecordsByRevision<'b, 'f> {
     records: Option<Cursor<'b, 'f>>,
     max_bytes: u64,
 }
 
 impl<'b, 'f> RecordsByRevision<'b, 'f> {
-    /// Records with more than `max_bytes` are left out.
-    ///
-    /// # Errors
-    /// Why the database can't be read.
+    /// Creates a reader that omits records larger than `max_bytes`.
     pub fn of(bolt: &'b Bolt<'f>, max_bytes: u64) -> Result<Self, KeyspaceError> {
         let records = bolt.cursor(KEY_BUCKET)?;
         Ok(RecordsByRevision { records, max_bytes })
     }
 
-    /// The record of a put as etcd stored it: a message `mvccpb.KeyValue`.
-    ///
-    /// # Errors
-    /// Why the database can't be read.
+    /// Returns the encoded `mvccpb.KeyValue` of the put at `revision`.
     pub fn get(&mut self, revision: Revision) -> Result<Option<Vec<u8>>, KeyspaceError> {
         let Some(records) = &mut self.records else {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! Sorted keys in a scratch file: blocks of one size, each with whole records, so that a key is found by a binary search.
+//! Stores sorted keys in a scratch file. Blocks have a fixed size and records never span them,
+//! which allows binary search.
 
 use super::key_state::{
     KEY_LENGTH_BYTES, KeyState, MAX_KEY_BYTES, damaged, encode, key_of, split_first,
@@ -8,13 +9,12 @@ use crate::{Failure, Scratch, ScratchSource};
 const BLOCK_BYTES: usize = 2 * MAX_KEY_BYTES;
 const USED_BYTES: usize = 4;
 
-/// The newest record of each key, in the order of the keys.
+/// The newest record of each key, in key order.
 pub struct SortedKeys {
     file: Box<dyn Scratch>,
     blocks: u64,
 }
 
-/// Writes sorted records.
 pub(super) struct SortedWriter {
     sorted: SortedKeys,
     block: Vec<u8>,
@@ -31,7 +31,7 @@ impl SortedWriter {
         })
     }
 
-    /// Adds the record of a key, which must be greater than the one before.
+    /// Appends a record, whose key must be greater than the previous one.
     pub(super) fn push(&mut self, key: &[u8], numbers: &[u8]) -> Result<(), Failure> {
         if self.block.len() + KEY_LENGTH_BYTES + key.len() + numbers.len() > BLOCK_BYTES {
             self.flush()?;
@@ -62,7 +62,6 @@ impl SortedWriter {
 }
 
 impl SortedKeys {
-    /// A reader at the first key.
     pub(super) fn reader(&self) -> SortedReader<'_> {
         SortedReader {
             sorted: self,
@@ -73,10 +72,10 @@ impl SortedKeys {
         }
     }
 
-    /// A reader at the first key that is `key` or greater.
+    /// Returns a reader at the first key that is at least `key`.
     pub(super) fn reader_from(&self, key: &[u8]) -> Result<SortedReader<'_>, Failure> {
         let mut reader = self.reader();
-        // The last block that begins with a key that is not greater.
+        // Find the last block whose first key is at most `key`.
         let (mut low, mut high) = (0, self.blocks);
         while low < high {
             let middle = low + (high - low) / 2;
@@ -99,7 +98,6 @@ impl SortedKeys {
         Ok(reader)
     }
 
-    /// The record of a key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<KeyState>, Failure> {
         let mut reader = self.reader_from(key)?;
         match reader.next()? {
@@ -156,7 +154,6 @@ impl SortedReader<'_> {
         self.block.get(self.at..self.used).unwrap_or_default()
     }
 
-    /// The next record, which stays the next one.
     pub(super) fn peek(&mut self) -> Result<Option<&[u8]>, Failure> {
         if self.at >= self.used {
             if self.next_block >= self.sorted.blocks {
@@ -168,7 +165,6 @@ impl SortedReader<'_> {
         Ok(Some(record))
     }
 
-    /// The next record.
     pub(super) fn next(&mut self) -> Result<Option<&[u8]>, Failure> {
         let Some(len) = self.peek()?.map(<[u8]>::len) else {
             return Ok(None);

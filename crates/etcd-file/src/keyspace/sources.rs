@@ -1,4 +1,4 @@
-//! What databases that are compared have in common: the fingerprints of values, and the labels that say what a value is.
+//! Fingerprints and labels values, so that databases can be compared without keeping their values.
 
 use super::key_state::{KeyState, LabelNumber};
 use crate::Failure;
@@ -6,20 +6,21 @@ use crate::bolt::Value;
 use crate::mvcc::{KeyHash, KeyHasher};
 use std::collections::HashMap;
 
-/// How much of a value is needed to know what it is.
+/// The length of the value prefix that determines its label.
 pub(super) const PREFIX_BYTES: u64 = 512;
-/// More labels than any cluster has kinds of objects. Values with further ones count as values with an empty label.
+/// More than any cluster has object kinds. Further labels are treated as empty.
 const MAX_LABELS: usize = 4096;
 
-/// Says what a value is, from its first 512 bytes. `None` if nothing is known of it, and an empty label if it is something without a name.
+/// Labels a value from its first 512 bytes. Returns `None` if the value is unrecognized, or an
+/// empty label if it is recognized but has no name.
 pub type LabelOf = fn(&[u8]) -> Option<&str>;
 
 const NO_LABEL: LabelNumber = 0;
 const EMPTY: LabelNumber = 1;
 const FIRST_TEXT: LabelNumber = 2;
 
-/// The fingerprints and the labels of values. Only keys that were read with the same `Fingerprints` can be compared: its
-/// secret is random, so no tenant can make two values with the same fingerprint.
+/// Computes fingerprints and labels for values. The hash key is random so that no tenant can craft
+/// a collision, which means that only keys read with the same instance are comparable.
 pub struct Fingerprints {
     hasher: KeyHasher,
     label_of: LabelOf,
@@ -28,14 +29,14 @@ pub struct Fingerprints {
 }
 
 impl Default for Fingerprints {
-    /// Without labels.
+    /// Creates an instance that assigns no labels.
     fn default() -> Self {
         Fingerprints::new(|_| None)
     }
 }
 
 impl Fingerprints {
-    /// A new secret.
+    /// Creates an instance with a fresh random hash key.
     #[must_use]
     pub fn new(label_of: LabelOf) -> Self {
         Fingerprints {
@@ -46,12 +47,12 @@ impl Fingerprints {
         }
     }
 
-    /// The fingerprint of the bytes of a value from `at` to `end`.
+    /// Hashes the bytes `at..end` of a value.
     pub(super) fn of(&self, value: &mut Value<'_>, at: u64, end: u64) -> Result<KeyHash, Failure> {
         self.hasher.hash(|each| value.pieces(at, end, each))
     }
 
-    /// The number of the label of a value that begins with `prefix`.
+    /// Returns the label ID for a value that starts with `prefix`.
     pub(super) fn number(&mut self, prefix: &[u8]) -> LabelNumber {
         let text = match (self.label_of)(prefix) {
             None => return NO_LABEL,
@@ -70,7 +71,7 @@ impl Fingerprints {
         number
     }
 
-    /// The label of the value of a key.
+    /// Returns the label of a key's value.
     #[must_use]
     pub fn label(&self, state: &KeyState) -> Option<&str> {
         let text = match state.label {

@@ -1,6 +1,7 @@
-//! Whether the records of each key follow from one another.
+//! Checks that each key's records form a consistent history.
 //!
-//! This is a part of the level `content`, because the number of live keys needs the same table of keys.
+//! This is part of the `content` verification level, because counting live keys needs the same key
+//! table.
 
 use super::buckets::KEY_BUCKET;
 use super::gaps::Gaps;
@@ -8,7 +9,7 @@ use super::keys::{KeyObserver, KeyRecord};
 use crate::Failure;
 use crate::finding::{Finding, Findings};
 
-/// Checks that each record of a key follows from the record before it, and that none is missing.
+/// Checks each record against the key's previous record, and tracks missing records.
 #[derive(Default)]
 pub(super) struct Chains {
     pub(super) gaps: Gaps,
@@ -20,7 +21,8 @@ pub(super) struct Chains {
 impl Chains {
     const KEPT: usize = 10;
 
-    /// Adds the problems to the findings. Whether records are missing depends on the compacted revision.
+    /// Adds the problems to `findings`. Returns the gaps, which can be evaluated only once the
+    /// compact revision is known.
     pub(super) fn report(self, findings: &mut Findings) -> Gaps {
         let more = self.broken_records.saturating_sub(self.broken.len() as u64);
         for problem in self.broken {
@@ -43,7 +45,7 @@ impl KeyObserver for Chains {
             return;
         };
         let (revision, previous) = (record.revision, before.revision);
-        // The marker of a revision bump has version 0, and nothing follows from it.
+        // A revision bump marker has version 0 and is exempt from these rules.
         let marker =
             !record.tombstone && record.version == 0 || !before.tombstone && before.version == 0;
         let problem = if marker {

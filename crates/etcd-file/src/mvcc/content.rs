@@ -1,6 +1,6 @@
-//! What is in a database, and whether it makes sense to etcd.
+//! Summarizes a database's content and checks that etcd can load it.
 //!
-//! It is a visitor of the structural check, so that the file is read only once.
+//! This runs as a visitor of the structural check, so the file is read only once.
 
 use super::buckets::{KEY_BUCKET, LEASE_BUCKET, META_BUCKET};
 use super::chains::Chains;
@@ -13,17 +13,18 @@ use crate::finding::{Finding, Findings, printable};
 use crate::{Failure, ScratchSource};
 use crc32c::crc32c_append;
 
-/// Half of the largest possible revision, so that a restore can still raise all revisions. etcd crashes at the largest one.
+/// Half the largest possible revision, leaving room for a revision bump. etcd crashes at the
+/// largest one.
 const MAX_REVISION: i64 = 1 << 62;
 
-/// The content of a database.
+/// A summary of a database's content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
     /// The hash that `etcdutl snapshot status` shows: CRC-32C over all buckets, keys and values.
     pub status_hash: u32,
     /// The revision of the last record, which `etcdutl snapshot status` shows; 0 without records.
     pub revision: i64,
-    /// The revision at which a member starts from this file: not less than `revision`.
+    /// The revision at which a member starts from this file. At least `revision`.
     pub current_revision: i64,
     /// The revision up to which history is compacted, or -1.
     pub compact_revision: i64,
@@ -39,24 +40,23 @@ pub struct Summary {
     pub cluster_version: Option<String>,
     /// Number of members of the cluster that the file comes from.
     pub members: u64,
-    /// Whether a member has the alarm `NOSPACE`: etcd refuses every write.
+    /// Whether a `NOSPACE` alarm is active, so that etcd rejects writes.
     pub is_out_of_space: bool,
-    /// The size of the pages in use: what a defragmentation leaves.
+    /// The size of the pages in use, which is what remains after defragmentation.
     pub in_use_bytes: u64,
-    /// The newest values of the keys that were asked for.
+    /// The newest values of the requested keys.
     pub noticed: Noticed,
-    /// Which of the records are the values of the live keys. HashKV needs it.
+    /// Marks the records that hold live values, for HashKV.
     pub(super) live_records: LiveRecords,
 }
 
-/// One bit for each record, at most 8 MiB; `None` for more records.
+/// A bitmap with one bit per record, or `None` if that would exceed 8 MiB.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LiveRecords(Option<Vec<u64>>);
 
 impl LiveRecords {
     pub(super) const MAX: u64 = 1 << 26;
 
-    /// None of so many records is live yet.
     fn none_of(records: u64) -> Self {
         let words = records.div_ceil(64) as usize;
         LiveRecords((records <= Self::MAX).then(|| vec![0; words]))
@@ -72,7 +72,7 @@ impl LiveRecords {
         }
     }
 
-    /// Whether the record with so many others before it is live. Unknown if there are too many records.
+    /// Returns whether the record at `index` is live, or `None` if there are too many to track.
     pub(super) fn contains(&self, index: u64) -> Option<bool> {
         let words = self.0.as_ref()?;
         let word = words.get((index / 64) as usize);
@@ -95,7 +95,7 @@ enum Bucket {
     Other,
 }
 
-/// Collects the content of a database.
+/// Checks and summarizes a database's content.
 pub struct Content<'s> {
     hasher: KeyHasher,
     keys: Keys<'s>,
@@ -119,7 +119,7 @@ pub struct Content<'s> {
 }
 
 impl<'s> Content<'s> {
-    /// Starts without any content. Keys that do not fit in memory go to `scratch`. The values of `noticed` are kept.
+    /// Creates a checker that spills keys to `scratch` and captures the values of `noticed`.
     pub fn new(scratch: &'s dyn ScratchSource, noticed: Noticed) -> Self {
         Content {
             hasher: KeyHasher::new(),
@@ -144,10 +144,8 @@ impl<'s> Content<'s> {
         }
     }
 
-    /// Completes the check after the walk, and returns the content, its problems, and which records are missing.
-    ///
-    /// # Errors
-    /// Why the file or the scratch file could not be read.
+    /// Completes the check. Returns the summary, the content findings and the missing-record
+    /// findings.
     pub fn finish(self, bolt: &Bolt<'_>) -> Result<(Summary, Findings, Findings), Failure> {
         let mut findings = self.findings;
         let in_bucket = |bucket: &[u8], problem: String| Finding::error(problem).in_bucket(bucket);
@@ -162,7 +160,7 @@ impl<'s> Content<'s> {
                 )));
             }
         }
-        // etcd 3.4 writes it with the first record and not before.
+        // etcd 3.4 does not write the index until the first record.
         let no_index = self.consistent_index.is_none_or(|index| index == 0);
         if self.has_meta_bucket && self.records > 0 && no_index {
             findings.push(in_bucket(
@@ -220,7 +218,7 @@ impl<'s> Content<'s> {
             cluster_version: self.cluster_version,
             members: self.members,
             is_out_of_space: self.is_out_of_space,
-            // Known when all pages were counted.
+            // Set by the caller once all pages have been counted.
             in_use_bytes: 0,
             noticed: self.noticed,
             live_records,
@@ -247,7 +245,7 @@ impl<'s> Content<'s> {
                 return Ok(());
             }
         };
-        // The tombstone mark is not part of the revision: both records would be the same change.
+        // The tombstone flag is not part of the revision, so this is a duplicate either way.
         if self.last == Some(revision) {
             report(format!("record at revision {revision}: duplicate revision"));
         }
@@ -260,9 +258,10 @@ impl<'s> Content<'s> {
         let last = self.last.replace(revision);
         let index = u32::try_from(self.records).unwrap_or(u32::MAX);
         self.records += 1;
-        // A restore with a revision bump writes a marker: a record with an empty value, which stands for the empty key.
+        // A revision bump writes a marker record with an empty value, which decodes as the empty
+        // key.
         let bump_marker = !tombstone && entry.value.is_empty();
-        // The marker is far above the record before it.
+        // The gap before a marker is expected.
         if !bump_marker {
             let gaps = &mut self.chains.gaps;
             gaps.record(last, revision, (page, offset_bytes));
@@ -387,7 +386,8 @@ impl<'s> Content<'s> {
         );
     }
 
-    /// Checks a value that etcd decodes when it starts. The limit here is far above etcd's own limit for a request.
+    /// Checks a value that etcd decodes at startup. The size limit is far above etcd's request
+    /// limit.
     fn decoded_at_start(&mut self, bucket: Bucket, entry: &mut Entry<'_>) -> Result<(), Failure> {
         const MAX_BYTES: u64 = 16 << 20;
         let (key, len) = (entry.key, entry.value.len());
@@ -518,7 +518,7 @@ impl KeyObserver for LiveKeys<'_, '_, '_> {
     }
 }
 
-/// Looks up leases in their bucket. Remembers the last ones found, because many keys share a lease.
+/// Looks up leases, caching recent hits because many keys share a lease.
 struct Leases<'b, 'f> {
     bucket: Option<crate::bolt::Cursor<'b, 'f>>,
     found: Vec<i64>,
@@ -565,7 +565,7 @@ impl<'b, 'f> Leases<'b, 'f> {
     }
 }
 
-/// Damage is already reported by the structural check. Here it only means that nothing is found.
+/// Treats corruption as "not found", since the structural check already reports it.
 fn tolerate_damage<T>(result: Result<T, CursorError>) -> Result<Option<T>, Failure> {
     match result {
         Ok(value) => Ok(Some(value)),

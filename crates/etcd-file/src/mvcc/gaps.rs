@@ -1,34 +1,37 @@
-//! Whether records are missing.
+//! Detects missing records.
 //!
-//! A transaction takes a revision only if it changes something, and its changes count from 0. A compaction removes records up to
-//! its revision, and none above it; there it keeps the newest record of each key that exists. So above the compacted revision no
-//! number is left out, and a change of an existing key has another record of this key before it (etcd-io/etcd:
-//! `server/storage/mvcc/kvstore_txn.go`, `kvstore_compaction.go`). A copy of the database of a running member breaks both rules.
+//! A transaction consumes a revision only if it changes something, and numbers its changes from 0.
+//! Compaction removes nothing above its revision and keeps the newest record of each live key. So
+//! above the compact revision, revisions are contiguous and every update has an earlier record of
+//! the same key (etcd-io/etcd: `server/storage/mvcc/kvstore_txn.go`, `kvstore_compaction.go`).
+//! Copying a running member's database can break both rules.
 //!
-//! Only a raise of the revision leaves out numbers, right below its marker. A key that did not change since the compaction can be missing
-//! without a trace. So a file without a SHA-256 is never called proven.
+//! Only a revision bump skips revisions, directly below its marker. A key that has not changed
+//! since the last compaction can be lost undetectably, so a file without a SHA-256 is never
+//! considered verified.
 
 use super::Revision;
 use super::buckets::KEY_BUCKET;
 use super::keys::KeyRecord;
 use crate::finding::{Finding, Findings};
 
-/// An empty store is at this revision, so its first change has the next one.
+/// The revision of an empty store. The first change gets the next one.
 const FIRST_REVISION: i64 = 1;
 
-/// Numbers that no record has.
+/// A range of missing revisions.
 struct Gap {
-    /// The last record before them. `None` if they are the first ones.
+    /// The record before the gap, if any.
     after: Option<Revision>,
-    /// The first record after them.
+    /// The record after the gap.
     before: Revision,
-    /// The highest revision of which something is missing.
+    /// The highest revision with a missing record.
     highest: i64,
     page: u64,
     offset_bytes: u64,
 }
 
-/// The newest gaps. Records come in their order, so if a gap is above the compacted revision, the last one is.
+/// Tracks only the latest gap of each kind. Records arrive in order, so if any gap is above the
+/// compact revision, the latest one is.
 #[derive(Default)]
 pub(super) struct Gaps {
     last: Option<Gap>,
@@ -36,7 +39,7 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    /// Takes the next record, and where it is.
+    /// Observes the next record and its location. `after` is the previous record's revision.
     pub(super) fn record(
         &mut self,
         after: Option<Revision>,
@@ -66,7 +69,7 @@ impl Gaps {
         });
     }
 
-    /// Takes a record that has no record of the same key before it.
+    /// Observes the first record of a key.
     pub(super) fn first_of_key(&mut self, record: &KeyRecord) {
         // The marker of a revision bump has version 0.
         if record.tombstone || record.version > 1 {
@@ -76,7 +79,7 @@ impl Gaps {
         }
     }
 
-    /// What is missing, if history is compacted up to this revision.
+    /// Reports the records that are missing above `compact_revision`.
     pub(super) fn report(self, compact_revision: i64) -> Findings {
         let mut findings = Findings::default();
         let compacted = if compact_revision > 0 {

@@ -1,11 +1,9 @@
-//! HashKV: the hash of all records up to a revision that members of a cluster compare (etcd-io/etcd:
+//! Computes HashKV, the hash that members compare to detect corruption (etcd-io/etcd:
 //! `server/storage/mvcc/hash.go`).
 //!
-//! It leaves out records that a compaction removes, so it is the same before and after a compaction: records up to
-//! the compact revision count only if they are the newest put of their key at the hashed revision.
-//!
-//! The check of the content has left one bit for each record: whether it is the value of a live key. So the records are read only once
-//! here.
+//! The hash excludes records that compaction removes, so it is the same before and after
+//! compaction: a record up to the compact revision counts only if it is its key's newest put at the
+//! hashed revision. The content check has already marked those, so one pass is enough.
 
 use super::Summary;
 use super::buckets::KEY_BUCKET;
@@ -15,7 +13,7 @@ use crate::bolt::Bolt;
 use crate::{Failure, Progress};
 use crc32c::crc32c_append;
 
-/// Why the hash cannot be computed.
+/// An error computing HashKV.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HashKvError {
@@ -36,12 +34,10 @@ impl From<Failure> for HashKvError {
     }
 }
 
-/// Computes HashKV at the current revision of a database whose compact revision is `compact_revision`, -1 for none.
+/// Computes HashKV at the current revision, as if compacted to `compact_revision` (-1 for never).
 ///
-/// `summary` is the content of the same database, which may be compacted to a lower revision: the result is the same.
-///
-/// # Errors
-/// Why it can't be computed.
+/// `summary` must describe the same database. Its own compact revision may be lower without
+/// affecting the result.
 pub fn hash_kv(
     bolt: &Bolt<'_>,
     summary: &Summary,
@@ -55,7 +51,7 @@ pub fn hash_kv(
         let dropped = main <= compact_revision && {
             let live = summary.live_records.contains(index);
             let live = live.ok_or(HashKvError::TooManyRecords)?;
-            // Without any live key, etcd leaves out no put.
+            // If there are no live keys, etcd excludes no puts.
             !live && summary.live_keys > 0 || main == compact_revision && key.tombstone
         };
         index += 1;

@@ -1,20 +1,20 @@
-//! The values of bucket `key`: protobuf `mvccpb.KeyValue` (etcd-io/etcd: `api/mvccpb/kv.proto`).
+//! Decodes `mvccpb.KeyValue`, the values in the `key` bucket (etcd-io/etcd: `api/mvccpb/kv.proto`).
 //!
-//! They are decoded here without a protobuf library and without a copy: a value can be larger than the memory budget, and
-//! only its numbers and the place of its key are needed.
+//! Decoding is hand-written and zero-copy, because a value can exceed the memory budget and only
+//! the numeric fields and the key's position are needed.
 
 use crate::Failure;
 use crate::bolt::Value;
 use crate::wire::{MAX_FIELD, varint};
 use std::ops::Range;
 
-/// Bytes of two varints, the most that precede the bytes of a field.
+/// The maximum size of a field's tag and length, which are both varints.
 const FIELD_HEAD_BYTES: u64 = 20;
 
-/// A record's value. The user's key and value are ranges in it.
+/// A decoded record. The user's key and value are byte ranges within the encoded message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyValue {
-    /// Where the user's key is, in bytes from the start of the record's value.
+    /// The byte range of the user's key.
     pub key: Range<u64>,
     /// The revision that created the key.
     pub create_revision: i64,
@@ -22,22 +22,22 @@ pub struct KeyValue {
     pub mod_revision: i64,
     /// Number of changes of the key since it was created; 1 for the first.
     pub version: i64,
-    /// Where the user's value is, in bytes from the start of the record's value.
+    /// The byte range of the user's value.
     pub value: Range<u64>,
     /// The lease that the key is attached to, or 0.
     pub lease: i64,
 }
 
-/// Why bytes are not a record's value.
+/// An error decoding a record.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
     /// The bytes are not protobuf, or not this message.
     #[error("malformed record at byte {at_bytes}: {problem}")]
     Malformed {
-        /// Where in the value.
+        /// The offset within the value.
         at_bytes: u64,
-        /// What is wrong there.
+        /// A description of the problem.
         problem: &'static str,
     },
     /// The file could not be read.
@@ -46,10 +46,7 @@ pub enum DecodeError {
 }
 
 impl KeyValue {
-    /// Reads a record's value. Unknown fields are skipped. If a field is repeated, the last one is used.
-    ///
-    /// # Errors
-    /// What is wrong with it, and where.
+    /// Decodes a record. Unknown fields are skipped, and the last of any repeated field wins.
     pub fn decode(value: &mut Value<'_>) -> Result<Self, DecodeError> {
         const VARINT: u64 = 0;
         const FIXED64: u64 = 1;

@@ -1,9 +1,9 @@
-//! State for each user key in bounded memory.
+//! Tracks per-key state in bounded memory.
 //!
-//! Some checks need the previous record of the same key: which keys are live, and whether versions increase by one. A
-//! database can have more keys than fit in memory. So a table contains the keys that came first, and the records of all
-//! other keys wait, in order, in partitions of a scratch file. Keys are distinguished by a 128-bit SipHash with a random
-//! secret for each run, so no file can be made with colliding keys.
+//! Counting live keys and checking versions requires each key's previous record, but a database can
+//! have more keys than fit in memory. The first keys go in a table, and the records of all others
+//! are spilled, in order, to partitions of a scratch file. Keys are identified by a 128-bit SipHash
+//! with a random key for each run, so no file can be crafted to collide.
 
 use crate::{Failure, Scratch, ScratchSource};
 use siphasher::sip128::{Hasher128, SipHasher13};
@@ -11,18 +11,18 @@ use std::collections::HashMap;
 use std::collections::hash_map::{Entry, RandomState};
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher};
 
-/// Number of keys that are kept in memory. Their table takes 7.1 MiB and is allocated at the start, because growing it
-/// would take three times as much.
+/// The number of keys held in memory. The table takes 7.1 MiB and is preallocated, because growing
+/// it would take three times as much.
 const RESIDENT_KEYS: usize = 100_000;
 const PARTITIONS: usize = 64;
 const PARTITION_BITS: u32 = PARTITIONS.trailing_zeros();
-/// Records of a partition that wait in memory before they are written together.
+/// The number of records buffered per partition before a write.
 const BUFFERED_RECORDS: usize = 170;
 const RECORD_BYTES: usize = 56;
-/// Levels of partitions. With 64 partitions per level, this is enough for more keys than any file can contain.
+/// The maximum partitioning depth. At 64 partitions per level, no file has enough keys to reach it.
 const MAX_DEPTH: u32 = 8;
 
-/// The hash of a user key. It is used instead of the key.
+/// A hash that stands in for a user key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyHash {
     pub(crate) high: u64,
@@ -35,11 +35,11 @@ impl std::hash::Hash for KeyHash {
     }
 }
 
-/// The data of one record that is kept for its key.
+/// The fields of a record that are tracked per key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyRecord {
     pub(crate) revision: i64,
-    /// How many records are before it in the database.
+    /// The record's zero-based position in the database.
     pub(crate) index: u32,
     pub(crate) tombstone: bool,
     pub(crate) create_revision: i64,
@@ -47,20 +47,19 @@ pub(crate) struct KeyRecord {
     pub(crate) lease: i64,
 }
 
-/// Receives the records of each key in their order.
+/// Receives each key's records in revision order.
 pub(crate) trait KeyObserver {
-    /// A record, and the previous record of the same key.
+    /// Observes a record along with the key's previous record.
     fn record(&mut self, before: Option<&KeyRecord>, record: &KeyRecord);
-    /// The last record of a key.
+    /// Observes the last record of a key.
     fn newest(&mut self, record: &KeyRecord) -> Result<(), Failure>;
 }
 
-/// Hashes user keys.
 #[derive(Clone)]
 pub(crate) struct KeyHasher(SipHasher13);
 
 impl KeyHasher {
-    /// A hasher with a random secret.
+    /// Creates a hasher with a random key.
     pub(crate) fn new() -> Self {
         let random = RandomState::new();
         KeyHasher(SipHasher13::new_with_keys(
@@ -69,7 +68,7 @@ impl KeyHasher {
         ))
     }
 
-    /// The hash of a key that comes in pieces.
+    /// Hashes input that is supplied in chunks.
     pub(crate) fn hash(
         &self,
         pieces: impl FnOnce(&mut dyn FnMut(&[u8])) -> Result<(), Failure>,
@@ -84,7 +83,7 @@ impl KeyHasher {
     }
 }
 
-/// The records of all keys, in memory or in a scratch file. See the module documentation.
+/// Pairs each record with its key's previous record, spilling to a scratch file as needed.
 pub(crate) struct Keys<'s> {
     scratch: &'s dyn ScratchSource,
     resident: HashMap<KeyHash, KeyRecord, BuildHasherDefault<Spread>>,
@@ -108,7 +107,6 @@ impl<'s> Keys<'s> {
         }
     }
 
-    /// Takes the next record.
     pub(crate) fn push(
         &mut self,
         key: KeyHash,
@@ -137,9 +135,9 @@ impl<'s> Keys<'s> {
         }
     }
 
-    /// Ends the stream of records: passes all waiting records, and the newest record of each key, to the observer.
+    /// Passes all spilled records, and the newest record of each key, to the observer.
     pub(crate) fn finish(mut self, observer: &mut dyn KeyObserver) -> Result<(), Failure> {
-        // Partitions to read, the next one last. Reading a partition can create smaller ones.
+        // A stack of unread partitions. Reading one can create smaller ones.
         let mut waiting = Vec::new();
         loop {
             for (_, record) in self.resident.drain() {
@@ -163,7 +161,7 @@ impl<'s> Keys<'s> {
     }
 }
 
-/// Records that wait, by partition.
+/// Spilled records, by partition.
 struct Spilled {
     file: Box<dyn Scratch>,
     file_bytes: u64,
@@ -199,7 +197,8 @@ impl Spilled {
     }
 
     fn push(&mut self, key: KeyHash, record: &KeyRecord) -> Result<(), Failure> {
-        // The table uses the low half of the hash. Partitions use the high half, with other bits at each depth.
+        // The table uses the low half of the hash, and each depth uses different bits of the high
+        // half.
         let index = (key.high >> (PARTITION_BITS * self.depth)) as usize % PARTITIONS;
         let Some(waiting) = self.partitions.get_mut(index) else {
             return Ok(());
@@ -291,7 +290,7 @@ impl KeyRecord {
     }
 }
 
-/// The hasher of the table. The keys are already hashes, so it does not change them.
+/// An identity hasher, since the table's keys are already hashes.
 #[derive(Default)]
 struct Spread(u64);
 

@@ -1,7 +1,7 @@
-//! The size of each live key.
+//! Reports the size of each live key.
 //!
-//! The check of the content has left one bit for each record: whether it is the value of a live key. So the records are read only once
-//! here, in their order, and of a large value only its length.
+//! The content check has already marked the live records, so one pass is enough, and large values
+//! need not be read.
 
 use super::Summary;
 use super::content::LiveRecords;
@@ -9,21 +9,19 @@ use super::records::{RecordsError, each_record, user_record};
 use crate::Progress;
 use crate::bolt::Bolt;
 
-/// The beginning of a key says what it is of.
+/// The length of the key prefix that is reported, which is enough to identify the resource.
 const KEY_BYTES: u64 = 512;
-/// etcd takes requests of 1.5 MiB by default. Longer values are not read.
+/// Longer values are not read. etcd's default request limit is 1.5 MiB.
 const MAX_VALUE_BYTES: u64 = 2 << 20;
 
-/// Gets the beginning of a key, its size, and its value if that was wanted.
+/// Receives a key prefix, the combined size of key and value, and the value if it was requested.
 pub type EachKey<'e> = &'e mut dyn FnMut(&[u8], u64, Option<&[u8]>) -> bool;
 
-/// Calls `each` with the first bytes of every live key, and with the bytes that the key and its value have. If it returns `true`, it is called again
-/// with the value. The order is that in which they were written. Returns `false` if there are too many records to know which ones are live.
+/// Calls `each` for every live key in revision order. If it returns `true`, it is called again with
+/// the value.
 ///
-/// `summary` is the content of the same database.
-///
-/// # Errors
-/// The records can't be read.
+/// Returns `false` if there are too many records to know which are live. `summary` must describe
+/// the same database.
 pub fn each_live_key(
     bolt: &Bolt<'_>,
     summary: &Summary,

@@ -1,6 +1,10 @@
-//! What etcd stores in its database: every change of a key as a record of bucket `key`, and beside it
-//! members, leases, users, alarms, and how far the raft log is reflected (etcd-io/etcd:
+//! Decodes and checks what etcd stores in its database: a record in the `key` bucket for every
+//! change, plus members, leases, users, alarms and the applied raft index (etcd-io/etcd:
 //! `server/storage/schema`, `server/storage/mvcc`).
+//!
+//! - `revision`, `key_value`, `records`: record decoding and iteration.
+//! - `content`: the content check, built on `chains`, `gaps`, `keys`, `start` and `noticed`.
+//! - `hash_kv`, `live`: HashKV and the sizes of live keys.
 
 pub(crate) mod buckets;
 mod chains;

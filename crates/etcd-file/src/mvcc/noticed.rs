@@ -1,30 +1,30 @@
-//! The values of a few keys, which a check sees on its way through all records.
+//! Captures the values of a few keys while a check scans the records.
 
 use super::KeyValue;
 use crate::Failure;
 use crate::bolt::Value;
 use std::collections::BTreeMap;
 
-/// Longer values are left out.
 const MAX_VALUE_BYTES: u64 = 64 << 10;
 
-/// Keys, and their newest values. `None` for a key that does not exist, or whose value is too long.
+/// The newest values of selected keys. A value is `None` if the key is absent or the value is too
+/// long.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Noticed(BTreeMap<Vec<u8>, Option<Vec<u8>>>);
 
 impl Noticed {
-    /// A few keys whose values are wanted.
+    /// Selects the keys to capture.
     #[must_use]
     pub fn of<K: Into<Vec<u8>>>(keys: impl IntoIterator<Item = K>) -> Self {
         Noticed(keys.into_iter().map(|key| (key.into(), None)).collect())
     }
 
-    /// The values that exist, ordered by their keys.
+    /// Returns the captured values in key order.
     pub fn values(&self) -> impl Iterator<Item = &[u8]> {
         self.0.values().filter_map(Option::as_deref)
     }
 
-    /// Takes a record. They come ordered by revision, so the last one of a key counts.
+    /// Observes a record. Records arrive in revision order, so the last one for a key wins.
     pub(super) fn record(
         &mut self,
         record: &KeyValue,
@@ -32,7 +32,7 @@ impl Noticed {
         stored: &mut Value<'_>,
     ) -> Result<(), Failure> {
         let key_bytes = record.key.end - record.key.start;
-        // Only a few keys are as long as one of these.
+        // Comparing lengths first avoids reading most keys.
         if !self.0.keys().any(|key| key.len() as u64 == key_bytes) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! The records of bucket `key`, one after another.
+//! Iterates over the records in the `key` bucket.
 
 use super::buckets::KEY_BUCKET;
 use super::{DecodeError, KeyValue, RecordKey};
@@ -6,7 +6,7 @@ use crate::bolt::{Bolt, CursorError, Value};
 use crate::failure::report;
 use crate::{Failure, Progress};
 
-/// Why records can't be read.
+/// An error reading records.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordsError {
@@ -24,7 +24,7 @@ impl From<Failure> for RecordsError {
     }
 }
 
-/// Calls `each` with every record up to `revision`: its key, parsed and raw, and its value.
+/// Calls `each` with the parsed key, raw key and value of every record up to `revision`.
 pub(crate) fn each_record<E: From<RecordsError>>(
     bolt: &Bolt<'_>,
     revision: i64,
@@ -46,7 +46,7 @@ pub(crate) fn each_record<E: From<RecordsError>>(
     Ok(())
 }
 
-/// The content of a record.
+/// Decodes a record, naming its revision in any error.
 pub(crate) fn user_record(
     key: &RecordKey,
     value: &mut Value<'_>,

@@ -1,4 +1,5 @@
-//! The keys of bucket `key` (etcd-io/etcd: `server/storage/mvcc/revision.go`).
+//! Parses and encodes the keys of the `key` bucket (etcd-io/etcd:
+//! `server/storage/mvcc/revision.go`).
 
 use std::fmt;
 
@@ -23,7 +24,7 @@ impl fmt::Display for Revision {
 }
 
 impl Revision {
-    /// The key of a record of this revision, which is no deletion.
+    /// Encodes the bucket key of a put at this revision.
     #[must_use]
     pub fn to_key(self) -> Vec<u8> {
         let mut key = self.main.to_be_bytes().to_vec();
@@ -36,17 +37,17 @@ impl Revision {
 /// The key of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordKey {
-    /// When the change was made.
+    /// The revision of the change.
     pub revision: Revision,
     /// Whether the change deleted the key.
     pub tombstone: bool,
 }
 
-/// Why bytes are not the key of a record.
+/// An error parsing a record key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RevisionError {
-    /// Neither a revision nor a revision with its tombstone mark.
+    /// The length fits neither a put nor a tombstone.
     #[error("revision is {found} bytes, expected {REVISION_BYTES} (or one more for a tombstone)")]
     Length {
         /// Number of bytes that were found.
@@ -73,7 +74,7 @@ pub enum RevisionError {
 }
 
 impl RecordKey {
-    /// The bytes that [`RecordKey::parse`] reads.
+    /// Encodes the key. This is the inverse of [`RecordKey::parse`].
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         let mut key = self.revision.to_key();
@@ -81,10 +82,7 @@ impl RecordKey {
         key
     }
 
-    /// Reads the key of a record.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses a key of the `key` bucket.
     pub fn parse(key: &[u8]) -> Result<Self, RevisionError> {
         let wrong_length = RevisionError::Length { found: key.len() };
         let (bytes, mark) = key

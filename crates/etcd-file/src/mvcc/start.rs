@@ -1,28 +1,28 @@
-//! Checks the values that etcd decodes when it starts, besides the records. etcd does not start if it cannot decode one of
-//! them. For each rule, a version from 3.4 to 3.7 was observed to crash or to lose data.
+//! Checks the values, other than records, that etcd must decode in order to start.
+//!
+//! For each rule, some version from 3.4 to 3.7 was observed to crash or lose data.
 
 use crate::wire::{self, Content, Field};
 use serde_json::Value as Json;
 
-/// `api/authpb/auth.proto`. name, password, roles, options.
+/// `User` in `api/authpb/auth.proto`: name, password, roles, options.
 const USER: &[Field] = &[
     Field::Bytes,
     Field::Bytes,
     Field::Bytes,
     Field::Message(&[Field::Number]),
 ];
-/// name, permissions (type, key, end of range).
+/// `Role`: name, permissions (type, key, range end).
 const ROLE: &[Field] = &[
     Field::Bytes,
     Field::Message(&[Field::Number, Field::Bytes, Field::Bytes]),
 ];
-/// etcd's own limit. A larger value overflows, and etcd deletes the keys of the lease just after its start.
+/// etcd's own limit. A larger TTL overflows, and etcd deletes the lease's keys at startup.
 pub(crate) const MAX_TTL_S: i64 = 9_000_000_000;
 
-/// The type of the alarm of a full database (`AlarmType` of `api/etcdserverpb/rpc.proto`).
+/// `AlarmType.NOSPACE` in `api/etcdserverpb/rpc.proto`.
 pub(crate) const NO_SPACE: u64 = 1;
 
-/// What is wrong with an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Problem {
     /// A version of etcd that may read this file crashes or loses data.
@@ -39,7 +39,7 @@ fn undecodable(what: &str, problem: &str) -> Problem {
     Problem::Error(format!("etcd cannot decode {what}: {problem}"))
 }
 
-/// An entry of bucket `lease`: ID, TTL and RemainingTTL (etcd-io/etcd: `server/lease/leasepb/lease.proto`).
+/// Checks a lease's ID, TTL and RemainingTTL (etcd-io/etcd: `server/lease/leasepb/lease.proto`).
 pub(super) fn lease(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     let Ok(id) = <[u8; 8]>::try_from(key).map(i64::from_be_bytes) else {
         return error(format!("lease ID is {} bytes, expected 8", key.len()));
@@ -61,14 +61,15 @@ pub(super) fn lease(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A key of bucket `alarm`: the member and the alarm (`AlarmMember` of `api/etcdserverpb/rpc.proto`).
+/// Parses a key of the `alarm` bucket into a member ID and an alarm type (`AlarmMember` in
+/// `api/etcdserverpb/rpc.proto`).
 pub(crate) fn alarm(key: &[u8]) -> Result<(u64, u64), Problem> {
     let [member, alarm] =
         wire::numbers(key).map_err(|problem| undecodable("this alarm", problem))?;
     Ok((member, alarm))
 }
 
-/// An entry of bucket `auth`.
+/// Checks an entry of the `auth` bucket.
 pub(super) fn auth(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     match key {
         b"authRevision" => match <[u8; 8]>::try_from(value).map(u64::from_be_bytes) {
@@ -78,7 +79,7 @@ pub(super) fn auth(key: &[u8], value: &[u8]) -> Result<(), Problem> {
             )),
             Err(_) => error(format!("authRevision is {} bytes, expected 8", value.len())),
         },
-        // With any other value than 1, etcd starts with authentication off and does not report it.
+        // For any value other than 1, etcd silently starts with authentication disabled.
         b"authEnabled" if !matches!(value, [0 | 1]) => {
             error("authEnabled is neither 0 nor 1: etcd would start with authentication disabled")
         }
@@ -86,7 +87,7 @@ pub(super) fn auth(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     }
 }
 
-/// An entry of bucket `authUsers`.
+/// Checks an entry of the `authUsers` bucket.
 pub(super) fn user(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     let mut name: &[u8] = &[];
     let mut is_text = true;
@@ -105,7 +106,7 @@ pub(super) fn user(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     Ok(())
 }
 
-/// An entry of bucket `authRoles`.
+/// Checks an entry of the `authRoles` bucket.
 pub(super) fn role(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     let mut name: &[u8] = &[];
     wire::read(value, ROLE, &mut |field, content| {
@@ -130,7 +131,7 @@ fn check_name(key: &[u8], name: &[u8], what: &str) -> Result<(), Problem> {
     ))
 }
 
-/// A key of bucket `members` or `members_removed`: an id, as hex digits.
+/// Checks that a key of the `members` or `members_removed` bucket is a hexadecimal ID.
 pub(super) fn member_id(key: &[u8]) -> Result<(), Problem> {
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if (1..=16).contains(&key.len()) && key.iter().all(is_digit) && !key.starts_with(b"0") {
@@ -140,7 +141,7 @@ pub(super) fn member_id(key: &[u8]) -> Result<(), Problem> {
     error(format!("\"{key}\" is not a hexadecimal member ID"))
 }
 
-/// An entry of bucket `cluster`.
+/// Checks an entry of the `cluster` bucket.
 pub(super) fn cluster(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     match key {
         b"clusterVersion" if !is_version(value, true) => {
@@ -154,7 +155,8 @@ pub(super) fn cluster(key: &[u8], value: &[u8]) -> Result<(), Problem> {
     }
 }
 
-/// etcd-io/etcd: `server/etcdserver/version/downgrade.go`. Go ignores the case of names, and uses the last of duplicate names.
+/// Checks the downgrade state (etcd-io/etcd: `server/etcdserver/version/downgrade.go`). Go matches
+/// field names case-insensitively and uses the last duplicate.
 fn downgrade(value: &[u8]) -> Result<(), Problem> {
     let fields = match serde_json::from_slice(value) {
         Ok(Json::Null) => return Ok(()),
@@ -203,7 +205,7 @@ pub(super) fn storage_version(value: &[u8]) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Whether this is three numbers without leading zeros. With `of_etcd_3`, the first must be 3.
+/// Returns whether `text` is `X.Y.Z` without leading zeros. With `of_etcd_3`, `X` must be 3.
 fn is_version(text: &[u8], of_etcd_3: bool) -> bool {
     const MAX_DIGITS: usize = 9;
     let is_number = |part: &[u8]| {

@@ -1,9 +1,9 @@
-//! Messages about the members of a raft group.
+//! Encodes raft membership messages.
 
 use super::protobuf;
 use crate::membership::MemberIdentity;
 
-/// Adds one voter, in a log. etcd adds the first members of a cluster by one such entry each.
+/// Encodes a `ConfChange` that adds a voter. etcd bootstraps a cluster with one per member.
 pub(super) fn add_member(member: &MemberIdentity) -> Vec<u8> {
     let mut change = Vec::new();
     protobuf::number(&mut change, 1, 0);
@@ -13,7 +13,7 @@ pub(super) fn add_member(member: &MemberIdentity) -> Vec<u8> {
     change
 }
 
-/// All of these are voters, and no change is under way.
+/// Encodes a `ConfState` with these voters and no change in progress.
 pub(super) fn voters(ids: &[u64]) -> Vec<u8> {
     let mut state = Vec::new();
     for id in ids {

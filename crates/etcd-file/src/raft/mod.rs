@@ -1,5 +1,9 @@
-//! What raft keeps beside the database: the log of entries, and the snapshot of the members (etcd-io/etcd: `server/storage/wal`,
-//! `server/etcdserver/api/snap`; etcd-io/raft: `raftpb/raft.proto`).
+//! Reads and writes raft's files: the WAL and the `.snap` snapshot (etcd-io/etcd:
+//! `server/storage/wal`, `server/etcdserver/api/snap`; etcd-io/raft: `raftpb/raft.proto`).
+//!
+//! - `wal_reader`, `wal_tail`, `wal_writer`: reading a WAL, finding unapplied entries, writing one.
+//! - `replay_requests`: selecting the entries to replay in a new cluster.
+//! - `snapshot_file`, `v2_store`: writing a `.snap` file, and detecting v2 data in one.
 
 mod config;
 mod protobuf;

@@ -1,14 +1,15 @@
-//! Fields of protobuf messages, as etcd up to 3.6 writes them: also those that are zero. Every version reads them.
+//! Encodes protobuf fields, including zero values, as etcd does up to 3.6. Every version accepts
+//! them.
 
 use crate::wire::write_varint;
 
-/// Adds a field with a number.
+/// Appends a varint field.
 pub(super) fn number(message: &mut Vec<u8>, field: u64, value: u64) {
     write_varint(message, field << 3);
     write_varint(message, value);
 }
 
-/// Adds a field with bytes, or with a message.
+/// Appends a length-delimited field.
 pub(super) fn bytes(message: &mut Vec<u8>, field: u64, value: &[u8]) {
     write_varint(message, field << 3 | 2);
     write_varint(message, value.len() as u64);

@@ -1,5 +1,6 @@
-//! Which requests can be replayed in a cluster with other members, and how to tell that etcd has
-//! applied them (etcd-io/etcd: `api/etcdserverpb/raft_internal.proto`).
+//! Selects the requests that can be replayed in a cluster with different members, and builds a
+//! marker that shows when etcd has applied them (etcd-io/etcd:
+//! `api/etcdserverpb/raft_internal.proto`).
 
 use super::protobuf;
 use super::wal_reader::WalEntry;
@@ -10,10 +11,10 @@ const V2: u64 = 2;
 const RANGE: u64 = 3;
 const ALARM: u64 = 10;
 const AUTHENTICATE: u64 = 1012;
-/// From here on, the fields of a request set member attributes, versions and downgrades.
+/// Fields from this number up set member attributes, versions and downgrades.
 const FIRST_ABOUT_MEMBERS: u64 = 1300;
 
-/// Whether an entry can change keys, leases, alarms, users or roles.
+/// Returns whether an entry can change keys, leases, alarms, users or roles.
 #[must_use]
 pub fn changes_data(entry: &WalEntry<'_>) -> bool {
     let mut rest = entry.data;
@@ -27,7 +28,7 @@ pub fn changes_data(entry: &WalEntry<'_>) -> bool {
     entry.is_request() && !entry.data.is_empty()
 }
 
-/// A request that raises the `NOSPACE` alarm of a member. etcd applies it in any state, and it
+/// Encodes a request that raises a member's `NOSPACE` alarm. etcd applies it in any state, and it
 /// leaves a trace in the database without creating a revision.
 #[must_use]
 pub fn raise_no_space(member_id: u64) -> Vec<u8> {

@@ -1,12 +1,13 @@
-//! The snapshot of raft, a `.snap` file. etcd up to 3.5 reads the members from it, 3.6 the voters, 3.7 nothing; 3.8 has none.
+//! Encodes a raft snapshot (`.snap` file). etcd up to 3.5 reads the members from it, 3.6 reads the
+//! voters, 3.7 reads nothing, and 3.8 has no such file.
 
 use super::config::voters;
 use super::protobuf;
 use crate::membership::{MemberIdentity, json_text};
 use std::fmt::Write;
 
-/// The name and the content of the snapshot of a new cluster, after its members were added in term 1. `members` are in the order
-/// of their ids.
+/// Returns the file name and contents for a new cluster whose members were added in term 1.
+/// `members` must be sorted by ID.
 #[must_use]
 pub fn snapshot_file(members: &[MemberIdentity]) -> (String, Vec<u8>) {
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
@@ -24,7 +25,7 @@ pub fn snapshot_file(members: &[MemberIdentity]) -> (String, Vec<u8>) {
     (format!("{:016x}-{index:016x}.snap", 1), file)
 }
 
-/// The store of etcd 2 as JSON, with the members alone. What is missing has its default.
+/// Encodes a v2 store that holds only the members. Omitted fields take their defaults.
 fn old_store(members: &[MemberIdentity]) -> String {
     let nodes: Vec<_> = members
         .iter()
@@ -53,7 +54,8 @@ fn old_store(members: &[MemberIdentity]) -> String {
     store
 }
 
-/// A directory has children, if only an empty object; a file has `null`.
+/// Encodes a v2 node. `children` is an object, possibly empty, for a directory and `null` for a
+/// file.
 fn node(path: &str, value: &str, children: &str) -> String {
     let path = json_text(path);
     format!(

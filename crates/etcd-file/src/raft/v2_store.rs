@@ -1,4 +1,5 @@
-//! The data of users in the API v2 of etcd. Up to 3.5 it is in the snapshot of raft, and in no snapshot of the database.
+//! Detects v2 API user data. Up to etcd 3.5 it lives in the raft snapshot, so database snapshots do
+//! not include it.
 
 use crate::wire::{first_field, first_number};
 use serde::Deserialize;
@@ -11,7 +12,7 @@ struct Store {
     root: Node<Node<Node<IgnoredAny>>>,
 }
 
-/// A file has no children.
+/// A v2 directory, or a file if `children` is `None`.
 #[derive(Deserialize)]
 struct Node<T> {
     #[serde(rename = "Children", default = "none")]
@@ -32,8 +33,8 @@ impl<T> Node<T> {
     }
 }
 
-/// Whether a `.snap` file has data with which etcd 3.6 does not start (etcd-io/etcd: `server/etcdserver/api/membership/storev2.go`, `IsMetaStoreOnly`).
-/// `None` if the file is damaged.
+/// Returns whether a `.snap` file holds data that prevents etcd 3.6 from starting, or `None` if it
+/// is corrupt (etcd-io/etcd: `server/etcdserver/api/membership/storev2.go`, `IsMetaStoreOnly`).
 #[must_use]
 pub fn has_v2_data(file: &[u8]) -> Option<bool> {
     const MEMBERS: &str = "0";
@@ -48,7 +49,7 @@ pub fn has_v2_data(file: &[u8]) -> Option<bool> {
         .children()
         .any(|(name, top)| match name.as_str() {
             MEMBERS => false,
-            // Their directories stay when they are removed.
+            // The directories remain after all users and roles are removed.
             USERS_AND_ROLES => top.children().any(|(_, all)| !all.is_empty()),
             _ => !top.is_empty(),
         });

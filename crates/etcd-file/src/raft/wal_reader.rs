@@ -1,37 +1,37 @@
-//! Reading a log (etcd-io/etcd: `server/storage/wal/{decoder,wal}.go`).
+//! Decodes a WAL (etcd-io/etcd: `server/storage/wal/{decoder,wal}.go`).
 
 use super::wal_writer::{CRC, ENTRY, METADATA, SNAPSHOT, STATE};
 use crate::wire::{self, Content, Field};
 use crate::{Failure, ReadAt};
 
-/// etcd takes requests of 1.5 MiB unless it is told otherwise, and never larger ones than this.
+/// An upper bound on etcd's request size, which defaults to 1.5 MiB.
 const MAX_RECORD_BYTES: u64 = 512 << 20;
 const FRAME_BYTES: u64 = 8;
-/// etcd writes sectors of this size, so a write that was cut short leaves one with nothing but zeros.
+/// A torn write leaves at least one sector of this size zeroed.
 const SECTOR_BYTES: u64 = 512;
 
-/// A record of a log.
+/// A WAL record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WalRecord<'b> {
-    /// Whose log it is.
+    /// Identifies the WAL's owner.
     Metadata {
-        /// The id of the member.
+        /// The member ID.
         member_id: u64,
-        /// The id of the cluster.
+        /// The cluster ID.
         cluster_id: u64,
     },
-    /// An entry. It replaces earlier ones from its index on.
+    /// A raft entry, which supersedes earlier entries at or after its index.
     Entry(WalEntry<'b>),
-    /// What raft must not forget. The last one holds.
+    /// Raft's `HardState`. The last one wins.
     State {
         /// The term.
         term: u64,
-        /// For whom the member voted.
+        /// The member that this one voted for.
         vote: u64,
-        /// The last entry of which a quorum was known.
+        /// The index of the last entry known to be committed.
         commit: u64,
     },
-    /// The database reflects the log up to here.
+    /// Marks a snapshot: the database reflects the WAL up to this entry.
     Snapshot {
         /// The index of the last entry.
         index: u64,
@@ -42,39 +42,39 @@ pub enum WalRecord<'b> {
     },
 }
 
-/// An entry of a log.
+/// A raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalEntry<'b> {
-    /// 0 for a request, 1 and 2 for changes of the members.
+    /// 0 for a request; 1 or 2 for a membership change.
     pub kind: u64,
-    /// The term of the leader that made it.
+    /// The term of the leader that created it.
     pub term: u64,
-    /// Its place in the log, from 1 on.
+    /// The raft index, starting at 1.
     pub index: u64,
-    /// The request, or the change.
+    /// The encoded request or membership change.
     pub data: &'b [u8],
 }
 
 impl WalEntry<'_> {
-    /// Whether it is a request, and not a change of the members.
+    /// Returns whether this is a request rather than a membership change.
     #[must_use]
     pub fn is_request(&self) -> bool {
         self.kind == 0
     }
 }
 
-/// Where a log ends.
+/// The end of a WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WalEnd {
-    /// The offset in the last segment after the last whole record.
+    /// The offset in the last segment after the last complete record.
     pub offset_bytes: u64,
-    /// The checksum up to there. The next record continues it.
+    /// The running checksum, which the next record continues.
     pub crc: u32,
-    /// Whether a record follows that was not written to its end, as after a crash.
+    /// Whether a partially written record follows, as after a crash.
     pub is_torn: bool,
 }
 
-/// Why a log can't be read.
+/// An error reading a WAL.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WalError {
@@ -83,10 +83,10 @@ pub enum WalError {
     Failed {
         /// The name of the segment.
         segment: String,
-        /// Why.
+        /// The cause.
         failure: Failure,
     },
-    /// The bytes are wrong.
+    /// A record is corrupt.
     #[error("{segment}, offset {offset_bytes}: {problem}")]
     Damaged {
         /// The name of the segment.
@@ -104,26 +104,26 @@ pub enum WalError {
         /// The name of the segment that was found.
         found: String,
     },
-    /// A second reading found fewer entries than the first.
+    /// A second pass found fewer entries than the first.
     #[error("the WAL changed while it was being read")]
     Changed,
 }
 
-/// A segment of a log: its file name and its bytes.
+/// A WAL segment file.
 pub struct Segment<'s> {
     /// `<number>-<index of its first entry>.wal`, each with 16 hex digits.
     pub name: String,
-    /// The bytes.
+    /// The file's contents.
     pub bytes: &'s dyn ReadAt,
 }
 
-/// The number in the name of a segment; nothing if it is no such name.
+/// Parses the sequence number from a segment's file name.
 #[must_use]
 pub fn segment_number(name: &str) -> Option<u64> {
     segment_name(name).map(|(number, _)| number)
 }
 
-/// The number of a segment, and the index of its first entry.
+/// Parses a segment's file name into its sequence number and first index.
 pub(super) fn segment_name(name: &str) -> Option<(u64, u64)> {
     let (number, index) = name.strip_suffix(".wal")?.split_once('-')?;
     let hex = |text: &str| {
@@ -133,10 +133,8 @@ pub(super) fn segment_name(name: &str) -> Option<(u64, u64)> {
     hex(number).zip(hex(index))
 }
 
-/// Reads the segments of a log, which are in the order of their names, and shows each record.
-///
-/// # Errors
-/// A segment is missing or damaged. A record that is cut short at the very end is no error.
+/// Passes each record to `on_record`. `segments` must be sorted by name. A torn record at the very
+/// end is not an error.
 pub fn read_wal(
     segments: &[Segment<'_>],
     on_record: &mut dyn FnMut(WalRecord<'_>) -> Result<(), String>,
@@ -206,7 +204,7 @@ impl Reader<'_> {
                 .read_exact_at(&mut frame, at)
                 .map_err(|error| failed(Failure::read(at)(error)))?;
             let frame = u64::from_le_bytes(frame);
-            // Space that was reserved and not written yet.
+            // The rest is preallocated space.
             if frame == 0 {
                 return Ok(end(false));
             }
@@ -253,7 +251,7 @@ impl Reader<'_> {
             },
         )?;
         if kind == CRC {
-            // The first record of each segment.
+            // Each segment starts with a CRC record.
             if self.crc != 0 && self.crc != crc {
                 return Err(format!(
                     "running checksum is {:08x}, expected {crc:08x}",
@@ -296,7 +294,7 @@ fn read<'b>(
     wire::read(bytes, fields, on_field).map_err(in_record)
 }
 
-/// A message whose fields are all numbers.
+/// Decodes a message whose fields are all varints.
 fn numbers<const N: usize>(bytes: &[u8]) -> Result<[u64; N], String> {
     wire::numbers(bytes).map_err(in_record)
 }
@@ -352,7 +350,7 @@ fn snapshot(bytes: &[u8]) -> Result<WalRecord<'static>, String> {
     })
 }
 
-/// Whether a sector that a record is in has nothing but zeros. `at` is the record's offset in its file.
+/// Returns whether the record's part of any sector is all zeros. `at` is its file offset.
 fn has_empty_sector(record: &[u8], at: u64) -> bool {
     let mut rest = record;
     let mut at = at;
@@ -409,7 +407,7 @@ mod tests {
             records[5]
         );
         assert_eq!((end.offset_bytes, end.is_torn), (bytes.len() as u64, false));
-        // Reserved space after the last record.
+        // Add preallocated space after the last record.
         let mut long = bytes.clone();
         long.resize(64_000, 0);
         assert_eq!(
@@ -432,7 +430,7 @@ mod tests {
     fn every_flipped_bit_is_noticed_where_the_format_has_a_checksum() {
         let bytes = log();
         let whole = read_all(&[(WalWriter::FILE, bytes.clone())]).unwrap().0;
-        // The checksum is of the data alone: etcd does not notice another type of record either.
+        // The checksum covers only the data, so etcd does not detect a changed record type either.
         let mut types = Vec::new();
         let mut at = 0;
         while at < bytes.len() {

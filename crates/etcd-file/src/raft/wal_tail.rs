@@ -1,4 +1,4 @@
-//! The tail of a WAL: the entries after the last one that a database has applied.
+//! Finds the tail of a WAL: the entries after the last one that a database has applied.
 
 use super::wal_reader::{Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal, segment_name};
 
@@ -6,7 +6,7 @@ use super::wal_reader::{Segment, WalEnd, WalEntry, WalError, WalRecord, read_wal
 const LAST_ENTRY_KIND: u64 = 2;
 const SCANNED_BYTES: usize = 256 << 10;
 
-/// Why a WAL may have had more entries than its tail.
+/// A reason why a WAL's tail may be incomplete.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TailProblem {
@@ -32,7 +32,7 @@ pub enum TailProblem {
         /// The last index in the database.
         applied: u64,
     },
-    /// A crash during a write leaves this, and so does a zeroed block.
+    /// Data follows the end of the WAL, because of a torn write or a zeroed block.
     #[error("{segment}: unreadable data after offset {offset_bytes}")]
     DataAfterEnd {
         /// The name of the segment.
@@ -49,8 +49,8 @@ pub enum TailProblem {
 pub struct WalTail<'t, 's> {
     segments: &'t [Segment<'s>],
     applied: u64,
-    /// The position of each entry among all entry records, and its term. A new leader can replace
-    /// entries, and the later record then counts.
+    /// Each entry's position among all entry records, and its term. If a new leader replaces an
+    /// entry, the later record wins.
     entries: Vec<(u64, u64)>,
     /// The last of these entries that is known to be committed.
     commit: u64,
@@ -62,7 +62,7 @@ pub struct WalTail<'t, 's> {
 
 impl<'t, 's> WalTail<'t, 's> {
     /// Finds the entries after `applied`. Like etcd, it ignores older segments (`searchIndex` in
-    /// `server/storage/wal/util.go`), so damage to them does not matter.
+    /// `server/storage/wal/util.go`), so corruption in them does not matter.
     #[must_use]
     pub fn after(segments: &'t [Segment<'s>], applied: u64) -> Self {
         let first_index = |segment: &Segment<'_>| segment_name(&segment.name).map_or(0, |n| n.1);
@@ -109,7 +109,7 @@ impl<'t, 's> WalTail<'t, 's> {
     }
 
     fn take_entry(&mut self, position: u64, entry: &WalEntry<'_>) -> Result<(), String> {
-        // The checksum of a record does not cover its type, so this can be another record.
+        // The checksum does not cover the record type, so this may not really be an entry.
         if entry.kind > LAST_ENTRY_KIND || !entry.is_request() && entry.data.is_empty() {
             return Err(format!("entry {} has an invalid type", entry.index));
         }
@@ -153,28 +153,25 @@ impl<'t, 's> WalTail<'t, 's> {
         self.applied.saturating_add(self.len())
     }
 
-    /// The number of entries.
+    /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.entries.len() as u64
     }
 
-    /// Whether there is no entry.
+    /// Returns whether the tail is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// How many of the first `count` entries are not known to be committed.
+    /// Returns how many of the first `count` entries are not known to be committed.
     #[must_use]
     pub fn uncommitted_of(&self, count: u64) -> u64 {
         count.saturating_sub(self.commit.saturating_sub(self.applied))
     }
 
-    /// Reads the entries again, in order.
-    ///
-    /// # Errors
-    /// The WAL has changed, or can no longer be read.
+    /// Rereads the entries in order. Fails if the WAL has changed or become unreadable.
     pub fn each(&self, on_entry: &mut dyn FnMut(&WalEntry<'_>)) -> Result<(), WalError> {
         let mut wanted = self.entries.iter().peekable();
         let mut position = 0;
@@ -195,7 +192,8 @@ impl<'t, 's> WalTail<'t, 's> {
     }
 }
 
-/// etcd preallocates segments with zeros, and takes the first zero length for the end of the WAL.
+/// Checks for data after the end of the WAL. etcd preallocates segments with zeros and treats the
+/// first zero length as the end.
 fn data_after(segment: Option<&Segment<'_>>, end: WalEnd) -> Option<TailProblem> {
     let segment = segment?;
     let size_bytes = segment.bytes.size_bytes().unwrap_or_default();

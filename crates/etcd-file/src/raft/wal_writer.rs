@@ -1,4 +1,4 @@
-//! The log of a cluster that begins with a database.
+//! Encodes the WAL of a new cluster that starts from an existing database.
 
 use super::config::{add_member, voters};
 use super::protobuf;
@@ -11,13 +11,13 @@ pub(super) const CRC: u64 = 4;
 pub(super) const SNAPSHOT: u64 = 5;
 const REQUEST: u64 = 0;
 const CONFIG_CHANGE: u64 = 1;
-/// Everything in a new log is of the first term.
+/// Every entry of a new WAL is in the first term.
 const TERM: u64 = 1;
 
-/// Writes the first and only segment of a log. Readers accept any length, so it has no space in advance.
+/// Writes a single-segment WAL. Readers accept any length, so no space is preallocated.
 #[derive(Default)]
 pub struct WalWriter {
-    /// Covers the data of all records, one after the other.
+    /// The running checksum of all record data.
     crc: u32,
     bytes: Vec<u8>,
     last_index: u64,
@@ -25,11 +25,10 @@ pub struct WalWriter {
 }
 
 impl WalWriter {
-    /// The name of the first segment: its number, and the index of its first entry.
+    /// The file name of the first segment.
     pub const FILE: &'static str = "0000000000000000-0000000000000000.wal";
 
-    /// The log of `own_id`, one of these members, in which all of them were added and nothing else happened. `members` are in the
-    /// order of their ids.
+    /// Returns a WAL for member `own_id` that only adds `members`, which must be sorted by ID.
     #[must_use]
     pub fn new_cluster(members: &[MemberIdentity], own_id: u64, cluster_id: u64) -> Vec<u8> {
         Self::begin(members, own_id, cluster_id).take()
@@ -71,7 +70,7 @@ impl WalWriter {
         self.record(STATE, Some(&state));
     }
 
-    /// The bytes that were added since the last call.
+    /// Takes the bytes written since the last call.
     pub fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.bytes)
     }
@@ -96,7 +95,8 @@ impl WalWriter {
         self.record(SNAPSHOT, Some(&snapshot));
     }
 
-    /// Adds a frame: its length, with the padding in the highest byte, the record, and zeros up to a multiple of eight.
+    /// Appends a frame: the length (with the padding size in its top byte), the record, and zero
+    /// padding to a multiple of eight bytes.
     fn record(&mut self, kind: u64, data: Option<&[u8]>) {
         self.crc = crc32c::crc32c_append(self.crc, data.unwrap_or_default());
         let mut record = Vec::new();

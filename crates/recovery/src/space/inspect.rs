@@ -1,4 +1,4 @@
-//! Asks each member how full it is. Changes nothing.
+//! Queries the space usage of every member, without changing anything.
 
 use super::error::{Result, SpaceError};
 use crate::error::{RecoveryError, bail};
@@ -10,26 +10,23 @@ use std::time::{Duration, Instant};
 use text::escape::one_line;
 use tokio::task::JoinSet;
 
-/// How long a member has to reach the revision of the others.
+/// Time allowed for a member to catch up with the cluster's revision.
 const CATCHES_UP_WITHIN: Duration = Duration::from_secs(3);
-/// How long a busy cluster has to answer a read, and to elect a leader.
+/// Time allowed for a busy cluster to serve a read and elect a leader.
 const AGREES_WITHIN: Duration = Duration::from_secs(10);
-/// etcd advises at most seven.
+/// A sanity limit; etcd recommends at most seven members.
 const MAX_MEMBERS: usize = 100;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The configuration of etcd on `OpenShift`, in etcd itself.
+/// The key under which OpenShift stores its etcd configuration.
 const OPENSHIFT_ETCD: &str = "/kubernetes.io/operator.openshift.io/etcds/cluster";
 
-/// Looks at all members. What is live is not known from them.
-///
-/// # Errors
-/// The member of this node does not answer.
+/// Inspects all members, leaving `Facts::live` unset. Fails if the local member does not respond.
 pub async fn look(place: &Place) -> Result<Facts> {
     let deadline = Instant::now() + AGREES_WITHIN;
     loop {
         let facts = look_once(place).await;
         let facts = facts.map_err(|error| explain_restart(place, error))?;
-        // One slow read is no lost quorum.
+        // Retry, because one slow read does not mean that quorum is lost.
         if facts.revision.is_some() || Instant::now() >= deadline {
             return Ok(facts);
         }
@@ -37,7 +34,7 @@ pub async fn look(place: &Place) -> Result<Facts> {
     }
 }
 
-/// Recognizes a local member that is down because the platform restarts it.
+/// Turns a connection error into a refusal if the platform is restarting the local member.
 fn explain_restart(place: &Place, error: SpaceError) -> SpaceError {
     if let SpaceError::Failed(failure) = &error
         && let RecoveryError::Member(down) = &**failure
@@ -53,7 +50,7 @@ fn explain_restart(place: &Place, error: SpaceError) -> SpaceError {
 }
 
 async fn look_once(place: &Place) -> Result<Facts> {
-    // The metrics answer also during a defragmentation, and nearly nothing else does.
+    // Metrics are almost the only thing that a member serves during defragmentation.
     let metrics = place.local_metrics().await;
     if metrics.is_defragmenting == Some(true) {
         return Err(SpaceError::Refused(vec![Refusal::Defragments {
@@ -103,7 +100,7 @@ async fn look_once(place: &Place) -> Result<Facts> {
             serving.free_disk_bytes = free_disk_bytes.filter(|_| member.is_here);
         }
     }
-    // In the middle of an election, it is not known who must be last.
+    // During an election, the leader (which must be defragmented last) is unknown.
     if !members.iter().any(can_lead) {
         revision = None;
     }
@@ -128,7 +125,7 @@ async fn look_once(place: &Place) -> Result<Facts> {
     })
 }
 
-/// Whether a member leads, or is away and may lead.
+/// Returns whether a member is the leader, or is unreachable and so might be.
 fn can_lead(member: &Member) -> bool {
     match &member.state {
         State::Serves(serving) => serving.is_leader,
@@ -136,7 +133,7 @@ fn can_lead(member: &Member) -> bool {
     }
 }
 
-/// `local` holds the metrics of the local member.
+/// Probes a member. `local` holds the metrics of the local member.
 async fn state(
     place: &Place,
     peer: &Peer,
@@ -149,7 +146,7 @@ async fn state(
     } else {
         peer.client_urls.as_slice()
     };
-    // One that has never started has told nothing.
+    // A member that has never started has no client URLs.
     let mut away = Away {
         problem: "it has not advertised any client URLs".into(),
         absence: Absence::Down,
@@ -157,7 +154,7 @@ async fn state(
     for endpoint in endpoints {
         match serving(place, peer, is_here, endpoint, revision).await {
             Ok(serving) => return State::Serves(serving),
-            // Its other addresses may lead nowhere from here.
+            // Keep this result: the member's other URLs may just be unreachable from here.
             Err(_) if away.absence == Absence::Defragments => {}
             Err(found) => away = found,
         }
@@ -168,7 +165,7 @@ async fn state(
             .iter()
             .any(|local| host.starts_with(local))
     };
-    // etcd tells http://localhost:2379 by default, which is this machine for everybody.
+    // etcd advertises http://localhost:2379 by default, which other nodes cannot use.
     let urls = &peer.client_urls;
     let is_loopback_only = !urls.is_empty() && urls.iter().all(is_local);
     if !is_here && is_loopback_only && !peer.peer_urls.iter().all(is_local) {
@@ -178,7 +175,8 @@ async fn state(
     State::Away { problem, absence }
 }
 
-/// The local member's peer connection is the only sign that such a member is running.
+/// Classifies a member that advertises only loopback URLs. The local member's peer connection is
+/// the only sign that it is running.
 fn loopback_only(peer: &Peer, local: &Metrics, problem: String) -> Away {
     if local.member_id.is_none() || peer.learner {
         Away {
@@ -195,7 +193,7 @@ fn loopback_only(peer: &Peer, local: &Metrics, problem: String) -> Away {
     }
 }
 
-/// Why what a member says of itself cannot be used.
+/// The reason why a member's status is unavailable.
 struct Away {
     problem: String,
     absence: Absence,
@@ -222,7 +220,7 @@ impl From<MemberError> for Away {
     }
 }
 
-/// What a member says of itself. `revision` is that of the others, if they have a quorum.
+/// Fetches a member's status. `revision` is the cluster's, or `None` without a quorum.
 async fn serving(
     place: &Place,
     peer: &Peer,
@@ -231,7 +229,7 @@ async fn serving(
     revision: Option<i64>,
 ) -> Result<Serving, Away> {
     let metrics = || place.metrics(peer.id, is_here, endpoint);
-    // Nearly nothing else answers during a defragmentation.
+    // Check metrics first: almost nothing else responds during defragmentation.
     let before = metrics().await;
     if before.is_defragmenting == Some(true) {
         return Err(Away {
@@ -256,7 +254,8 @@ async fn serving(
             absence: Absence::Elsewhere,
         });
     }
-    // The metrics do not show each defragmentation: the end of one hides another one that waits for it.
+    // Metrics can miss a defragmentation: when one ends, it hides another that was queued behind
+    // it.
     let reads = || client.agreed_revision();
     if has_quorum && !status.learner && reads().await?.is_none() {
         return Err(
@@ -265,7 +264,8 @@ async fn serving(
                 .into(),
         );
     }
-    // What only the metrics say stays unknown without them. A defragmentation can have begun since the first look at them.
+    // Read the metrics again, because a defragmentation may have started since. If they are
+    // unavailable, these values remain unknown.
     let Metrics {
         quota_bytes,
         is_defragmenting,
@@ -288,13 +288,13 @@ async fn serving(
     })
 }
 
-/// The free space of the disk with the database of this node.
+/// Returns the free space on the local member's data disk.
 fn free_disk_bytes(place: &Place) -> Option<u64> {
     let stat = rustix::fs::statvfs(place.run.data_dir.as_ref()?).ok()?;
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// Whether a person has told `OpenShift` not to defragment etcd.
+/// Returns whether an administrator has disabled OpenShift's defragmentation controller.
 async fn defragmentation_is_off(own: &MemberClient) -> bool {
     let stored = own.own_value(OPENSHIFT_ETCD).await.ok().flatten();
     stored.is_some_and(|value| is_off(&value))

@@ -1,4 +1,4 @@
-//! What is done to one member, with a person and without.
+//! Implements the member operations shared by interactive and automatic defragmentation.
 
 use super::error::Result;
 use crate::error::{bail, failed, problem};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 const ELECTED_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What a defragmentation has won.
+/// The database size before and after a defragmentation, and the time it took.
 #[derive(Debug, Clone, Copy)]
 pub struct Shrunk {
     pub before_bytes: u64,
@@ -16,7 +16,6 @@ pub struct Shrunk {
     pub took: Duration,
 }
 
-/// Defragments a member.
 pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> {
     let before = member.status().await?;
     let since = Instant::now();
@@ -42,7 +41,7 @@ pub(super) async fn shrink(member: &MemberClient, name: &str) -> Result<Shrunk> 
     })
 }
 
-/// Makes another member the leader, and waits until one is elected.
+/// Transfers leadership and waits until another member has been elected.
 pub(super) async fn move_leader(leader: &MemberClient, from: u64, to: u64) -> Result<()> {
     let moved = leader.move_leader(to).await;
     moved.map_err(failed("leadership transfer failed (safe to retry)"))?;

@@ -1,9 +1,15 @@
-//! Lets a full etcd take writes again: looks at the cluster, backs it up, compacts, defragments member after member, and clears the alarm.
+//! Recovers from a NOSPACE alarm: takes a backup, compacts, defragments one member at a time and
+//! clears the alarm.
 //!
-//! `plan` decides. Nothing of a run is stored: each step begins with a look at the cluster, so the same command goes on after a crash.
+//! No progress is stored. The cluster is inspected before each step, so rerunning the command
+//! resumes after a crash.
 //!
-//! - `place`: the member on this node, the way to the others, and the backups. `look`: the facts. `backup`: the backup, and what is live in it.
-//! - `free`: step after step, with a person. `own`: only the member of this node, when it is its turn. `work`: what both do to a member.
+//! - `plan`: decides on the steps and checks their preconditions.
+//! - `target`, `inspect`: locate the members and query their space usage.
+//! - `safety_backup`: takes a backup first, and measures its live data.
+//! - `reclaim`: runs the steps interactively.
+//! - `auto_defrag`: defragments the local member unattended, in its time slot.
+//! - `member_ops`: defragments a member or transfers leadership.
 //! - `wait`: waits for members that are busy or restarting.
 
 mod auto_defrag;

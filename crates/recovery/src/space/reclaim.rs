@@ -1,4 +1,4 @@
-//! Frees space in etcd, step after step.
+//! Runs the steps that free space in etcd.
 
 use super::error::{Result, SpaceError};
 use super::wait::{is_interrupted_by_restart, look_when_ready};
@@ -17,31 +17,29 @@ use repository::directory::{Locked, Repository};
 use std::time::{Duration, Instant};
 use text::escape::size;
 
-/// How long somebody may read a snapshot.
+/// Time to wait for other clients to finish reading a snapshot.
 const READ_WITHIN: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long the server of this node has to read the newest changes.
+/// Time allowed for the local backup server to log the newest changes.
 const LOGGED_WITHIN: Duration = Duration::from_secs(15);
-/// How often the person reads that there is still no alarm.
+/// Interval between progress messages while watching for a new alarm.
 const TELL_EVERY: Duration = Duration::from_secs(15);
 const MAX_MOVES: u32 = 5;
-/// How many steps are repeated because a member restarted in the middle of them.
+/// The number of retries for steps interrupted by a member restart.
 const MAX_RETRIES: u32 = 5;
 
-/// What the person wants.
+/// The user's options for freeing space.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
     pub limits: Limits,
-    /// Whether to go on without a backup of what there is now.
+    /// Whether to proceed without an up-to-date backup.
     pub without_backup: bool,
-    /// How long to look for the alarm afterwards.
+    /// How long to watch for a new alarm afterward.
     pub watch_for: Duration,
 }
 
-/// Lets etcd take writes again. Returns how full it is afterwards.
-///
-/// # Errors
-/// Something forbids the next step, or a step has failed. The same call goes on later.
+/// Makes etcd writable again and returns its resulting space usage. After a refusal or a failed
+/// step, calling this again resumes.
 pub async fn free(place: &Place, options: Options, console: &dyn Console) -> Result<Facts> {
     let mut run = Run {
         place,
@@ -58,7 +56,7 @@ pub async fn free(place: &Place, options: Options, console: &dyn Console) -> Res
         is_begun: false,
         moves: 0,
     };
-    // Such as for a defragmentation that an earlier run has begun.
+    // This also waits for any defragmentation that an earlier run started.
     let mut facts = run.look_when_well().await?;
     run.live = live_now(place, &run.disk, &facts, console).await;
     facts.live = run.live;
@@ -85,22 +83,21 @@ pub async fn free(place: &Place, options: Options, console: &dyn Console) -> Res
     Ok(facts)
 }
 
-/// One run of the command.
 struct Run<'r> {
     place: &'r Place,
     options: Options,
     console: &'r dyn Console,
     done: Done,
-    /// With the backups.
+    /// The disk that holds the backups.
     disk: Disk,
     live: Option<Live>,
-    /// Up to which revision there is a proven backup.
+    /// The revision to compact to, which a verified backup covers.
     revision: Option<i64>,
-    /// Holds up the backups of this node, and a second run.
+    /// Blocks backups on this node and concurrent runs.
     lock: Option<Locked>,
-    /// Whether a step was done, so that etcd has answered before.
+    /// Whether a step has run, which means that etcd has responded before.
     is_begun: bool,
-    /// How often the leadership was moved.
+    /// The number of leadership transfers so far.
     moves: u32,
 }
 
@@ -120,7 +117,8 @@ impl Run<'_> {
         }
     }
 
-    /// Looks until nothing is in the way that passes by itself. A member needs a moment after its defragmentation.
+    /// Inspects the cluster once transient conditions have cleared. A member needs a moment to
+    /// recover from defragmentation.
     async fn look_when_well(&self) -> Result<Facts> {
         let with_live = |facts: Facts| Facts {
             live: self.live,
@@ -179,7 +177,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The next step. The last one, a write, is always tried.
+    /// Returns the next step, except for the final test write, which always runs separately.
     fn next(&self, facts: &Facts) -> Option<Step> {
         let mut steps = steps(facts, &self.done).into_iter();
         steps.next().filter(|step| *step != Step::TryWrite)
@@ -196,14 +194,15 @@ impl Run<'_> {
                          their previous versions"
                     )
                 })?;
-                // Since an older one, etcd has taken only deletions, and the backup has what they removed.
+                // An outdated backup is accepted only if it lacks nothing but deletions, so it
+                // contains everything that compaction removes.
                 let reached = made.record.snapshot.reached_revision();
                 self.revision = match made.is_current {
                     true => Some(reached),
                     false => facts.revision.or(Some(reached)),
                 };
                 let live = read_live(made.path, made.record, facts).await;
-                // What is deleted from now on is little.
+                // Assume that little is deleted from here on.
                 self.live = live.map(|live| Live {
                     is_current: made.is_current,
                     is_limit: true,
@@ -224,7 +223,7 @@ impl Run<'_> {
             Step::Defragment {
                 id, member, pause, ..
             } => self.defragment(facts, (id, &member), pause).await,
-            // It has come back at once.
+            // The alarm returned immediately.
             Step::ClearAlarm if self.done.is_alarm_cleared => Err(is_back().into()),
             Step::ClearAlarm => {
                 let own = self.member(facts, None).await?;
@@ -246,7 +245,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// A connection to a member, or to that of this node.
+    /// Connects to member `id`, or to the local member if `id` is `None`.
     async fn member(&self, facts: &Facts, id: Option<u64>) -> Result<MemberClient> {
         let connection = match id {
             None => self.place.run.connection.clone(),
@@ -267,8 +266,9 @@ impl Run<'_> {
         let revision = self.revision.or(facts.revision);
         let revision =
             revision.ok_or_else(|| problem!("cannot determine the current etcd revision"))?;
-        // The newest change stays. If it is a deletion, a client that goes on with its watch there would never get it (etcd-io/etcd#17780). But one that has
-        // deleted many keys at once can be all that frees space.
+        // Keep the newest change: if it is a deletion, a watch that resumes there would miss it
+        // (etcd-io/etcd#17780). The exception is a change to many keys, because a bulk deletion may
+        // be all that frees space.
         let own = self.member(facts, None).await?;
         let revision = match own.has_several_changes(revision).await {
             Ok(true) => revision,
@@ -277,7 +277,7 @@ impl Run<'_> {
         self.log_changes().await;
         self.console
             .report(&format!("compacting up to revision {revision}"));
-        // Each member removes the old versions on its own. A defragmentation before that would free nothing.
+        // Each member compacts independently, and defragmenting it earlier would free nothing.
         for (member, _) in facts.serving() {
             let client = self.member(facts, Some(member.id)).await?;
             let what = format!("compaction failed on {}", facts.name_of(member.id));
@@ -287,7 +287,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Lets the server of this node read the old versions before they go.
+    /// Lets the local backup server log recent changes before compaction discards them.
     async fn log_changes(&self) {
         let backups = self.place.backup_path.clone();
         let reading = move || {
@@ -319,7 +319,7 @@ impl Run<'_> {
     ) -> Result<()> {
         self.lock_backups().await?;
         if self.has_waited_for_snapshots(facts, (id, name)).await? {
-            // Much can have changed meanwhile. The next look shows it.
+            // The cluster may have changed during the wait, so inspect it again.
             return Ok(());
         }
         let client = self.member(facts, Some(id)).await?;
@@ -327,7 +327,7 @@ impl Run<'_> {
         let mut looked = facts.serving();
         let has_shrunk = looked.any(|(one, was)| one.id == id && status.db_bytes < was.size_bytes);
         if has_shrunk || status.leader == id && facts.members.len() > 1 {
-            // Somebody else has defragmented it since the look, or the leadership has moved. The next look shows it.
+            // Something else defragmented the member or it became the leader, so inspect again.
             return Ok(());
         }
         self.console.report(&format!(
@@ -349,7 +349,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Waits until nobody reads a snapshot of a member. Returns whether somebody did.
+    /// Waits until no client is reading a snapshot from the member. Returns whether it had to wait.
     async fn has_waited_for_snapshots(
         &self,
         facts: &Facts,
@@ -360,7 +360,7 @@ impl Run<'_> {
         let since = Instant::now();
         let mut has_waited = false;
         loop {
-            // The plan has named the members for which this is unknown.
+            // The plan's caveats warned about members that lack this metric.
             let metrics = self.place.metrics(id, is_here, &endpoint).await;
             if metrics.open_snapshots.unwrap_or_default() == 0 {
                 return Ok(has_waited);
@@ -395,7 +395,8 @@ impl Run<'_> {
         move_leader(&leader, from, to).await
     }
 
-    /// Writes, and looks for the alarm for a while: a program that has filled etcd can do it again.
+    /// Performs a test write, then watches for alarms, because the client that filled etcd may do
+    /// so again.
     async fn prove(&self, facts: &Facts, was_full: bool) -> Result<()> {
         let own = self.member(facts, None).await?;
         if !own.takes_writes().await? {
@@ -417,7 +418,7 @@ impl Run<'_> {
                 return Ok(());
             }
             tokio::time::sleep(left.min(LOOK_EVERY * 4)).await;
-            // etcd may ask for the login again after a while.
+            // Reconnect, because etcd's auth token may have expired.
             check_alarms(&self.member(facts, None).await?, facts).await?;
             if told.elapsed() >= TELL_EVERY {
                 told = Instant::now();

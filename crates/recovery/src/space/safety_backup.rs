@@ -1,4 +1,4 @@
-//! The backup before anything is removed, and what is live in it.
+//! Takes a backup before anything is removed from etcd, and measures the live data in it.
 
 use super::error::{Result, SpaceError};
 use super::wait::look_when_ready;
@@ -21,17 +21,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a backup that is under way may take.
+/// Time to wait for a running backup to finish.
 const OTHER_ENDS_WITHIN: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// What a person can do without a new backup.
+/// Advice for when no backup can be taken.
 const INSTEAD: &str =
     "Free up space on the backup disk, or use --backup-dir to back up to a different disk";
-/// How long a backup of the largest etcd takes to read.
+/// Long enough to read a backup of the largest etcd database.
 const READ_WITHIN: Duration = Duration::from_secs(300);
 const LOOKING: &str = "looking for the most recent backup";
 
-/// The newest proven backup, of any cluster, and its directory.
+/// Returns the directory and metadata of the newest verified backup of any cluster.
 fn newest(backups: &Path) -> Option<(PathBuf, Record)> {
     let repository = Repository::open(backups).ok()?;
     let entries = repository.local_entries().ok()?;
@@ -46,7 +46,8 @@ fn is_of(record: &Record, facts: &Facts) -> bool {
     record.member.cluster_id == format!("{:x}", facts.cluster_id)
 }
 
-/// The newest proven backup, if it is of this cluster, and its directory. `None` also if the disk hangs.
+/// Returns the directory and metadata of the newest verified backup. Returns `None` if it belongs
+/// to another cluster or the disk hangs.
 #[must_use]
 pub fn newest_of(place: &Place, facts: &Facts) -> Option<(PathBuf, Record)> {
     let backups = place.backup_path.clone();
@@ -54,7 +55,7 @@ pub fn newest_of(place: &Place, facts: &Facts) -> Option<(PathBuf, Record)> {
     found.ok()?.filter(|(_, record)| is_of(record, facts))
 }
 
-/// What is live, if a proven backup has all that is there now.
+/// Measures the live data if the newest verified backup is up to date.
 pub(super) async fn live_now(
     place: &Place,
     disk: &Disk,
@@ -72,7 +73,7 @@ pub(super) async fn live_now(
     read_live(path, record, facts).await
 }
 
-/// What is live in a backup. `None` if it cannot be read in time.
+/// Measures the live data in a backup, or returns `None` if it cannot be read in time.
 pub(super) async fn read_live(path: PathBuf, record: Record, facts: &Facts) -> Option<Live> {
     let facts = facts.clone();
     let reading = tokio::task::spawn_blocking(move || live_in(&path, &record, &facts));
@@ -80,12 +81,11 @@ pub(super) async fn read_live(path: PathBuf, record: Record, facts: &Facts) -> O
     read.ok()?.ok()?
 }
 
-/// Whether a backup has all that the cluster has now.
 fn is_current(record: &Record, facts: &Facts) -> bool {
     facts.revision == Some(record.snapshot.reached_revision())
 }
 
-/// What is live in a backup. `None` if it cannot be read.
+/// Measures the live data in a backup, or returns `None` if it cannot be read.
 #[must_use]
 pub fn live_in(backup: &Path, record: &Record, facts: &Facts) -> Option<Live> {
     let mut live = Live {
@@ -104,18 +104,15 @@ pub fn live_in(backup: &Path, record: &Record, facts: &Facts) -> Option<Live> {
     counted.ok().map(|_| live)
 }
 
-/// A proven backup from before anything is removed.
+/// A verified backup taken before anything is removed.
 pub(super) struct BackedUp {
     pub(super) path: PathBuf,
     pub(super) record: Record,
-    /// Whether it has all that is there now. Otherwise only deletions can be missing.
+    /// Whether the backup is up to date. If not, it lacks only deletions.
     pub(super) is_current: bool,
 }
 
-/// A proven backup from before objects are deleted.
-///
-/// # Errors
-/// There is none, or something forbids to delete objects.
+/// Ensures that there is a verified backup and that it is safe to delete objects.
 pub async fn back_up_before_deletion(place: &Place, console: &dyn Console) -> Result<()> {
     let limits = Limits {
         max_pause_s: u64::MAX,
@@ -136,8 +133,8 @@ pub async fn back_up_before_deletion(place: &Place, console: &dyn Console) -> Re
         .map(|_| ())
 }
 
-/// The newest backup if it has all that is there now, or one that is made. If there is no room for that, one is enough after which etcd has taken only
-/// deletions.
+/// Returns the newest backup if it is up to date, or takes a new one. If the disk is too full for
+/// that, accepts a backup that lacks only deletions.
 pub(super) async fn back_up(
     place: &Place,
     disk: &Disk,
@@ -147,7 +144,7 @@ pub(super) async fn back_up(
     let backups = place.backup_path.clone();
     let newest = disk.run(LOOKING, move || newest(&backups)).await;
     let newest = newest.map_err(|hangs| problem!("{hangs}\n{INSTEAD}"))?;
-    // A node can have several etcds, and the backups of one would take the places of the others.
+    // A node can run several etcd clusters, and the backups of one would displace another's.
     if let Some((path, record)) = &newest
         && !is_of(record, facts)
     {
@@ -203,7 +200,8 @@ pub(super) async fn back_up(
     bail!("cannot take a backup: {error}; no changes were made to etcd\n{INSTEAD}")
 }
 
-/// Whether only deletions are missing in a backup. Its revision alone does not say it: etcd can have taken writes between two alarms.
+/// Returns whether a backup lacks only deletions. Its revision is not enough to tell, because etcd
+/// may have accepted writes between two alarms.
 async fn has_all_writes(place: &Place, record: &Record, facts: &Facts) -> bool {
     let Some(revision) = facts.revision.filter(|_| facts.is_out_of_space()) else {
         return false;
@@ -212,7 +210,7 @@ async fn has_all_writes(place: &Place, record: &Record, facts: &Facts) -> bool {
     let Ok(own) = MemberClient::connect(&place.run.connection).await else {
         return false;
     };
-    // Without an answer, it is not enough.
+    // If the query fails, assume that writes are missing.
     let asked = own.has_only_deletions(since, revision).await;
     asked.unwrap_or_default()
 }
@@ -245,7 +243,7 @@ async fn make(place: &Place, console: &dyn Console) -> Result<(PathBuf, Record),
         }
     };
     runner.monitor.finish();
-    // Such as older backups that were removed, because the disk is full.
+    // Events include older backups being pruned because the disk is full.
     for event in &*events.lock().unwrap_or_else(PoisonError::into_inner) {
         console.report(event);
     }
@@ -258,7 +256,7 @@ fn report_once(is_told: &mut bool, console: &dyn Console) {
     }
 }
 
-/// Holds up the backups of this node, until the result is dropped. `None` if one is under way.
+/// Blocks local backups until the lock is dropped. Returns `None` if a backup is running.
 pub(super) async fn lock_now(place: &Place, disk: &Disk) -> Result<Option<Locked>> {
     let backups = place.backup_path.clone();
     let locking = move || Repository::open(&backups)?.lock();
@@ -268,7 +266,8 @@ pub(super) async fn lock_now(place: &Place, disk: &Disk) -> Result<Option<Locked
     }
 }
 
-/// Holds up the backups of this node, until the result is dropped. `None` if there are none.
+/// Waits for a running backup, then blocks local backups until the lock is dropped. Returns `None`
+/// if the backup directory is missing or unusable.
 pub(super) async fn hold_up_backups(
     place: &Place,
     disk: &Disk,
@@ -282,7 +281,7 @@ pub(super) async fn hold_up_backups(
         let locked = match disk.run("locking the backup directory", locking).await {
             Ok(Some(locked)) => locked,
             Ok(None) => return Ok(None),
-            // No backup runs on a disk that hangs. Who reads from it tells that it does.
+            // No backup can run on a hung disk, and the code that reads from it reports the hang.
             Err(_) => return Ok(None),
         };
         match locked {
@@ -290,7 +289,7 @@ pub(super) async fn hold_up_backups(
                 report_once(&mut is_told, console);
                 tokio::time::sleep(LOOK_EVERY).await;
             }
-            // A full disk is no reason to leave etcd full.
+            // A full backup disk must not prevent freeing space in etcd.
             Err(error) if error.is_disk_full() => return Ok(None),
             locked => return Ok(Some(locked?)),
         }

@@ -1,24 +1,23 @@
-//! Where etcd and its backups are.
+//! Describes how to reach the cluster and its backups from this node.
 
 use backup::RunSettings;
 use etcd_client::{Connection, Metrics, local_metrics, peer_metrics};
 use platform::Platform;
 use std::path::PathBuf;
 
-/// The member of this node, and where its backups are.
+/// The local member and its backup directory.
 #[derive(Clone)]
 pub struct Place {
     pub platform: Platform,
-    /// The connection to the member, and how it is backed up.
+    /// The connection and backup settings for the local member.
     pub run: RunSettings,
-    /// The directory of the backups.
     pub backup_path: PathBuf,
-    /// The quota of members that do not publish theirs.
+    /// The quota to assume for members that do not report one.
     pub quota_bytes: Option<u64>,
 }
 
 impl Place {
-    /// The way to another member: all have the same certificate authority.
+    /// Returns connection settings for another member. All members share one CA.
     pub(super) fn connection_to(&self, endpoint: &str) -> Connection {
         Connection {
             endpoint: endpoint.into(),
@@ -30,7 +29,7 @@ impl Place {
         local_metrics(&self.run.connection, &self.run.metrics_urls).await
     }
 
-    /// The metrics of the member `id` at `endpoint`. `is_here` says whether it is the local one.
+    /// Fetches the metrics of member `id`. `is_here` indicates the local member.
     pub(super) async fn metrics(&self, id: u64, is_here: bool, endpoint: &str) -> Metrics {
         if is_here {
             self.local_metrics().await

@@ -1,4 +1,4 @@
-//! Waits for the end of a condition that passes without intervention.
+//! Waits for transient conditions to clear.
 
 use super::error::{Result, SpaceError};
 use crate::console::Console;
@@ -9,27 +9,24 @@ use crate::space::target::Place;
 use platform::Platform;
 use std::time::{Duration, Instant};
 
-/// How long a member has to answer again, and to catch up, after it was defragmented.
+/// Time allowed for a member to respond and catch up after defragmentation.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
-/// How long a defragmentation that somebody else has begun may take.
+/// Time to wait for a defragmentation that another client started.
 const DEFRAGMENTED_WITHIN: Duration = Duration::from_secs(30 * 60);
 /// The longest back-off of the kubelet before it restarts a container (kubernetes/kubernetes:
 /// `MaxContainerBackOff` in `pkg/kubelet/apis/config/v1beta1/defaults.go`).
 const RESTARTED_WITHIN: Duration = Duration::from_secs(300);
-/// The person reads what is waited for, if it takes longer than usual.
+/// Waits longer than this are reported to the user.
 const TELL_AFTER: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Looks at the cluster, and waits for the local member if it is restarting or busy.
-///
-/// # Errors
-/// The local member does not answer.
+/// Inspects the cluster, waiting for the local member if it is restarting or busy.
 pub async fn look_when_running(place: &Place, console: &dyn Console) -> Result<Facts> {
     look_when_ready(place, console, false, |_| Vec::new()).await
 }
 
-/// Looks at the cluster until `refusals` returns nothing that can pass, or until that takes too
-/// long. `has_answered` says whether the local member has answered before in this command.
+/// Inspects the cluster repeatedly while all `refusals` are transient, up to a timeout.
+/// `has_answered` is whether the local member has responded earlier in this command.
 pub(super) async fn look_when_ready(
     place: &Place,
     console: &dyn Console,
@@ -77,7 +74,7 @@ pub(super) async fn look_when_ready(
     }
 }
 
-/// Whether a step has failed because the platform restarted a member, so that it can be repeated.
+/// Returns whether a step failed because the platform restarted a member, and can be retried.
 pub(super) async fn is_interrupted_by_restart(place: &Place, error: &SpaceError) -> bool {
     if place.platform != Platform::Rke2 {
         return false;

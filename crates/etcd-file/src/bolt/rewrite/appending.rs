@@ -1,4 +1,5 @@
-//! Adding elements after all others of a bucket: one, or millions. Pages that are full can be written at once, so memory does not grow.
+//! Appends elements to a bucket. Full pages can be written as they complete, so memory stays
+//! bounded even for millions of elements.
 
 use super::change::Rewrite;
 use super::error::RewriteError;
@@ -6,34 +7,30 @@ use super::pages::{Child, Leaf, MAX_ELEMENTS};
 use super::spine::{edge, leaves_before};
 use crate::bolt::meta::PAGE_HEADER_BYTES;
 
-/// Elements that are added after all others of a top-level bucket, which may have any size. Only the pages from the root to the last leaf are read and
-/// written again, and not that leaf itself.
+/// Appends to a top-level bucket of any size. Only the branches from the root to the last leaf are
+/// rewritten; the leaf itself is reused.
 pub struct Appending<'r, 'b, 'f> {
     rewrite: &'r mut Rewrite<'b, 'f>,
     bucket: Vec<u8>,
-    /// The last key.
     last: Option<Vec<u8>>,
     /// The elements of the next leaf.
     leaf: Vec<Leaf>,
     leaf_bytes: usize,
-    /// The children of the branches at the right edge that are not written yet, the lowest branch first.
+    /// The unwritten children of the rightmost branches, lowest level first.
     levels: Vec<Vec<Child>>,
     is_changed: bool,
 }
 
-/// Pages that are complete, and where they belong in the file.
+/// Completed pages and their position in the file.
 pub struct FullPages {
-    /// In bytes.
+    /// The file offset in bytes.
     pub offset: u64,
-    /// One page after the other.
+    /// The concatenated pages.
     pub bytes: Vec<u8>,
 }
 
 impl<'b, 'f> Rewrite<'b, 'f> {
-    /// Begins to add elements after all others of a bucket. It counts when it is finished.
-    ///
-    /// # Errors
-    /// The bucket can't be read.
+    /// Starts appending to a bucket. Nothing takes effect until [`Appending::finish`].
     pub fn appending<'r>(
         &'r mut self,
         bucket: &[u8],
@@ -63,11 +60,8 @@ impl<'b, 'f> Rewrite<'b, 'f> {
         })
     }
 
-    /// Removes the elements of a bucket from `end` on, and begins to add after the rest. Its leaves
-    /// are reused. All branches are written again, because bbolt needs two children in each.
-    ///
-    /// # Errors
-    /// The bucket can't be read.
+    /// Removes a bucket's elements from `end` onward and starts appending to the rest. Leaves are
+    /// reused, but all branches are rewritten because bbolt requires two children in each.
     pub fn truncating<'r>(
         &'r mut self,
         bucket: &[u8],
@@ -105,10 +99,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
         Ok(appending)
     }
 
-    /// Adds one element after all others of a bucket.
-    ///
-    /// # Errors
-    /// The bucket can't be read, or has an equal or greater key.
+    /// Appends one element to a bucket. Its key must sort after all existing keys.
     pub fn append(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), RewriteError> {
         let mut appending = self.appending(bucket)?;
         appending.push(key, value)?;
@@ -118,10 +109,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
 }
 
 impl<'r, 'b, 'f> Appending<'r, 'b, 'f> {
-    /// Adds an element.
-    ///
-    /// # Errors
-    /// The bucket has an equal or greater key, or bbolt refuses the key.
+    /// Appends an element. Its key must sort after all existing keys.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), RewriteError> {
         if self.last.as_deref().is_some_and(|last| last >= key) {
             return Err(RewriteError::NotLast {
@@ -171,17 +159,15 @@ impl<'r, 'b, 'f> Appending<'r, 'b, 'f> {
         Ok(())
     }
 
-    /// The pages that are complete, once there are enough for a write. They leave the memory, so they must be written before the rest of the change.
+    /// Takes the completed pages once there are enough for a write. The caller must write them
+    /// before the rest of the change.
     pub fn full_pages(&mut self) -> Option<FullPages> {
         const ENOUGH_BYTES: usize = 1 << 20;
         let (offset, bytes) = self.rewrite.new.take(ENOUGH_BYTES)?;
         Some(FullPages { offset, bytes })
     }
 
-    /// Ends the elements. Returns the change that they are a part of.
-    ///
-    /// # Errors
-    /// Too many pages.
+    /// Finishes the bucket and returns the enclosing rewrite.
     pub fn finish(mut self) -> Result<&'r mut Rewrite<'b, 'f>, RewriteError> {
         if !self.is_changed {
             return Ok(self.rewrite);

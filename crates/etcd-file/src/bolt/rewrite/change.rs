@@ -1,4 +1,4 @@
-//! Changing top-level buckets.
+//! Reads and replaces top-level buckets.
 
 use super::error::{MAX_BYTES, RewriteError, Rewritten};
 use super::pages::{Leaf, NewPages};
@@ -6,16 +6,16 @@ use super::spine;
 use crate::bolt::Bolt;
 use std::collections::BTreeMap;
 
-/// A small bucket.
+/// The contents of a bucket that is small enough to hold in memory.
 pub type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// An element of the root: the value of a bucket is its header, and its page if it is inline.
+/// An element of the root bucket. A bucket's value is its header, plus its page if inline.
 struct RootElement {
     value: Vec<u8>,
     is_bucket: bool,
 }
 
-/// A change of a database that is not written yet.
+/// A set of pending changes to a database.
 pub struct Rewrite<'b, 'f> {
     pub(super) bolt: &'b Bolt<'f>,
     root: BTreeMap<Vec<u8>, RootElement>,
@@ -23,10 +23,7 @@ pub struct Rewrite<'b, 'f> {
 }
 
 impl<'b, 'f> Rewrite<'b, 'f> {
-    /// Begins a change.
-    ///
-    /// # Errors
-    /// The list of buckets can't be read.
+    /// Starts a rewrite by reading the list of buckets.
     pub fn of(bolt: &'b Bolt<'f>) -> Result<Self, RewriteError> {
         let mut root = BTreeMap::new();
         let mut buckets = bolt.buckets()?;
@@ -55,16 +52,14 @@ impl<'b, 'f> Rewrite<'b, 'f> {
         })
     }
 
-    /// Whether the database has a top-level bucket of this name.
+    /// Returns whether the top-level bucket `name` exists.
     #[must_use]
     pub fn has_bucket(&self, name: &[u8]) -> bool {
         self.root.get(name).is_some_and(|element| element.is_bucket)
     }
 
-    /// All elements of a small top-level bucket, as the file has them; none if there is no such bucket.
-    ///
-    /// # Errors
-    /// It can't be read, or is not small.
+    /// Reads a small top-level bucket from the file, ignoring pending changes. A missing bucket
+    /// reads as empty.
     pub fn read(&self, name: &[u8]) -> Result<Entries, RewriteError> {
         let mut entries = Entries::new();
         let Some(mut cursor) = self.bolt.cursor(name)? else {
@@ -87,10 +82,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
         Ok(entries)
     }
 
-    /// The last key of a top-level bucket of any size.
-    ///
-    /// # Errors
-    /// The bucket can't be read.
+    /// Returns the last key of a top-level bucket of any size.
     pub fn last_key(&self, name: &[u8]) -> Result<Option<Vec<u8>>, RewriteError> {
         match self.page_of(name)? {
             Some(root) => spine::last_key(self.bolt, root),
@@ -98,10 +90,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
         }
     }
 
-    /// Replaces the content of a top-level bucket, or creates it.
-    ///
-    /// # Errors
-    /// A key that bbolt refuses, or too many pages.
+    /// Creates a top-level bucket or replaces its contents.
     pub fn replace(&mut self, name: &[u8], entries: Entries) -> Result<(), RewriteError> {
         let leaves: Vec<_> = entries
             .into_iter()
@@ -117,10 +106,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
         Ok(())
     }
 
-    /// The pages and metas of the changed database.
-    ///
-    /// # Errors
-    /// Too many pages, or a transaction id that can't grow.
+    /// Returns the pages and metas to write.
     pub fn finish(mut self) -> Result<Rewritten, RewriteError> {
         let elements: Vec<_> = std::mem::take(&mut self.root)
             .into_iter()
@@ -142,7 +128,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
         self.root.insert(name.to_vec(), element);
     }
 
-    /// The number that is kept beside the root page. etcd does not use it.
+    /// Returns a bucket's sequence number, which etcd does not use.
     pub(super) fn sequence(&self, name: &[u8]) -> u64 {
         let order = self.bolt.meta().byte_order;
         self.root
@@ -151,7 +137,7 @@ impl<'b, 'f> Rewrite<'b, 'f> {
             .unwrap_or_default()
     }
 
-    /// The first page of a bucket; nothing if there is no such bucket, or it is inline.
+    /// Returns a bucket's root page, or `None` if it is missing or inline.
     pub(super) fn page_of(&self, name: &[u8]) -> Result<Option<u64>, RewriteError> {
         let order = self.bolt.meta().byte_order;
         let element = self.root.get(name).filter(|element| element.is_bucket);

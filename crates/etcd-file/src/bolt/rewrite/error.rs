@@ -1,28 +1,29 @@
-//! Why a database cannot be changed, and what is written if it can.
+//! Defines the output and errors of a rewrite.
 
 use crate::Failure;
 use crate::bolt::{CursorError, MAX_KEY_BYTES};
 
-/// The list of buckets, and a bucket that is replaced, are read into memory, so they must be small. etcd's have some hundred bytes.
+/// The size limit for the bucket list and for replaced buckets, which are read into memory. In etcd
+/// they take a few hundred bytes.
 pub(super) const MAX_BYTES: u64 = 16 << 20;
 
-/// Why a database can't be changed.
+/// An error modifying a database.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RewriteError {
     /// The file could not be read.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// The tree is damaged.
+    /// The tree is corrupt.
     #[error(transparent)]
     Damaged(CursorError),
-    /// More data than etcd ever has in such a place.
+    /// A bucket or page is larger than etcd would ever make it.
     #[error("not an etcd database: {what} is larger than {MAX_BYTES} bytes")]
     TooLarge {
-        /// The bucket, or the list of buckets.
+        /// A description of the oversized item.
         what: String,
     },
-    /// A key that is not after all others.
+    /// An appended key does not sort last.
     #[error(
         "cannot append to bucket {bucket:?}: the new key does not sort after the existing keys"
     )]
@@ -30,7 +31,7 @@ pub enum RewriteError {
         /// The bucket.
         bucket: String,
     },
-    /// A number that cannot grow any more.
+    /// A counter has reached its limit.
     #[error("the database's {what} is too high: {found}")]
     Overflow {
         /// `transaction ID` or `page count`.
@@ -38,7 +39,7 @@ pub enum RewriteError {
         /// The number in the file.
         found: u64,
     },
-    /// A key that bbolt refuses.
+    /// A key whose length bbolt rejects.
     #[error("key is {found} bytes, expected 1 to {MAX_KEY_BYTES}")]
     KeyLength {
         /// Its length, in bytes.
@@ -55,16 +56,19 @@ impl From<CursorError> for RewriteError {
     }
 }
 
-/// What must be written. First the file is cut to `old_bytes`, then the pages are written and synced, then the metas.
+/// The writes that apply a rewrite. Truncate the file to `old_bytes`, write and sync the pages, and
+/// only then write the metas.
 pub struct Rewritten {
-    /// Where the new pages begin, in bytes: after all pages in use, and those that were written before. The file may be longer.
+    /// The offset of the new pages, after all pages in use or already written. The file may be
+    /// longer.
     pub old_bytes: u64,
-    /// The new pages, one after the other from `old_bytes` on.
+    /// The concatenated new pages.
     pub pages: Vec<u8>,
-    /// Page 0 and page 1, which are written at offset 0 in one piece. Both lead to the same tree, as in a snapshot.
+    /// Pages 0 and 1, to be written together at offset 0. Both point to the same tree, as in a
+    /// snapshot.
     pub metas: Vec<u8>,
     /// The new size of the file, in bytes.
     pub new_bytes: u64,
-    /// Number of pages that are written, with the two metas.
+    /// The number of pages to write, including the two metas.
     pub written_pages: u64,
 }

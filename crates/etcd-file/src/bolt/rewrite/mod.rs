@@ -1,8 +1,11 @@
-//! Changing a database: new pages after the last one, and two metas that lead to them.
+//! Modifies a database by appending new pages and writing two metas that point to them.
 //!
-//! No page that exists is changed, as in a transaction of bbolt: what a change touches is written again after the high-water
-//! mark, up to the root. Until the metas are written, the database is what it was. The pages that are not used any more are free,
-//! because no free list is stored: bbolt finds them when it opens the file.
+//! As in a bbolt transaction, existing pages are never modified: every affected page up to the root
+//! is rewritten past the high-water mark, so the database is unchanged until the metas are written.
+//! No free list is stored, so bbolt finds the orphaned pages when it opens the file.
+//!
+//! `change` replaces small buckets, `appending` and `spine` extend large ones, and `pages` encodes
+//! the result.
 
 mod appending;
 mod change;

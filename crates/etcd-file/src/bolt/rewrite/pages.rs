@@ -1,4 +1,4 @@
-//! New pages: leaves, branches and metas, in the byte order of the file.
+//! Encodes new leaf, branch and meta pages in the file's byte order.
 
 use super::error::{RewriteError, Rewritten};
 use crate::bolt::meta::{META_END, PAGE_HEADER_BYTES};
@@ -15,7 +15,7 @@ pub(super) struct Leaf {
     pub(super) is_bucket: bool,
 }
 
-/// An element of a branch: a page, and the first key in it.
+/// A branch element: a child page and its first key.
 #[derive(Clone)]
 pub(super) struct Child {
     pub(super) key: Vec<u8>,
@@ -44,7 +44,7 @@ impl NewPages {
         self.page_size
     }
 
-    /// Gives away the pages that are complete, and where they begin in the file, if they have so many bytes.
+    /// Takes the completed pages and their file offset, if they total at least `min_bytes`.
     pub(super) fn take(&mut self, min_bytes: usize) -> Option<(u64, Vec<u8>)> {
         if self.bytes.len() < min_bytes {
             return None;
@@ -54,7 +54,7 @@ impl NewPages {
         Some((offset, std::mem::take(&mut self.bytes)))
     }
 
-    /// The value of a bucket with these elements. A small one is inline, as bbolt has it.
+    /// Builds a bucket and returns its value. Small buckets are inlined, as in bbolt.
     pub(super) fn bucket(
         &mut self,
         elements: &[Leaf],
@@ -71,7 +71,7 @@ impl NewPages {
         Ok(self.header(root, sequence))
     }
 
-    /// The header of a bucket whose tree begins on this page.
+    /// Encodes a bucket header.
     pub(super) fn header(&self, root: u64, sequence: u64) -> Vec<u8> {
         let mut header = Vec::new();
         self.order.put_u64(&mut header, root);
@@ -79,7 +79,7 @@ impl NewPages {
         header
     }
 
-    /// Adds a tree with these elements, which are in the order of their keys. Returns its first page.
+    /// Builds a tree from sorted elements and returns its root page.
     pub(super) fn tree(&mut self, elements: &[Leaf]) -> Result<u64, RewriteError> {
         check_keys(elements)?;
         let mut children = Vec::new();
@@ -107,7 +107,7 @@ impl NewPages {
         Ok(id)
     }
 
-    /// Adds branches above these pages until one is left, and returns it.
+    /// Adds branch levels above `children` until a single root remains, and returns it.
     pub(super) fn branches(&mut self, mut children: Vec<Child>) -> Result<u64, RewriteError> {
         while children.len() > 1 {
             children = self.branch_level(&children)?;
@@ -129,7 +129,7 @@ impl NewPages {
         Ok(level)
     }
 
-    /// Adds a branch with the first children, if enough are left for another one.
+    /// Moves the leading children into a new branch, if enough remain to fill another.
     pub(super) fn first_branch(
         &mut self,
         children: &mut Vec<Child>,
@@ -220,14 +220,14 @@ impl NewPages {
         Ok(())
     }
 
-    /// Both metas for a tree that begins on page `root`. The one on page 0 is used, because its transaction is later; as bbolt has
-    /// it, that is an even number.
+    /// Builds both metas for the tree at `root`. Page 0 gets the newer transaction ID, which is
+    /// even, as in bbolt.
     pub(super) fn finish(self, root: u64, before: &Meta) -> Result<Rewritten, RewriteError> {
         let overflow = RewriteError::Overflow {
             what: "transaction ID",
             found: before.txid,
         };
-        // The id is even and at least two higher, so that both metas are later than any that is in the file.
+        // Advance by at least two, so that both metas are newer than any in the file.
         let txid = before
             .txid
             .checked_add(3)
@@ -286,7 +286,8 @@ fn check_keys(elements: &[Leaf]) -> Result<(), RewriteError> {
     }
 }
 
-/// Divides elements so that each group fits in a page where it can. A group has at least `min` elements, except the only one.
+/// Splits elements into groups that each fit in a page where possible. Every group has at least
+/// `min` elements, unless it is the only one.
 fn groups<T>(
     elements: &[T],
     bytes_of: impl Fn(&T) -> usize,
@@ -305,7 +306,7 @@ fn groups<T>(
             }
             fitting += 1;
         }
-        // What would be left alone gets company.
+        // Avoid leaving fewer than `min` elements for the last group.
         let left = rest.len() - fitting;
         if (1..min).contains(&left) && fitting > min {
             fitting -= min - left;

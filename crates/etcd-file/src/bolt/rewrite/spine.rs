@@ -1,24 +1,24 @@
-//! The right edge of a tree: the branches from its root to its last leaf.
+//! Reads the right edge of a tree: the branches from its root to its last leaf.
 
 use super::error::{MAX_BYTES, RewriteError};
 use super::pages::Child;
 use crate::bolt::page::{Kind, Page, PageError};
 use crate::bolt::{Bolt, CursorError, MAX_DEPTH};
 
-/// Children of branches, the lowest branch first, and the last key.
+/// The children of each branch, lowest level first, and the last key.
 type Edge = (Vec<Vec<Child>>, Option<Vec<u8>>);
 
-/// The children of the branches at the right edge that stay if elements are added after all others, the lowest branch first. Also the last key.
+/// Returns the children of the rightmost branches that an append reuses, and the last key.
 pub(super) fn edge(bolt: &Bolt<'_>, root: u64) -> Result<Edge, RewriteError> {
     let (mut levels, mut page) = right_edge(bolt, root)?;
     levels.reverse();
-    // The key of a branch that is not before a new one would hide it.
+    // New keys must also sort after every branch key, or lookups would miss them.
     let mut last = None;
     for children in &mut levels {
         last = last.max(children.pop().map(|child| child.key));
     }
     let Some(last_element) = page.count.checked_sub(1) else {
-        // An empty leaf is left out.
+        // Drop an empty last leaf.
         return Ok((levels, last));
     };
     let leaf = Child {
@@ -32,7 +32,7 @@ pub(super) fn edge(bolt: &Bolt<'_>, root: u64) -> Result<Edge, RewriteError> {
     Ok((levels, last.max(Some(key(bolt, &mut page, last_element)?))))
 }
 
-/// Passes the leaves below `id` that start before `end`, in order.
+/// Calls `on_leaf`, in order, for each leaf under `id` that starts before `end`.
 pub(super) fn leaves_before(
     bolt: &Bolt<'_>,
     (id, depth): (u64, usize),
@@ -43,7 +43,7 @@ pub(super) fn leaves_before(
     load(bolt, &mut page, id, depth)?;
     if page.kind == Some(Kind::Branch) {
         let children = children(bolt, &mut page)?;
-        // The first child also has the keys before its own.
+        // The first child also covers keys that sort before its own.
         let before = children
             .iter()
             .skip(1)
@@ -61,7 +61,7 @@ pub(super) fn leaves_before(
     }
 }
 
-/// The last key of a tree; nothing if its last leaf is empty.
+/// Returns the last key of a tree, or `None` if its last leaf is empty.
 pub(super) fn last_key(bolt: &Bolt<'_>, root: u64) -> Result<Option<Vec<u8>>, RewriteError> {
     let (_, mut page) = right_edge(bolt, root)?;
     match page.count.checked_sub(1) {
@@ -70,7 +70,7 @@ pub(super) fn last_key(bolt: &Bolt<'_>, root: u64) -> Result<Option<Vec<u8>>, Re
     }
 }
 
-/// The children of the branches from the root down, and the last leaf.
+/// Returns the children of the rightmost branches from the root down, and the last leaf.
 fn right_edge(bolt: &Bolt<'_>, root: u64) -> Result<(Vec<Vec<Child>>, Page), RewriteError> {
     let mut branches = Vec::new();
     let mut page = Page::default();
@@ -81,7 +81,7 @@ fn right_edge(bolt: &Bolt<'_>, root: u64) -> Result<(Vec<Vec<Child>>, Page), Rew
             return Ok((branches, page));
         }
         let children = children(bolt, &mut page)?;
-        // A branch without children is refused when it is loaded.
+        // `load` rejects a branch without children.
         id = children.last().map_or(0, |last| last.page);
         branches.push(children);
     }

@@ -1,4 +1,4 @@
-//! What a request does.
+//! Applies WAL requests to a keyspace with etcd's semantics.
 
 use super::super::error::KeyspaceError;
 use super::super::key_state::KeyState;
@@ -17,16 +17,16 @@ const ALARM: &[u8] = b"alarm";
 const NO_SPACE: u64 = 1;
 const CORRUPT: u64 = 2;
 
-/// Applies the entries of a log, one after another.
 pub(super) struct Applier<'s, 'f> {
     store: Store<'s, 'f>,
-    /// Leases that the log granted (true) or revoked.
+    /// Leases that the WAL granted (true) or revoked (false).
     leases: BTreeMap<i64, bool>,
-    /// Alarms: the type and the member.
+    /// Active alarms, as (type, member ID).
     alarms: BTreeSet<(u64, u64)>,
-    /// Up to 3.5, the last alarm that was raised or cleared decides what is refused. Later, all that are there do.
+    /// Whether etcd versions disagree about these alarms. Up to 3.5, the last alarm raised or
+    /// cleared determines what is rejected; later versions consider all active alarms.
     alarms_differ: bool,
-    /// Whether users and passwords are in use.
+    /// Whether authentication is enabled.
     has_auth: bool,
 }
 
@@ -53,7 +53,6 @@ impl<'s, 'f> Applier<'s, 'f> {
         })
     }
 
-    /// Applies an entry.
     pub(super) fn apply(&mut self, entry: &WalEntry<'_>) -> Result<(), Halt> {
         if !entry.is_request() || entry.data.is_empty() {
             return Ok(());
@@ -140,7 +139,7 @@ impl<'s, 'f> Applier<'s, 'f> {
         }
     }
 
-    /// Whether a member accepts this at the beginning of its transaction.
+    /// Returns whether a put passes the validation that etcd performs before a transaction.
     fn accepts(&self, put: &Put<'_>) -> Result<bool, Halt> {
         let keeps = put.keeps_value || put.keeps_lease;
         if keeps && self.store.get(put.key)?.is_none() {
@@ -179,7 +178,7 @@ impl<'s, 'f> Applier<'s, 'f> {
                 ));
             }
         }
-        // All comparisons are made before the first change, also those of transactions within this one.
+        // All comparisons, including nested ones, are evaluated before the first write.
         let mut chosen = Vec::new();
         self.choose(transaction, &mut chosen)?;
         let mut deleted: Vec<Range<'_>> = Vec::new();
@@ -220,7 +219,7 @@ impl<'s, 'f> Applier<'s, 'f> {
         Ok(())
     }
 
-    /// The operations of a transaction, after its comparisons.
+    /// Evaluates a transaction's comparisons and collects the operations to run.
     fn choose<'t>(
         &self,
         transaction: &'t Transaction<'t>,
@@ -249,7 +248,8 @@ impl<'s, 'f> Applier<'s, 'f> {
         Ok(())
     }
 
-    /// Whether a comparison holds for all keys in its range. If there are none, it is made with a key that has zero everywhere.
+    /// Returns whether a comparison holds for every key in its range. An empty range is compared as
+    /// a single key with zeroed fields.
     fn holds(&self, compare: &Compare<'_>) -> Result<bool, Halt> {
         let mut holds = true;
         let mut any = false;
@@ -306,7 +306,8 @@ enum Chosen<'t> {
 }
 
 impl Request<'_> {
-    /// Whether it needs a right when authentication is on. The same requests are refused while there is a `CORRUPT` alarm.
+    /// Returns whether the request needs permission when authentication is enabled. etcd rejects
+    /// the same requests during a `CORRUPT` alarm.
     fn depends_on_user(&self) -> bool {
         matches!(
             self,

@@ -1,12 +1,11 @@
-//! Why the replay of a log ends early.
+//! Defines the reasons why a WAL replay ends early.
 
 use super::super::error::KeyspaceError;
 
-/// Why an entry can't be applied.
 pub(super) enum Halt {
     /// The files can't be read.
     Failed(KeyspaceError),
-    /// What the entry does is not known.
+    /// The entry's effect cannot be determined.
     Stop(String),
 }
 

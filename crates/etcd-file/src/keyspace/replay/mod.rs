@@ -1,11 +1,13 @@
-//! The entries of a log that are not in a database yet, applied to its keys as a member applies them when it starts (etcd-io/etcd:
+//! Replays unapplied WAL entries onto a database's keys, as a member does at startup (etcd-io/etcd:
 //! `server/etcdserver/{server,apply/*,txn/*}.go`, `server/storage/mvcc/kvstore_txn.go`).
 //!
-//! A member writes its database only every 100 ms, but its log before it answers. So after a crash the newest changes are only in the
-//! log.
+//! A member writes its WAL before responding but commits its database only every 100 ms, so after a
+//! crash the newest changes exist only in the WAL.
 //!
-//! `diff` and the cross-check of a database use this. A restore lets etcd itself replay the log, because this knows only keys. Nothing is guessed: the replay stops at
-//! an entry whose effect is unknown.
+//! `diff` and the database cross-check use this module. It models only keys, so a restore lets etcd
+//! replay the WAL instead. Replay never guesses: it stops at any entry whose effect is unknown.
+//!
+//! `request` decodes entries, `apply` executes them, and `store` holds the resulting keys.
 
 mod apply;
 mod halt;
@@ -30,33 +32,32 @@ use store::Store;
 /// about 5,000 more.
 const MAX_ENTRIES: usize = 200_000;
 
-/// What a log changed. By default nothing.
+/// The result of a WAL replay. The default has no changes.
 #[derive(Debug, Default)]
 pub struct Replayed {
     pub(super) changed: BTreeMap<Vec<u8>, Option<Changed>>,
     /// Number of entries that were applied.
     pub entries: u64,
-    /// How many of them, at the end, are not known to be committed: perhaps no client got an answer to them.
+    /// The number of trailing applied entries that are not known to be committed, and so may never
+    /// have been acknowledged.
     pub maybe_uncommitted: u64,
-    /// The revision after them.
+    /// The revision after the replay.
     pub revision: i64,
-    /// Why entries were left out. `None` if all were applied.
+    /// `None` unless the replay stopped at an entry that it could not apply.
     pub stopped: Option<Stopped>,
 }
 
-/// Why entries were left out.
+/// Describes the entries that a replay could not apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stopped {
-    /// Number of entries that were left out.
+    /// The number of skipped entries.
     pub entries: u64,
     /// Why the first of them could not be applied.
     pub reason: String,
 }
 
-/// Applies the entries that are not in a database yet to its keys, which `base` are.
-///
-/// # Errors
-/// The database or the log can't be read, or a part of the log is missing.
+/// Applies the unapplied WAL entries to `base`, the keys of `database`. Fails if part of the WAL is
+/// missing or unreadable.
 pub fn replay(
     database: &dyn ReadAt,
     base: &SortedKeys,
@@ -66,17 +67,14 @@ pub fn replay(
 ) -> Result<Replayed, KeyspaceError> {
     let (replayed, problem) = replay_up_to(i64::MAX, database, base, log, fingerprints, scratch)?;
     match problem {
-        // A crash during a write leaves that.
+        // Trailing data is normal after a crash during a write.
         None | Some(TailProblem::DataAfterEnd { .. }) => Ok(replayed),
         Some(problem) => Err(problem.into()),
     }
 }
 
-/// Like [`replay`], but stops at a revision, or where the WAL can no longer be read. Also returns
-/// what is wrong with the WAL.
-///
-/// # Errors
-/// The database cannot be read, or the WAL has too many entries.
+/// Like [`replay`], but stops at `revision` or where the WAL becomes unreadable, and returns any
+/// WAL problem alongside the result.
 pub fn replay_up_to(
     revision: i64,
     database: &dyn ReadAt,

@@ -1,11 +1,12 @@
-//! The requests in a log that change keys (etcd-io/etcd: `api/etcdserverpb/{raft_internal,rpc}.proto`).
+//! Decodes the WAL requests that affect keys (etcd-io/etcd:
+//! `api/etcdserverpb/{raft_internal,rpc}.proto`).
 
 use crate::wire::{self, Content, Field, numbers};
 
-/// A log may have transactions within transactions. More levels than any client writes.
+/// The nesting limit for transactions, deeper than any real client goes.
 const MAX_DEPTH: usize = 32;
 
-/// A request, as far as it matters for keys.
+/// The parts of a request that affect keys.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Request<'b> {
     Put(Put<'b>),
@@ -25,7 +26,7 @@ pub(super) enum Request<'b> {
         alarm: u64,
     },
     EnableAuth,
-    /// It changes no key.
+    /// A request that changes no keys.
     Other,
 }
 
@@ -38,7 +39,7 @@ pub(super) struct Put<'b> {
     pub(super) keeps_lease: bool,
 }
 
-/// One key, or the keys up to `end`; all keys from `key` on if `end` is a zero byte.
+/// The keys in `key..end`. An empty `end` means only `key`, and a zero byte means no upper bound.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Range<'b> {
     pub(super) key: &'b [u8],
@@ -65,7 +66,7 @@ pub(super) struct Compare<'b> {
     pub(super) result: u64,
     pub(super) target: u64,
     pub(super) range: Range<'b>,
-    /// Which of the values below was sent.
+    /// The target for which the client supplied an operand.
     pub(super) given: u64,
     pub(super) number: i64,
     pub(super) value: &'b [u8],
@@ -83,14 +84,14 @@ impl Compare<'_> {
     pub(super) const LEASE: u64 = 4;
 }
 
-/// `InternalRaftRequest`, as far as requests of clients go: its id, and messages.
+/// The client request fields of `InternalRaftRequest`: an ID followed by messages.
 const REQUEST: &[Field] = &{
     let mut fields = [Field::Bytes; 11];
     fields[0] = Field::Number;
     fields
 };
 const ENABLE_AUTH: u64 = 1000;
-/// `Request` of the API of etcd 2, in which a member of 3.4 and 3.5 also publishes its name.
+/// The v2 API's `Request`, which 3.4 and 3.5 members also use to publish their names.
 const OLD_REQUEST: &[Field] = &[
     Field::Number,
     Field::Bytes,
@@ -99,7 +100,6 @@ const OLD_REQUEST: &[Field] = &[
     Field::Number,
 ];
 
-/// Reads an entry of a log.
 pub(super) fn request(data: &[u8]) -> Result<Request<'_>, &'static str> {
     let mut found = Vec::new();
     let read = wire::read(data, REQUEST, &mut |field, content| {
@@ -113,7 +113,7 @@ pub(super) fn request(data: &[u8]) -> Result<Request<'_>, &'static str> {
             Err(_) => Err(problem),
         };
     }
-    // etcd looks at the fields in this order, and takes the first.
+    // etcd checks the fields in this order and uses the first that is set.
     for (wanted, parse) in PARSERS {
         if let Some((_, bytes)) = found.iter().rev().find(|(field, _)| *field == wanted) {
             return parse(bytes);
@@ -222,7 +222,7 @@ fn operation(bytes: &[u8], depth: usize) -> Result<Operation<'_>, &'static str> 
         }
     })?;
     match last {
-        // A member that starts leaves reads out, but not those in a transaction within another.
+        // A starting member skips reads, except in nested transactions.
         Some((1, part)) if depth > 0 && revision_of_read(part)? != 0 => {
             Err("a nested transaction reads an earlier revision")
         }

@@ -1,4 +1,4 @@
-//! Keys that change: those of a database, and what was changed since.
+//! Overlays a database's keys with the changes made during a replay.
 
 use super::super::error::KeyspaceError;
 use super::super::key_state::{KeyState, MAX_KEY_BYTES, key_of};
@@ -14,31 +14,29 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Memory for keys that the log changes, in bytes. A transaction needs as much again while it is made.
+/// The memory budget for changed keys. A transaction in progress can need as much again.
 const MAX_CHANGED_BYTES: usize = 8 << 20;
-/// What a changed key needs beside its own bytes.
+/// The memory overhead per changed key.
 const OVERHEAD_BYTES: usize = 320;
 const END_OF_KEYS: &[u8] = b"\0";
 
-/// Where the bytes of a value are.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ValuePlace {
     /// In the record of this revision.
     Record(Revision),
-    /// In the scratch file.
+    /// At this offset in the scratch file.
     Scratch(u64),
 }
 
-/// The newest record of a key that the log changed.
+/// The newest record of a key that the WAL changed.
 #[derive(Debug)]
 pub(in crate::keyspace) struct Changed {
-    /// Without the key, which is that of the map.
+    /// Its `key` is empty, because the map already stores the key.
     state: KeyState,
     value: ValuePlace,
 }
 
 impl Changed {
-    /// The record, with its key.
     pub(in crate::keyspace) fn state(&self, key: &[u8]) -> KeyState {
         KeyState {
             key: key.into(),
@@ -47,7 +45,7 @@ impl Changed {
     }
 }
 
-/// The keys while the log is applied.
+/// The keyspace during a replay.
 pub(super) struct Store<'s, 'f> {
     bolt: &'s Bolt<'f>,
     base: &'s SortedKeys,
@@ -56,10 +54,10 @@ pub(super) struct Store<'s, 'f> {
     changed_bytes: usize,
     values: Box<dyn Scratch>,
     values_bytes: u64,
-    /// Keys of the database that are attached to leases which the log revokes.
+    /// The database's keys that are attached to leases that the WAL revokes.
     keys_of_leases: BTreeMap<i64, Vec<Vec<u8>>>,
     revision: i64,
-    /// Number of changes in the transaction.
+    /// The number of changes in the current transaction.
     changes: i64,
 }
 
@@ -85,7 +83,7 @@ impl<'s, 'f> Store<'s, 'f> {
         })
     }
 
-    /// Remembers the keys that are attached to leases.
+    /// Indexes the database's keys that are attached to `leases`.
     pub(super) fn find_keys_of_leases(
         &mut self,
         leases: &BTreeSet<i64>,
@@ -113,7 +111,6 @@ impl<'s, 'f> Store<'s, 'f> {
         Ok(())
     }
 
-    /// Whether the database has a lease.
     pub(super) fn has_stored_lease(&self, id: i64) -> Result<bool, KeyspaceError> {
         let Some(mut leases) = self.bolt.cursor(LEASE_BUCKET)? else {
             return Ok(false);
@@ -123,7 +120,6 @@ impl<'s, 'f> Store<'s, 'f> {
         Ok(leases.next()?.is_some_and(|item| item.key == key))
     }
 
-    /// The newest record of a key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<(KeyState, ValuePlace)>, Failure> {
         if let Some(changed) = self.changed.get(key) {
             return Ok(changed
@@ -137,7 +133,7 @@ impl<'s, 'f> Store<'s, 'f> {
         }))
     }
 
-    /// Calls `each` with the keys in a range, in order, as long as it returns that it wants more.
+    /// Calls `each` for the keys in `range`, in order, until it returns false.
     pub(super) fn each_in(
         &self,
         range: Range<'_>,
@@ -191,7 +187,6 @@ impl<'s, 'f> Store<'s, 'f> {
         }
     }
 
-    /// Compares a value with bytes.
     pub(super) fn compare_value(&self, place: ValuePlace, other: &[u8]) -> Result<Ordering, Halt> {
         match place {
             ValuePlace::Scratch(at) => {
@@ -235,7 +230,7 @@ impl<'s, 'f> Store<'s, 'f> {
         self.revision
     }
 
-    /// Ends a transaction: its changes have one revision.
+    /// Ends a transaction. All of its changes share one revision.
     pub(super) fn end_transaction(&mut self) {
         if self.changes > 0 {
             self.revision = self.revision.saturating_add(1);
@@ -243,7 +238,7 @@ impl<'s, 'f> Store<'s, 'f> {
         self.changes = 0;
     }
 
-    /// Makes sure that these keys can be changed.
+    /// Reserves memory for changing `keys`, or fails if that exceeds the budget.
     pub(super) fn reserve<'k>(
         &mut self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -259,7 +254,7 @@ impl<'s, 'f> Store<'s, 'f> {
         Ok(())
     }
 
-    /// Writes a key that [`Store::reserve`] has space for.
+    /// Writes a key, which must have been passed to [`Store::reserve`].
     pub(super) fn put(&mut self, put: &Put<'_>) -> Result<(), Halt> {
         let main = self.revision.saturating_add(1);
         let mod_revision = Revision {
@@ -321,7 +316,7 @@ impl<'s, 'f> Store<'s, 'f> {
         Ok(ValuePlace::Scratch(at))
     }
 
-    /// Deletes keys that exist, and that [`Store::reserve`] has space for.
+    /// Deletes existing keys, which must have been passed to [`Store::reserve`].
     pub(super) fn delete(&mut self, keys: impl IntoIterator<Item = Vec<u8>>) {
         for key in keys {
             self.changes += 1;
@@ -329,7 +324,7 @@ impl<'s, 'f> Store<'s, 'f> {
         }
     }
 
-    /// Adds the keys in a range, which can be deleted.
+    /// Adds the keys in `range` to `keys`, within the memory budget.
     pub(super) fn add_keys_in(
         &self,
         range: Range<'_>,
@@ -349,7 +344,6 @@ impl<'s, 'f> Store<'s, 'f> {
         })
     }
 
-    /// The keys that are attached to a lease.
     pub(super) fn keys_of_lease(&self, lease: i64) -> Vec<Vec<u8>> {
         let stored = self.keys_of_leases.get(&lease).into_iter().flatten();
         let stored = stored.filter(|key| !self.changed.contains_key(*key));
@@ -360,13 +354,12 @@ impl<'s, 'f> Store<'s, 'f> {
         stored.chain(changed.map(|(key, _)| key)).cloned().collect()
     }
 
-    /// The keys that changed, and the revision.
+    /// Returns the changed keys and the final revision.
     pub(super) fn finish(self) -> (BTreeMap<Vec<u8>, Option<Changed>>, i64) {
         (self.changed, self.revision)
     }
 }
 
-/// Memory that a changed key needs.
 fn needed_bytes(key: &[u8]) -> usize {
     key.len() + OVERHEAD_BYTES
 }

@@ -1,7 +1,8 @@
-//! Defragmentation without a person: whether the member of a node needs it, and what forbids it.
+//! Decides whether the local member needs automatic defragmentation, and whether that is safe.
 //!
-//! The servers of a cluster agree without a message. Each member has minutes of its own, and begins only if it sees that no other one is defragmented. So two at
-//! once would need wrong clocks and a start at the same moment.
+//! The backup servers coordinate without communicating. Each member has its own time slot and
+//! starts only if no other member is being defragmented. An overlap would therefore require both
+//! clock skew and simultaneous starts.
 
 use super::facts::{Facts, Serving, can_win};
 use super::refusal::{Refusal, is_before, of_state};
@@ -10,17 +11,18 @@ use jiff::Timestamp;
 use policy::quota::thresholds::is_nearly_full;
 use text::escape::size;
 
-/// What etcd has if nobody sets a quota.
+/// etcd's default quota.
 const USUAL_QUOTA_BYTES: u64 = 2 << 30;
-/// Controllers exit if their API server does not answer for longer, and kubeadm's knows only its own member.
+/// Controllers exit if their API server is unresponsive for longer, and with kubeadm each API
+/// server talks only to its local member.
 const MAX_PAUSE_S: u64 = 10;
 
-/// What the server of this node does next for its member.
+/// The backup server's next action for its local member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
-    /// It has room, or a person has to act.
+    /// Defragmentation is unnecessary, or an administrator must act.
     None,
-    /// Another member leads first, so that clients keep their leases.
+    /// Transfer leadership first, so that clients keep their leases.
     MoveLeader {
         from: u64,
         to: u64,
@@ -28,7 +30,7 @@ pub enum Turn {
     Defragment,
 }
 
-/// Why a member is not defragmented, although it needs that.
+/// A condition that blocks a needed automatic defragmentation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     #[error(transparent)]
@@ -65,7 +67,7 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether it can pass by itself within seconds.
+    /// Returns whether the condition may clear by itself within seconds.
     #[must_use]
     pub fn can_pass(&self) -> bool {
         matches!(self, Obstacle::Refused(refusal) if refusal.can_pass() && !refusal.is_restart())
@@ -77,13 +79,11 @@ fn is_worth_it(serving: &Serving) -> bool {
     is_nearly_full(serving.size_bytes, quota) && can_win(serving.size_bytes, serving.in_use_bytes)
 }
 
-/// What to do for the member of this node. `reserve_bytes` of its disk must stay free.
-///
-/// # Errors
-/// It needs a defragmentation, and something forbids it.
+/// Returns the next action for the local member, or everything that blocks a needed
+/// defragmentation. `reserve_bytes` must remain free on its disk.
 pub fn own_turn(facts: &Facts, reserve_bytes: u64) -> Result<Turn, Vec<Obstacle>> {
     let own = facts.serving().find(|(member, _)| member.is_here);
-    // Only a compaction frees space in a full etcd, and a person decides.
+    // A full etcd needs compaction, which is an administrator's decision.
     let own = own.filter(|(_, serving)| !facts.is_out_of_space() && is_worth_it(serving));
     let Some((member, serving)) = own else {
         return Ok(Turn::None);
@@ -109,7 +109,7 @@ pub fn own_turn(facts: &Facts, reserve_bytes: u64) -> Result<Turn, Vec<Obstacle>
     if longest_s > MAX_PAUSE_S {
         obstacles.push(Obstacle::TooLong { longest_s });
     }
-    // etcd-io/etcd: `CHANGELOG`.
+    // The first fixed releases (etcd-io/etcd: `CHANGELOG`).
     if is_before(&serving.version, [38, 23, 5]) {
         let version = serving.version.clone();
         obstacles.push(Obstacle::OldVersion { version });
@@ -126,7 +126,8 @@ pub fn own_turn(facts: &Facts, reserve_bytes: u64) -> Result<Turn, Vec<Obstacle>
     })
 }
 
-/// Whether now is the time of this member among all: each has a part of a round, and begins only in the first half of it.
+/// Returns whether member `own` may start now. Members take turns in slots of `part_s` seconds, and
+/// may start only in the first half of their slot.
 #[must_use]
 pub fn is_own_time(members: &[u64], own: u64, part_s: u32, now: Timestamp) -> bool {
     let mut order = members.to_vec();

@@ -1,4 +1,4 @@
-//! What an administrator must know before confirming a plan, because it cannot be checked from here.
+//! Lists the risks that cannot be checked from this node, for the user to review before confirming.
 
 use super::facts::Facts;
 use super::steps::Step;
@@ -12,7 +12,7 @@ pub(super) const RKE2_PROBES: &str = "While the NOSPACE alarm is active, etcd's 
      etcd-startup-failure-threshold=360]` to /etc/rancher/rke2/config.yaml, then restart \
      rke2-server";
 
-/// The caveats of these steps, each without its final full stop.
+/// Returns the caveats for `steps`, each without a final period.
 #[must_use]
 pub fn caveats(facts: &Facts, steps: &[Step]) -> Vec<String> {
     let is_defragmented = |member| {

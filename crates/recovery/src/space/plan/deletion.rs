@@ -1,15 +1,17 @@
-//! Which objects can be deleted if the live data does not fit into etcd any more: only those of which nothing is lost but a history. Their writers make them
-//! again, or they expire. With all others, a person decides about single objects: some operators delete data with their custom resources.
+//! Decides which resources may be deleted in bulk when live data no longer fits in etcd.
+//!
+//! Only objects that are regenerated or expire anyway qualify. The user must delete anything else
+//! individually, because some operators delete data along with their custom resources.
 
-/// A kind whose objects can be deleted.
+/// A resource type that is safe to delete in bulk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deletion {
-    /// Empty for the kinds that Kubernetes had first.
+    /// Empty for the core API group.
     pub group: &'static str,
     pub plural: &'static str,
-    /// Who writes them, and the command that stops it.
+    /// The controller that writes these objects, and the command that stops it.
     pub writer: Option<(&'static str, &'static str)>,
-    /// Whether it makes sense to bring them back.
+    /// Whether deleted objects are worth restoring.
     pub comes_back: bool,
 }
 
@@ -49,7 +51,7 @@ const GROUPS: [Group; 5] = [
         ],
         writer: KYVERNO,
     },
-    // `clustercompliancereports` are settings.
+    // `clustercompliancereports` is omitted because it holds configuration.
     Group {
         name: "aquasecurity.github.io",
         plurals: &[
@@ -74,7 +76,7 @@ const GROUPS: [Group; 5] = [
     },
 ];
 
-/// Why all objects of a kind stay.
+/// The reason why a resource type cannot be deleted in bulk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Stays {
@@ -94,7 +96,7 @@ pub enum Stays {
     Unknown(String),
 }
 
-/// They need a write before they go.
+/// Deleting these requires a write, which a full etcd rejects.
 const LATER: [&str; 3] = ["pods", "namespaces", "persistentvolumeclaims"];
 const NEVER: [&str; 9] = [
     "persistentvolumes",
@@ -108,11 +110,8 @@ const NEVER: [&str; 9] = [
     "volumeattachments.storage.k8s.io",
 ];
 
-/// Whether the objects of a kind can be deleted. Its name is that of kubectl, such as `policyreports.wgpolicyk8s.io`, or that of the table of what fills etcd, such as
-/// `wgpolicyk8s.io/policyreports`.
-///
-/// # Errors
-/// Why they stay.
+/// Checks that a resource type is safe to delete in bulk. Accepts kubectl's form
+/// (`policyreports.wgpolicyk8s.io`) or the usage table's (`wgpolicyk8s.io/policyreports`).
 pub fn deletion(kind: &str) -> Result<Deletion, Stays> {
     let kind = kind.trim().to_lowercase();
     let (group, plural) = match kind.split_once('/') {
@@ -122,7 +121,7 @@ pub fn deletion(kind: &str) -> Result<Deletion, Stays> {
             None => ("", kind.as_str()),
         },
     };
-    // The same objects have two names.
+    // Events are served under two API groups.
     let group = match (group, plural) {
         ("events.k8s.io" | "v1", "events") => "",
         (group, _) => group,
@@ -151,7 +150,7 @@ pub fn deletion(kind: &str) -> Result<Deletion, Stays> {
 }
 
 impl Deletion {
-    /// The kind as kubectl takes it.
+    /// Returns the resource name in kubectl's form.
     #[must_use]
     pub fn kind(&self) -> String {
         match self.group {

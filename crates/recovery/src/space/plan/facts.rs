@@ -1,13 +1,14 @@
-//! What is known of the space in etcd. Scripts read it as JSON, and so does `kubectl lifeboat space`, also from nodes with another version.
+//! Describes a cluster's space usage. Scripts and `kubectl lifeboat space` read it as JSON,
+//! possibly from nodes that run another version.
 
 use platform::Platform;
 use policy::quota::thresholds::{is_full, is_nearly_full};
 use serde::{Deserialize, Serialize};
 
-/// The part of the file that must become free at least.
+/// The minimum share of the file that defragmentation must free to be worthwhile.
 const MIN_PERCENT_WON: u128 = 10;
 
-/// A cluster, as one look at it has shown.
+/// A cluster's space usage and health at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
     #[serde(with = "hexadecimal")]
@@ -15,39 +16,37 @@ pub struct Facts {
     pub platform: Platform,
     /// Whether the platform defragments etcd itself.
     pub defragments_itself: bool,
-    /// The revision that a quorum has agreed on. `None` without a quorum.
+    /// The revision agreed by a quorum, or `None` without a quorum.
     pub revision: Option<i64>,
-    /// Unknown without a quorum, and empty then.
+    /// Empty without a quorum, because alarms cannot be read then.
     pub alarms: Vec<Alarm>,
     pub members: Vec<Member>,
-    /// What is live, by the newest proven backup.
+    /// The live data, as measured in the newest verified backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub live: Option<Live>,
 }
 
-/// An alarm of etcd.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
-    /// The member that has raised it. It may have left the cluster.
+    /// The member that raised the alarm. It may have left the cluster since.
     #[serde(with = "hexadecimal")]
     pub member_id: u64,
-    /// As etcd names it, such as `NOSPACE`.
+    /// etcd's name for the alarm, such as `NOSPACE`.
     pub kind: String,
 }
 
-/// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     #[serde(with = "hexadecimal")]
     pub id: u64,
     pub name: String,
-    /// Whether it is the one that was asked, on this node.
+    /// Whether this is the local member.
     pub is_here: bool,
     #[serde(flatten)]
     pub state: State,
 }
 
-/// Whether a member answers.
+/// A member's status, or the reason why it is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum State {
@@ -59,63 +58,63 @@ pub enum State {
     },
 }
 
-/// What a member that does not answer probably does.
+/// The likely reason why a member does not respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Absence {
-    /// Unknown: it can be healthy, and only slow or out of reach from here.
+    /// Unknown: it may be healthy but slow or unreachable from here.
     #[default]
     Silent,
-    /// Nothing listens at its address: its etcd does not run.
+    /// The connection was refused, so etcd is not running.
     Down,
     /// It is being defragmented.
     Defragments,
-    /// The address that it tells the others does not lead to it from here.
+    /// Its advertised address does not reach it from this node.
     Elsewhere,
     /// It is a voting member and connected to the local one, but it accepts clients only on the
     /// loopback interface of its own node, as on k0s. Space must be freed on that node.
     LoopbackOnly,
 }
 
-/// What a member says of itself.
+/// The status reported by a responding member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serving {
     pub endpoint: String,
     pub version: String,
-    /// The size of its database, with free pages.
+    /// The database size, including free pages.
     pub size_bytes: u64,
-    /// Without free pages. After a compaction of a full etcd it is too large, until something is written.
+    /// The size without free pages. After a full etcd is compacted, this is too high until the next
+    /// write.
     pub in_use_bytes: u64,
-    /// At which size it refuses writes; `None` if it does not say it.
+    /// `None` if the member does not report its quota.
     pub quota_bytes: Option<u64>,
     /// Whether `quota_bytes` is that of the local member, because this member's own is unknown.
     #[serde(default)]
     pub is_quota_assumed: bool,
-    /// Whether it is unknown if a client is reading a snapshot from it.
+    /// Whether the member lacks the metric for snapshots in progress.
     #[serde(default)]
     pub is_unmonitored: bool,
-    /// The free space of its disk; `None` if it is unknown here.
+    /// `None` if it cannot be determined from this node.
     pub free_disk_bytes: Option<u64>,
     pub is_leader: bool,
-    /// Whether it has no vote yet.
     pub is_learner: bool,
-    /// Whether it lacks changes that the others have.
+    /// Whether its revision lags behind the cluster's.
     pub is_behind: bool,
     pub is_defragmenting: bool,
 }
 
-/// The newest version of each key: what no compaction removes.
+/// The size of the newest version of every key, which compaction cannot remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Live {
     pub keys: u64,
-    /// Keys and values.
+    /// The total size of keys and values.
     pub bytes: u64,
-    /// Whether the backup has all that is there now. After deletions, an older one says too much.
+    /// Whether the backup is up to date. After deletions, an older one overestimates.
     pub is_current: bool,
-    /// Whether nothing was written since the backup, so that there is no more than this now.
+    /// Whether only deletions happened since the backup, so that these numbers are an upper bound.
     pub is_limit: bool,
 }
 
-/// IDs, as etcd's own tools print them.
+/// Serializes IDs in hexadecimal, as etcd's tools print them.
 mod hexadecimal {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
@@ -130,13 +129,13 @@ mod hexadecimal {
 }
 
 impl Facts {
-    /// Whether etcd refuses writes.
+    /// Returns whether a NOSPACE alarm is active.
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
         self.alarms.iter().any(|alarm| alarm.kind == "NOSPACE")
     }
 
-    /// The members that answer.
+    /// Returns the responding members.
     pub fn serving(&self) -> impl Iterator<Item = (&Member, &Serving)> {
         self.members
             .iter()
@@ -146,41 +145,41 @@ impl Facts {
             })
     }
 
-    /// The members that can be reached only from their own nodes.
+    /// Returns the members that are reachable only from their own nodes.
     pub fn loopback_only(&self) -> impl Iterator<Item = &Member> {
         self.members
             .iter()
             .filter(|member| member.is_loopback_only())
     }
 
-    /// The members whose NOSPACE alarm can be cleared from this node. The alarm of a member that
-    /// cannot be reached remains until space has been freed on its own node.
+    /// Returns the members whose NOSPACE alarm can be cleared from this node. An unreachable
+    /// member's alarm remains until space has been freed on its own node.
     pub fn clearable_alarms(&self) -> impl Iterator<Item = u64> {
         let full = self.alarms.iter().filter(|alarm| alarm.kind == "NOSPACE");
         full.map(|alarm| alarm.member_id)
             .filter(|id| self.loopback_only().all(|member| member.id != *id))
     }
 
-    /// Whether any member that answers is nearly full.
+    /// Returns whether any responding member is nearly full.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
         self.serving().any(|(_, serving)| serving.is_nearly_full())
     }
 
-    /// Whether the objects themselves fill etcd, without any old version.
+    /// Returns whether live data alone fills etcd.
     #[must_use]
     pub fn is_full_of_objects(&self) -> bool {
         self.objects_reach(is_full)
     }
 
-    /// Whether etcd would still be nearly full without any old version.
+    /// Returns whether live data alone nearly fills etcd.
     #[must_use]
     pub fn is_nearly_full_of_objects(&self) -> bool {
         self.objects_reach(is_nearly_full)
     }
 
     fn objects_reach(&self, limit: fn(u64, u64) -> bool) -> bool {
-        // Pages that are not full need some more.
+        // Add 5% for partially filled pages.
         let bytes = self.live.map_or(0, |live| live.bytes + live.bytes / 20);
         let mut quotas = self
             .serving()
@@ -188,22 +187,23 @@ impl Facts {
         quotas.any(|quota| limit(bytes, quota))
     }
 
-    /// The size of a member's database after a compaction and a defragmentation, at most.
+    /// Returns an upper bound for a member's database size after compaction and defragmentation.
     #[must_use]
     pub fn remaining_bytes(&self, member: &Serving) -> u64 {
-        // An old backup can have much less than there is now.
+        // An outdated backup may greatly underestimate the live data.
         let live = self.live.filter(|live| live.is_current || live.is_limit);
         let live = live.map_or(u64::MAX, |live| live.database_bytes());
         live.min(member.in_use_bytes)
     }
 
-    /// Whether a member is to be defragmented. If one has reached its quota, the others are close to theirs, and would be next.
+    /// Returns whether a member must be defragmented. Once one member has reached its quota, the
+    /// others are usually close to theirs.
     pub(super) fn is_to_shrink(&self, member: &Serving) -> bool {
         let is_next = || {
             let is_half_full = member
                 .quota_bytes
                 .is_some_and(|quota| member.size_bytes >= quota / 2);
-            // An earlier run may have done it.
+            // An earlier run may have defragmented it already.
             let is_small = self
                 .live
                 .is_some_and(|live| member.size_bytes / 3 < live.bytes / 2);
@@ -213,13 +213,13 @@ impl Facts {
         member.is_full() || (self.is_out_of_space() && is_next())
     }
 
-    /// Whether a member is nearly full, unless a backup shows that too little space can be freed.
+    /// Returns whether a member is nearly full, unless a backup shows that little can be freed.
     pub(super) fn is_worth_shrinking(&self, member: &Serving) -> bool {
         let live = self.live.filter(|live| live.is_current || live.is_limit);
         member.is_nearly_full() && live.is_none_or(|live| can_win(member.size_bytes, live.bytes))
     }
 
-    /// The name of a member for people.
+    /// Returns a member's name, or its hexadecimal ID if it has none.
     #[must_use]
     pub fn name_of(&self, id: u64) -> String {
         let member = self.members.iter().find(|member| member.id == id);
@@ -239,7 +239,8 @@ impl Member {
 }
 
 impl Serving {
-    /// Whether there is too little room to clear an alarm. An unknown quota is an obstacle of its own.
+    /// Returns whether the database is too large to clear an alarm. An unknown quota is reported as
+    /// a separate refusal.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.quota_bytes
@@ -253,7 +254,7 @@ impl Serving {
     }
 }
 
-/// Whether a defragmentation can win a part of a file that counts.
+/// Returns whether defragmentation would free a significant share of the file.
 #[must_use]
 pub fn can_win(size_bytes: u64, in_use_bytes: u64) -> bool {
     let won = u128::from(size_bytes.saturating_sub(in_use_bytes));
@@ -261,7 +262,8 @@ pub fn can_win(size_bytes: u64, in_use_bytes: u64) -> bool {
 }
 
 impl Live {
-    /// The size of a database with nothing else in it. Each record has a key of 17 bytes, a head and some numbers, and pages are not full.
+    /// Estimates the size of a database that holds only this data, allowing for partially filled
+    /// pages and each record's 17-byte key, header and metadata.
     #[must_use]
     pub fn database_bytes(&self) -> u64 {
         const OF_A_RECORD: u64 = 70;

@@ -1,7 +1,13 @@
-//! etcd is full: what is known of it, what forbids to free space, and the steps that free it.
+//! Plans how to free space in etcd, without doing any I/O.
 //!
-//! A command asks after each step again, with the state that it finds then. So one that was killed goes on, and a leader that changes in the middle is
-//! a usual case. `docs/runbooks/quota-exceeded.md` is for the person who runs it.
+//! The plan is recomputed from the cluster's state after each step, so an interrupted run can
+//! resume and a leader change needs no special handling. The user's guide is
+//! `docs/runbooks/quota-exceeded.md`.
+//!
+//! - `facts`: the cluster's state.
+//! - `steps`, `refusal`, `caveats`: the steps, their preconditions and their unverifiable risks.
+//! - `auto_defrag`: the rules for unattended defragmentation.
+//! - `deletion`: the resources that are safe to delete in bulk.
 
 mod caveats;
 mod deletion;

@@ -1,4 +1,4 @@
-//! What forbids to free space now, and what to do about it.
+//! Checks the preconditions for freeing space, and explains how to meet them.
 
 use super::caveats::RKE2_PROBES;
 use super::facts::{Absence, Facts, Serving, State};
@@ -8,16 +8,16 @@ use policy::quota::thresholds::is_full;
 use text::escape::size;
 use text::shell::ShellCommand;
 
-/// What the person allows.
+/// Safety limits set by the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// How long one member may stand still.
+    /// The longest time for which a member may be unresponsive.
     pub max_pause_s: u64,
-    /// Whether the person has looked at the disks that are not visible here, and each has room for a defragmentation.
+    /// Whether the user has confirmed that the remote members have enough free disk space.
     pub disks_have_room: bool,
 }
 
-/// Why nothing more is done.
+/// A reason why freeing space cannot proceed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -138,7 +138,8 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether it can pass by itself within seconds, as after a defragmentation.
+    /// Returns whether the condition may clear by itself within seconds, as after a
+    /// defragmentation.
     #[must_use]
     pub fn can_pass(&self) -> bool {
         matches!(
@@ -151,14 +152,14 @@ impl Refusal {
         )
     }
 
-    /// Whether a member waits for the kubelet to start it again, which can take minutes.
+    /// Returns whether a member is waiting for the kubelet to restart it, which can take minutes.
     #[must_use]
     pub fn is_restart(&self) -> bool {
         matches!(self, Refusal::Restarting { .. })
     }
 
-    /// The refusal for a member that is not running. `may_be_full` is false if etcd is known to
-    /// have no NOSPACE alarm.
+    /// Returns the refusal for a member that is not running. `may_be_full` is false if etcd is
+    /// known to have no NOSPACE alarm.
     #[must_use]
     pub fn member_down(
         platform: Platform,
@@ -174,7 +175,8 @@ impl Refusal {
         }
     }
 
-    /// Whether also nothing may be deleted. A platform that frees space itself needs less in etcd, too.
+    /// Returns whether this also rules out deleting objects. Deletion is still useful on a platform
+    /// that defragments etcd itself.
     #[must_use]
     pub fn forbids_deletion(&self) -> bool {
         matches!(
@@ -191,14 +193,14 @@ impl Refusal {
         )
     }
 
-    /// Whether only fewer or smaller objects help.
+    /// Returns whether only reducing the live data can help.
     #[must_use]
     pub fn is_of_live_data(&self) -> bool {
         matches!(self, Refusal::LiveData { .. } | Refusal::StillFull { .. })
     }
 }
 
-/// All that forbids the next step.
+/// Returns everything that blocks the next step.
 #[must_use]
 pub fn refusals(facts: &Facts, done: &Done, limits: Limits) -> Vec<Refusal> {
     let mut all = of_state(facts, done);
@@ -209,7 +211,7 @@ pub fn refusals(facts: &Facts, done: &Done, limits: Limits) -> Vec<Refusal> {
             member: facts.name_of(alarm.member_id),
         }));
     }
-    // Before the backup, how much remains may be unknown.
+    // The size after defragmentation may be unknown until there is a current backup.
     if done.is_backed_up || facts.live.is_some_and(|live| live.is_current) {
         all.extend(steps.into_iter().find_map(|step| match step {
             Step::Defragment { id, .. } => of_defragmentation(facts, id, limits),
@@ -219,10 +221,11 @@ pub fn refusals(facts: &Facts, done: &Done, limits: Limits) -> Vec<Refusal> {
     all
 }
 
-/// All that forbids any step in this state of the cluster.
+/// Returns the refusals that block every step in this cluster state.
 pub(super) fn of_state(facts: &Facts, done: &Done) -> Vec<Refusal> {
     let mut all = Vec::new();
-    // Its operator neither compacts nor clears an alarm, so a full etcd would stay full.
+    // OpenShift's operator neither compacts nor clears alarms, so defer to it only while etcd is
+    // not full.
     if facts.platform == Platform::OpenShift && facts.defragments_itself && !facts.is_out_of_space()
     {
         all.push(Refusal::OpenShift);
@@ -288,7 +291,6 @@ fn of_member(member: String, serving: &Serving, is_defragmented: bool) -> Option
     })
 }
 
-/// What forbids to defragment a member.
 fn of_defragmentation(facts: &Facts, id: u64, limits: Limits) -> Option<Refusal> {
     let (_, serving) = facts.serving().find(|(member, _)| member.id == id)?;
     let member = facts.name_of(id);
@@ -302,7 +304,7 @@ fn of_defragmentation(facts: &Facts, id: u64, limits: Limits) -> Option<Refusal>
             quota_bytes,
         });
     }
-    // The old and the new file are there together for a while.
+    // The old and new database files coexist during defragmentation.
     let needed_bytes = facts.remaining_bytes(serving);
     if let Some(free_bytes) = serving.free_disk_bytes.filter(|free| *free < needed_bytes) {
         return Some(Refusal::DiskFull {
@@ -329,18 +331,20 @@ fn of_defragmentation(facts: &Facts, id: u64, limits: Limits) -> Option<Refusal>
     })
 }
 
-/// Before 3.4.20 and 3.5.7, a full etcd refuses to delete objects of Kubernetes. In 3.5.0 to 3.5.6, members can differ after a crash in a defragmentation
-/// (etcd-io/etcd: `CHANGELOG`). A version that cannot be read is no old one.
+/// Before 3.4.20 and 3.5.7, a full etcd rejects deletions of Kubernetes objects. In 3.5.0 to 3.5.6,
+/// members can diverge after a crash during defragmentation (etcd-io/etcd: `CHANGELOG`). An
+/// unparsable version is assumed to be recent.
 fn is_old(version: &str) -> bool {
     is_before(version, [20, 7, 0])
 }
 
-/// Before 3.4.35 and 3.5.17, a member ends when its disk becomes full in a defragmentation (the same files).
+/// Before 3.4.35 and 3.5.17, a member crashes if its disk fills up during defragmentation
+/// (etcd-io/etcd: `CHANGELOG`).
 fn crashes_on_full_disk(version: &str) -> bool {
     is_before(version, [35, 17, 0])
 }
 
-/// Whether a version is older than these patch releases of 3.4, 3.5 and 3.6.
+/// Returns whether `version` predates the given patch releases of 3.4, 3.5 and 3.6.
 pub(super) fn is_before(version: &str, [of_3_4, of_3_5, of_3_6]: [u32; 3]) -> bool {
     let mut parts = version.trim_start_matches('v').split(['.', '-', '+']);
     let mut part = || parts.next()?.parse::<u32>().ok();

@@ -1,19 +1,20 @@
-//! The steps that let etcd take writes again, from the state that is found.
+//! Derives the steps that make etcd writable again from the cluster's current state.
 
 use super::facts::{Facts, Member, Serving};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// How long a member neither takes nor answers requests.
+/// The estimated time for which a member is unresponsive during defragmentation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Pause {
     pub usual_s: u64,
-    /// On a busy machine.
+    /// The estimate for a busy machine.
     pub longest_s: u64,
 }
 
 impl Pause {
-    /// Of a defragmentation after which so many bytes remain: measured with 1 GB, on a calm and on a busy machine.
+    /// Estimates the pause from the size after defragmentation. The rates were measured with 1 GB
+    /// on an idle and on a busy machine.
     #[must_use]
     pub fn of(remaining_bytes: u64) -> Self {
         let seconds = |per_gb: u64| {
@@ -29,13 +30,13 @@ impl Pause {
     }
 }
 
-/// One step. Each can be repeated.
+/// A step in freeing space. Every step is safe to repeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum Step {
-    /// A proven backup of what there is now.
+    /// Ensures that there is an up-to-date verified backup.
     BackUp,
-    /// Removes old versions, up to the revision of the backup.
+    /// Compacts up to the backup's revision.
     Compact,
     MoveLeader {
         #[serde(skip)]
@@ -51,26 +52,26 @@ pub enum Step {
         member: String,
         #[serde(flatten)]
         pause: Pause,
-        /// Whether it is the only member, so that all of etcd waits.
+        /// Whether this is the only member, so that the whole cluster pauses.
         stops_all: bool,
     },
     ClearAlarm,
-    /// Proves that etcd takes writes.
+    /// Verifies that etcd accepts writes.
     TryWrite,
 }
 
-/// What this run of the command has done. All else is seen in the cluster.
+/// The steps completed by this run. All other state is read from the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Done {
-    /// A backup was made, or the person goes on without one.
+    /// Whether a backup was taken or the user chose to skip it.
     pub is_backed_up: bool,
     pub is_compacted: bool,
-    /// The members by their ids. None is defragmented twice.
+    /// Member IDs, tracked so that no member is defragmented twice.
     pub defragmented: BTreeSet<u64>,
     pub is_alarm_cleared: bool,
 }
 
-/// All steps from here to the end, in their order.
+/// Returns the remaining steps in order.
 #[must_use]
 pub fn steps(facts: &Facts, done: &Done) -> Vec<Step> {
     let mut steps = Vec::new();
@@ -100,7 +101,8 @@ pub fn steps(facts: &Facts, done: &Done) -> Vec<Step> {
     };
     steps.extend(followers.into_iter().map(defragment));
     for leader in leaders {
-        // While a leader is defragmented, leases end although their clients renew them at other members.
+        // While the leader is being defragmented, leases expire even if clients renew them through
+        // other members.
         if let Some(next) = next_leader(facts, leader.0.id) {
             steps.push(Step::MoveLeader {
                 from: leader.0.id,
@@ -119,7 +121,7 @@ pub fn steps(facts: &Facts, done: &Done) -> Vec<Step> {
     steps
 }
 
-/// Who can lead instead of a member.
+/// Returns a voting member that can take over from `leader`.
 pub(super) fn next_leader(facts: &Facts, leader: u64) -> Option<&Member> {
     let voters = facts.serving().filter(|(_, serving)| !serving.is_learner);
     let mut voters = voters
@@ -129,7 +131,7 @@ pub(super) fn next_leader(facts: &Facts, leader: u64) -> Option<&Member> {
 }
 
 impl Step {
-    /// The step in one line, with its cost.
+    /// Returns a one-line description of the step and its impact.
     #[must_use]
     pub fn text(&self) -> String {
         match self {

@@ -1,3 +1,5 @@
+//! Tests the steps and refusals planned for various cluster states.
+
 use super::*;
 use platform::Platform;
 use policy::quota::usage::warning;
@@ -30,7 +32,7 @@ fn member(id: u64, size_mb: u64, is_leader: bool) -> Member {
     }
 }
 
-/// Full by old versions: 100 MB are live.
+/// Returns a cluster that is full of old revisions, with 100 MB of live data.
 fn full() -> Facts {
     Facts {
         cluster_id: 0xc,
@@ -211,7 +213,7 @@ fn a_long_pause_and_a_full_disk_are_refused_with_the_numbers() {
         ),
         []
     );
-    // The followers come first, but their disks are unknown here.
+    // Followers go first, but their free disk space is unknown, so remove them.
     facts.members.truncate(1);
     serving(&mut facts, 0).free_disk_bytes = Some(700 * MB);
     let found = refusals(&facts, &Done::default(), LIMITS);
@@ -297,7 +299,7 @@ fn whatever_makes_it_dangerous_is_refused() {
     }
 }
 
-/// 1700 of 2000 MB, of which 300 MB are in use. Member 1 is here.
+/// Returns a cluster at 1700 MB of a 2000 MB quota, with 300 MB in use. Member 1 is local.
 fn roomy(leader: u64) -> Facts {
     let mut facts = full();
     facts.alarms.clear();
