@@ -1,4 +1,4 @@
-//! Writes the archive of control-plane files and reads it back from the disk. If the archive fails, the run goes on without it.
+//! Writes the control-plane archive and reads it back. A failure here does not fail the backup.
 
 use super::error::{RunError, write_error};
 use super::read_back;
@@ -13,16 +13,15 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// The result of archiving the control-plane files.
 #[derive(Default)]
 pub(crate) struct ArchiveFile {
     pub(crate) warnings: Vec<String>,
     pub(crate) lacks: Vec<String>,
-    /// SHA-256 and size of the archive; none if it could not be written.
+    /// The SHA-256 and size of the archive, or `None` if it could not be written.
     pub(crate) file: Option<(String, u64)>,
 }
 
-/// Archives the control-plane files. If this fails, the proven snapshot is kept and `lacks` lists what is missing.
+/// Archives the control-plane files. On failure, `lacks` says what is missing.
 pub(crate) fn archive(
     root: &Path,
     dirs: &[PathBuf],
@@ -86,7 +85,6 @@ fn write_archive(
     })
 }
 
-/// Writes to the file and updates the block hashes.
 struct Both<'b>(&'b mut Hashed<SyncedInPieces>, &'b mut block_hashes::Hasher);
 
 impl Write for Both<'_> {

@@ -1,4 +1,4 @@
-//! The backup with which a new snapshot shares the pages that did not change.
+//! Selects the earlier backup with which a new snapshot shares its unchanged pages.
 
 use super::events::RunEvent;
 use disk::direct_read::BTRFS;
@@ -9,28 +9,29 @@ use repository::directory::disk_use;
 use repository::directory::{Backup, Repository, RepositoryError};
 use std::path::Path;
 
-/// Each change of a shared page adds pieces, and a clone of the file takes some 20 µs for each of them. A file that is in more than these is
-/// written in one piece, which takes the space of all of it. With 1 % of the pages changed between two backups, the number of pieces stays
-/// below that.
+/// The minimum average extent size of a base. Each changed page adds extents, and cloning costs
+/// about 20 µs per extent, so a more fragmented base is replaced by a full backup. A change rate of
+/// 1% of pages per backup stays within this limit.
 const BYTES_PER_PIECE: u64 = 8 << 10;
-/// A clone of the file takes five seconds then.
+/// Cloning a file with this many extents takes five seconds.
 const MAX_PIECES: usize = 262_144;
-/// Few pieces do no harm in a file of any size.
+/// This many extents are harmless at any file size.
 const FEW_PIECES: usize = 4096;
 const XFS: i64 = 0x5846_5342;
 
-/// A proven backup of the same member. Its hashes are as they were written; its pages are compared, as the disk has them, before they are
-/// shared.
+/// A verified backup of the same member. Its block hashes are intact, and its pages are compared
+/// with the new data on disk before they are shared.
 pub(crate) struct Base {
     pub(crate) snapshot: LocalFile,
     backup: Backup,
 }
 
 impl Base {
-    /// The newest proven backup of this member that can be read. `None` where there is none, and where pages cannot be shared. After a
-    /// restore the cluster has another id, or its raft index begins again, so nothing is shared with the database that etcd works on.
+    /// Finds the newest readable, verified backup of this member, if the filesystem can share
+    /// pages. Backups from before a restore are never used, because the cluster ID differs or the
+    /// Raft index restarts. Nothing is therefore shared with etcd's live database.
     ///
-    /// `has_room` is whether a whole snapshot fits on the disk. Otherwise pages are shared in any case.
+    /// `has_room` tells whether a full snapshot fits. If not, even a fragmented base is used.
     pub(crate) fn of(
         repository: &Repository,
         status: &Status,
@@ -73,7 +74,7 @@ impl Base {
 
     fn open(backup: &Backup) -> Result<Base, String> {
         let snapshot = LocalFile::open(&backup.snapshot()).map_err(|error| error.to_string())?;
-        // Whoever needs them reads them again: megabytes, if the database is large.
+        // Validate the hashes but do not keep them: they take megabytes for a large database.
         backup.block_hashes()?;
         Ok(Base {
             snapshot,
@@ -91,13 +92,13 @@ impl Base {
         self.backup.name()
     }
 
-    /// The contents of its `blocks.b3`.
+    /// Reads the backup's `blocks.b3`.
     pub(crate) fn block_hashes(&self) -> Result<Vec<u8>, String> {
         self.backup.block_hashes()
     }
 }
 
-/// Whether this is a filesystem that can have reflinks. XFS may have been made without them.
+/// Returns whether the filesystem type supports reflinks. XFS may be formatted without them.
 pub(super) fn can_share(dir: &Path) -> bool {
     let found = rustix::fs::statfs(dir).map(|found| found.f_type);
     found.is_ok_and(|found| [BTRFS, XFS].contains(&found))

@@ -1,4 +1,4 @@
-//! Writes what belongs to a proven snapshot: the block hashes, the archive, and last the record.
+//! Completes a verified snapshot with its block hashes, its archive and, last, its metadata.
 
 use super::archive::archive;
 use super::error::{RunError, write_error};
@@ -28,10 +28,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use text::hex::hex;
 
-/// The largest record that can be read.
+/// The size limit that readers apply to the metadata file.
 const MAX_RECORD_BYTES: u64 = repository::directory::backup::MAX_RECORD_BYTES;
 
-/// The paths of the files of a backup that is being made. They are owned, so that other threads can use them.
+/// The file paths of a backup in progress. They are owned so that they can move to other threads.
 #[derive(Clone)]
 pub(crate) struct Files {
     pub(crate) snapshot: PathBuf,
@@ -56,7 +56,7 @@ impl Files {
         }
     }
 
-    /// Removes the snapshot of an attempt that failed.
+    /// Removes the snapshot of a failed attempt.
     pub(crate) async fn clear(&self, disk: &Disk) -> Result<(), RunError> {
         let path = self.snapshot.clone();
         let clearing = move || match durable_file::remove_file(&path) {
@@ -67,7 +67,7 @@ impl Files {
     }
 }
 
-/// Everything that is known of a proven snapshot.
+/// A snapshot with its verification results.
 pub(crate) struct Proven {
     pub(crate) sequence: u64,
     pub(crate) source: SnapshotSource,
@@ -80,16 +80,16 @@ pub(crate) struct Proven {
     pub(crate) summary: Summary,
     pub(crate) read_back: ReadBack,
     pub(crate) verified: Vec<Level>,
-    /// Which records are missing. Then it is not proven at all.
+    /// A description of the missing records. If set, the snapshot does not count as verified.
     pub(crate) incomplete: Option<String>,
-    /// Why a restore would refuse it.
+    /// Why a restore would refuse the snapshot.
     pub(crate) not_restorable: Option<String>,
     pub(crate) compared_at: Option<Timestamp>,
     pub(crate) warnings: Vec<String>,
     pub(crate) took: Steps,
 }
 
-/// Writes the block hashes and the archive, and returns the record.
+/// Writes the block hashes and the archive, and returns the backup's metadata.
 pub(crate) fn write_other_files(
     settings: &RunSettings,
     files: &Files,
@@ -146,7 +146,7 @@ pub(crate) fn write_other_files(
         not_backed_up: settings.not_backed_up.clone(),
         member: member_record(&status, &peers),
         cluster: summary.noticed.values().find_map(cluster_record),
-        // Set when it is published.
+        // Set when the backup is published.
         life: None,
         repository_id: None,
         members: peers.iter().map(cluster_member).collect(),
@@ -180,13 +180,12 @@ pub(crate) fn write_other_files(
     })
 }
 
-/// Writes the record, which completes the backup.
+/// Writes the metadata, which completes the backup.
 pub(crate) fn write_record(files: &Files, record: &Record) -> Result<(), RunError> {
     let path: &Path = &files.record;
     let json = record
         .to_json()
         .map_err(|error| write_error(path)(io::Error::other(error)))?;
-    // A larger record could not be read.
     if json.len() as u64 > MAX_RECORD_BYTES {
         let problem = format!(
             "the backup metadata is too large: {} bytes (limit {MAX_RECORD_BYTES})",
@@ -211,7 +210,7 @@ fn member_record(status: &Status, peers: &[Peer]) -> MemberRecord {
     }
 }
 
-/// What the namespace of the cluster says. Nothing if it is encrypted.
+/// Extracts the cluster identity from the kube-system namespace. Returns `None` if it is encrypted.
 fn cluster_record(namespace: &[u8]) -> Option<ClusterRecord> {
     Some(ClusterRecord {
         uid: uid_of(namespace)?,

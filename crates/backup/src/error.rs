@@ -1,4 +1,4 @@
-//! Why a run made no backup.
+//! Defines the errors of a backup run.
 
 use disk::DiskHangs;
 use etcd_client::MemberError;
@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use text::size::mib;
 
-/// Why a run failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
@@ -19,7 +18,7 @@ pub enum RunError {
     Member(#[from] MemberError),
     #[error(transparent)]
     Repository(#[from] RepositoryError),
-    /// The member is a learner: it has no vote yet and may lag far behind.
+    /// The member is a learner, which may lag far behind.
     #[error("member {id:x} is a learner; backups are only taken from voting members")]
     Learner { id: u64 },
     #[error("the member closed the snapshot stream after {received_bytes} bytes: {problem}")]
@@ -39,7 +38,7 @@ pub enum RunError {
         took: Duration,
         waited_for_disk: Duration,
     },
-    /// The member began to defragment its database during the snapshot stream. The run tries again after that.
+    /// Defragmentation interrupted the snapshot stream. The run retries once it has finished.
     #[error("the member started defragmenting its database while the snapshot was being streamed")]
     Defragmentation,
     #[error(
@@ -98,7 +97,7 @@ pub enum RunError {
     )]
     DiskCorruption {
         path: PathBuf,
-        /// Offsets of the differences, in bytes.
+        /// The byte ranges that differ.
         places: String,
     },
     #[error(transparent)]
@@ -119,7 +118,7 @@ pub enum RunError {
     },
     #[error("the backup was stopped")]
     Stopped,
-    /// The run has panicked.
+    /// The run panicked.
     #[error(
         "the backup failed because of a bug in etcd-lifeboat. See the log for details, and \
          please report the bug. Run `etcd-lifeboat verify` on the most recent backup"
@@ -128,7 +127,7 @@ pub enum RunError {
 }
 
 impl RunError {
-    /// The error of a run whose backup was published, but does not count.
+    /// Returns the error for a backup that was published but is incomplete or not restorable.
     pub(super) fn of_flawed(path: &Path, record: &Record) -> Option<Self> {
         let name = path.file_name().unwrap_or_default();
         let name = name.to_string_lossy().into_owned();
@@ -138,10 +137,10 @@ impl RunError {
         }
     }
 
-    /// Whether an immediate retry would fail in the same way and only cost the member time.
+    /// Returns whether an immediate retry would fail the same way and only add load on the member.
     #[must_use]
     pub fn waits_for_the_next_run(&self) -> bool {
-        // An incomplete snapshot was already tried again.
+        // The run has already retried an incomplete snapshot.
         matches!(
             self,
             RunError::Damaged { .. }
@@ -151,7 +150,7 @@ impl RunError {
         )
     }
 
-    /// The reason as one word.
+    /// Returns the category of the error.
     #[must_use]
     pub fn reason(&self) -> Reason {
         match self {

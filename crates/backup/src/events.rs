@@ -1,93 +1,80 @@
-//! What happens during a run, for the log, events and metrics.
+//! Defines the events that a backup run reports to logs, Kubernetes events and metrics.
 
 use jiff::Timestamp;
 use policy::retention::rules::Removal;
 
-/// What becomes of the backups from before etcd began again.
+/// Explains the retention of backups from before etcd was reset or restored.
 const OLD_BACKUPS: &str = "The last two backups taken before etcd was reset or restored are \
     retained for up to 13 months. Older backups will be pruned as new ones are taken, unless you \
     protect them with `etcd-lifeboat hold`";
 
-/// An event during a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunEvent {
     /// Files left over from an earlier run were removed.
     Swept(String),
     /// Files left over from an earlier run cannot be removed.
     SweepFailed {
-        /// Their name in the repository.
         name: String,
-        /// Why they cannot be removed.
         problem: String,
     },
-    /// The run waits, because etcd defragments its database.
+    /// The run is waiting for etcd to finish defragmenting.
     Defragmentation,
-    /// The disk has damaged the backup with which the new one shares pages. What is damaged was written again.
+    /// The base backup is corrupt on disk. The affected pages were rewritten, not shared.
     DamagedBase {
-        /// The name of the damaged backup.
         name: String,
-        /// Where it is damaged.
+        /// The corrupt byte range.
         problem: String,
     },
-    /// The disk has damaged a backup with which the new one was compared.
+    /// A backup that the new one was compared with is corrupt on disk.
     Damaged {
-        /// The name of the damaged backup.
         name: String,
-        /// Where it is damaged.
         problem: String,
     },
-    /// A proven backup with which the new one would share pages cannot be read. An older one is used.
+    /// A candidate for the base backup is unreadable, so an older one is used.
     UnreadableBase {
-        /// The name of the backup.
         name: String,
-        /// What cannot be read.
         problem: String,
     },
-    /// The snapshot of this backup is in so many pieces that the new one is written as a whole.
+    /// The named backup is too fragmented to be a base, so a full backup is written.
     ManyPieces(String),
-    /// Why the new backup shares no pages with the newest one, although this filesystem can do it.
+    /// The filesystem supports reflinks, but a full backup is written for the given reason.
     SharesNothing(String),
-    /// Records are missing from the snapshot. It is kept, and the run is tried again.
+    /// The snapshot is missing records. It is retained, and the run is retried.
     Incomplete(String),
-    /// A proven backup was removed to free space for this run.
+    /// A verified backup was removed to free space for this run.
     GivenUp(Removal),
     /// Retention removed a backup.
     Removed(Removal),
-    /// This backup is now history: retention no longer removes it.
+    /// The named backup moved to tiered retention.
     KeptAsHistory(String),
-    /// A backup of the history was removed to free space for this run.
+    /// An hourly or daily backup was removed to free space for this run.
     HistoryRemovedForSpace(Removal),
-    /// The oldest changes of the change log were removed to free space for this run. It begins here now.
+    /// Change log entries older than this time were removed to free space for this run.
     ChangesRemovedForSpace(Timestamp),
-    /// A backup or old changes could not be removed to free space for this run. Others are removed instead.
+    /// A removal to free space failed. The run tries the next candidate.
     RemovalFailed(String),
     /// Retention could not remove a backup. The new backup is complete.
     PruneFailed(String),
-    /// The logbook does not have this run. Backups do not need it.
+    /// The run could not be recorded in the logbook. Backups are not affected.
     LogbookFailed(String),
-    /// The cluster id differs from that of the previous backup.
+    /// The cluster ID differs from that of the previous backup.
     ClusterChanged {
-        /// The cluster id of the previous backup.
         old_id: String,
-        /// The cluster id of this backup.
         new_id: String,
     },
     /// The revision is lower than in the previous backup of the same member.
     RevisionFell {
-        /// The revision of the previous backup.
         before: i64,
-        /// The revision of this backup.
         now: i64,
     },
-    /// The same ids go on with other data than in the previous backup, at this revision.
+    /// The IDs are unchanged, but the history does not match the previous backup.
     OtherData {
-        /// The revision of this backup.
         revision: i64,
     },
 }
 
 impl RunEvent {
-    /// Whether an administrator should look at this event.
+    /// Returns whether the event needs an administrator's attention.
     #[must_use]
     pub fn is_warning(&self) -> bool {
         !matches!(

@@ -1,4 +1,4 @@
-//! Writes into the logbook how a run has ended, and what it has noticed.
+//! Records the outcome of each backup run in the logbook.
 
 use super::error::RunError;
 use super::events::RunEvent;
@@ -13,11 +13,10 @@ use repository::logbook::file::Logbook;
 use std::sync::{Arc, Mutex, PoisonError};
 
 impl Runner {
-    /// Makes a backup, and then removes older backups of its origin that are not to be kept. If records are missing from it, it is kept,
-    /// does not count, and a second one is made.
+    /// Takes a backup, then prunes older backups of the same origin according to `keep`. An
+    /// incomplete backup is retained as unverified, and the run is retried once.
     ///
-    /// # Errors
-    /// Why there is no backup. What the run wrote is removed, at the latest by the next run, except an incomplete backup.
+    /// After any other failure, partial files are removed by this run or the next one.
     pub async fn run(&self, settings: &RunSettings, keep: Keep) -> Result<Finished, RunError> {
         let began_again = Arc::new(Mutex::new(None));
         let (noticed, on_event) = (began_again.clone(), self.on_event.clone());
@@ -61,14 +60,14 @@ impl Runner {
                 events
             })
         };
-        // A disk that hangs is reported by the run, or by the next one.
+        // A hung disk is reported by this run or the next one.
         if let Ok(Some(problem)) = self.disk.run("writing the logbook", writing).await {
             (self.on_event)(RunEvent::LogbookFailed(problem));
         }
     }
 }
 
-/// Whether an event says that etcd was restored, emptied or created again.
+/// Returns the cause if `event` shows that etcd was reset, restored or recreated.
 fn because(event: &RunEvent) -> Option<Because> {
     match event {
         RunEvent::ClusterChanged { .. } => Some(Because::OtherCluster),
@@ -78,7 +77,7 @@ fn because(event: &RunEvent) -> Option<Because> {
     }
 }
 
-/// Who waits for another run tries again all the time.
+/// Excludes stops and lock conflicts: a run that waits for another one retries constantly.
 fn is_failure(error: &RunError) -> bool {
     !matches!(error.reason(), Reason::Stopped | Reason::Locked)
 }

@@ -1,5 +1,5 @@
-//! Notes of a repository in `.notes.json`: values that must survive a failed run. A missing or damaged file does not harm
-//! any backup.
+//! Stores state that must survive a failed run in the repository's `.notes.json`. A missing or
+//! corrupt file does not affect any backup.
 
 use disk::durable_file;
 use disk::regular_file::read_small;
@@ -16,26 +16,24 @@ const MAX_MEMBERS: usize = 100;
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Notes {
-    /// When a member was last asked for its HashKV, even if the run failed.
+    /// When each member was last asked for its HashKV, even if that run failed.
     pub(crate) compared: BTreeMap<String, Timestamp>,
-    /// Space that a removal should have freed but is not free yet.
+    /// Space that a removal should have freed, but that the filesystem has not released yet.
     pub(crate) awaited: Option<AwaitedSpace>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct AwaitedSpace {
-    /// The removed backup.
+    /// The name of the removed backup.
     pub(crate) removed: String,
-    /// The time of the removal.
     pub(crate) at: Timestamp,
-    /// Free bytes before the removal.
     pub(crate) free_bytes_before: u64,
     /// Bytes that the removal should free.
     pub(crate) expected_bytes: u64,
 }
 
 impl Notes {
-    /// Reads the notes of a repository. They are empty if they cannot be read.
+    /// Loads the state, or returns the default if the file is unreadable.
     pub(crate) fn of(repository: &Repository) -> Notes {
         let json = read_small(&repository.root().join(FILE), MAX_BYTES);
         let notes = json
@@ -44,7 +42,6 @@ impl Notes {
         notes.unwrap_or_default()
     }
 
-    /// Writes the notes.
     pub(crate) fn keep(&mut self, repository: &Locked) -> Result<(), RepositoryError> {
         while self.compared.len() > MAX_MEMBERS {
             let oldest = self.compared.iter().min_by_key(|(_, at)| **at);

@@ -1,4 +1,4 @@
-//! Compares a file on the disk with what was written to it.
+//! Reads a file back from disk and compares it with the data that was written.
 
 use super::error::RunError;
 use disk::direct_read::DeviceFile;
@@ -10,10 +10,9 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-/// How many damaged places are reported.
 const PLACES: usize = 5;
 
-/// Reads a complete file from its disk, and compares it with the hashes in `blocks.b3`.
+/// Compares the entire file on disk with `hashes`, in the format of `blocks.b3`.
 pub(crate) fn compare(
     path: &Path,
     hashes: &[u8],
@@ -27,7 +26,7 @@ pub(crate) fn compare(
     )
 }
 
-/// Reads some blocks of a file from its disk, and compares them with the hashes in `blocks.b3`.
+/// Compares the given blocks of the file on disk with `hashes`.
 pub(crate) fn compare_blocks(
     path: &Path,
     hashes: &[u8],

@@ -1,11 +1,13 @@
-//! Frees space for a run: removes old backups, and if that is not enough, the oldest changes of the change log. Never more than necessary.
+//! Frees just enough space for a backup run, by removing old backups and then, if necessary, the
+//! oldest change log segments.
 //!
-//! The log comes last. It is small, and leads to any moment of a week. The oldest backup is large, and retention removes it after the run anyway.
+//! The change log goes last because it is small and covers a week of recovery points. The oldest
+//! backup is large, and retention would remove it after the run anyway.
 //!
-//! Filesystems free space late: btrfs with a transaction, XFS in the background, all of them when the last process has closed a
-//! file. So after each removal the run waits for the space. If it does not become free, nothing else is removed.
-//!
-//! `syncfs` would make btrfs free the space at once, but it would also write all other dirty pages beside etcd.
+//! Filesystems release space late: btrfs at a commit, XFS in the background, and all of them only
+//! when the last process closes the file. The run therefore waits after each removal, and removes
+//! nothing more if the space does not appear. `syncfs` would make btrfs release it at once, but
+//! would also flush all other dirty pages on a disk that etcd may share.
 
 use super::error::RunError;
 use super::notes::{AwaitedSpace, Notes};
@@ -22,25 +24,25 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// btrfs commits every 30 s. It frees the space of removed files at the latest with the second commit.
+/// btrfs commits every 30 s, and releases the space of removed files by the second commit.
 const PATIENCE: Duration = Duration::from_secs(90);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// After this time a run no longer waits for the freed space: other files may have used it.
+/// After this long, runs stop expecting the freed space, because other files may have used it.
 const AWAITED_HOURS: i64 = 1;
-/// Metadata may use some of the freed space.
+/// Filesystem metadata may consume some of the freed space.
 const EXPECTED_PERCENT: u64 = 90;
 
-/// The space that a run needs for a database of this size, including the block hashes and the archive.
+/// Returns the space needed for a full backup, including the block hashes and the archive.
 pub(crate) fn needed_bytes(db_bytes: u64) -> u64 {
     db_bytes.saturating_add(other_files_bytes(db_bytes))
 }
 
-/// The space for the block hashes and the archive.
+/// Returns the space needed for the block hashes and the archive.
 pub(crate) fn other_files_bytes(db_bytes: u64) -> u64 {
     (db_bytes / 100).saturating_add(1 << 20)
 }
 
-/// The same, if most of the pages are those of an earlier backup. If that turns out to be wrong, the run begins again.
+/// Estimates the space needed for an incremental backup. The run retries if this is too low.
 pub(crate) fn needed_if_shared_bytes(db_bytes: u64) -> u64 {
     const PART: u64 = 8;
     needed_bytes(db_bytes / PART)
@@ -49,14 +51,14 @@ pub(crate) fn needed_if_shared_bytes(db_bytes: u64) -> u64 {
 pub(crate) struct Room<'r> {
     pub(crate) repository: &'r Locked,
     pub(crate) monitor: &'r SharedMonitor,
-    /// Receives each backup that is removed.
+    /// Called for each removed backup.
     pub(crate) given_up: &'r dyn Fn(&Removal),
-    /// Receives when the change log begins, after its oldest changes were removed.
+    /// Called with the new start of the change log after it was truncated.
     pub(crate) shortened: &'r dyn Fn(Timestamp),
-    /// Receives why a backup cannot be removed.
+    /// Called with the error of each failed removal.
     pub(crate) failed: &'r dyn Fn(String),
     pub(crate) now: Timestamp,
-    /// What was there at the beginning. Their data is read once, because removals change nothing in the others.
+    /// The initial backups. They are read once, because a removal does not affect the others.
     pub(crate) candidates: OnceCell<Vec<Candidate>>,
 }
 
@@ -81,7 +83,7 @@ impl Room<'_> {
             needed_bytes,
             reserve_bytes,
         };
-        // Those that cannot be removed: others go instead.
+        // Backups that could not be removed. Others are removed instead.
         let mut stuck = BTreeSet::new();
         let changes = ChangeLog::of(self.repository);
         let mut of_changes_bytes = changes.removable_bytes();
@@ -94,7 +96,7 @@ impl Room<'_> {
             let removals = match self.plan(shortage_bytes, &stuck)? {
                 Ok(removals) => removals,
                 Err(of_backups_bytes) => {
-                    // Once: what others take meanwhile does not cost more of the log.
+                    // Truncate only once, so that other writers cannot eat up the change log.
                     let of_changes_bytes = std::mem::take(&mut of_changes_bytes);
                     let rest_bytes = shortage_bytes.saturating_sub(of_backups_bytes);
                     if of_changes_bytes < rest_bytes {
@@ -118,8 +120,8 @@ impl Room<'_> {
         }
     }
 
-    /// Removes backups one by one until there is enough space, and waits for the space of each. `false` if one cannot be removed: without it
-    /// the others may not free enough.
+    /// Removes backups one at a time, waiting for the space of each, until enough is free. Returns
+    /// `false` if a removal fails, because the remaining ones may then not suffice.
     fn remove_others(
         &self,
         removals: Vec<Removal>,
@@ -141,13 +143,13 @@ impl Room<'_> {
                 free_bytes_before,
                 expected_bytes: removal.disk_bytes,
             };
-            // Written before the removal, so that after a crash the next run knows that this space may still become free. On a
-            // disk that is completely full, it can only be written after the removal.
+            // Save before removing, so that after a crash the next run knows that space is pending.
+            // On a completely full disk, saving only succeeds after the removal.
             notes.awaited = Some(awaited.clone());
             let noted = notes.keep(self.repository);
             if !self.remove(&removal, stuck) {
                 notes.awaited = None;
-                // On a full disk it stays, and is not believed as long as the backup is there.
+                // If this fails, the stale entry is ignored as long as the backup exists.
                 let _ = notes.keep(self.repository);
                 return Ok(false);
             }
@@ -155,7 +157,7 @@ impl Room<'_> {
                 notes.keep(self.repository)?;
             }
             match self.wait_for(&awaited, wanted_bytes) {
-                // btrfs frees the pieces of a file only when no part of a piece is used, which cannot be known before.
+                // btrfs frees an extent only once no part of it is in use, which is unpredictable.
                 Err(RunError::SpaceAwaited { .. }) if is_btrfs(self.repository.root()) => {}
                 waited => waited?,
             }
@@ -163,7 +165,7 @@ impl Room<'_> {
         Ok(true)
     }
 
-    /// Removes a backup. `false` if that is not possible, or if somebody holds it now.
+    /// Removes a backup. Returns `false` on failure, or if the backup has since been held.
     fn remove(&self, removal: &Removal, stuck: &mut BTreeSet<String>) -> bool {
         match self.repository.remove(&removal.name) {
             Ok(true) => {
@@ -177,7 +179,8 @@ impl Room<'_> {
         false
     }
 
-    /// The backups to remove. The inner error is what all of them would free, if that is not enough.
+    /// Selects the backups to remove. If all of them together are not enough, the inner error is
+    /// the space that they would free.
     fn plan(
         &self,
         shortage_bytes: u64,
@@ -242,7 +245,7 @@ impl Room<'_> {
         )
     }
 
-    /// Removes history. Each of it frees little, so all of it is awaited together. If it frees less than expected, the run goes on with more of it.
+    /// Removes hourly and daily backups. Each frees little, so their space is awaited together.
     fn remove_history(
         &self,
         history: &[Removal],
@@ -268,7 +271,7 @@ impl Room<'_> {
         self.wait_for_some(removed, free_bytes_before, expected_bytes, wanted_bytes)
     }
 
-    /// Waits for space. If less becomes free than expected, the run goes on with other removals.
+    /// Waits for space, but tolerates a shortfall so that the run can try further removals.
     fn wait_for_some(
         &self,
         removed: String,
@@ -322,14 +325,14 @@ fn is_btrfs(dir: &Path) -> bool {
 }
 
 impl AwaitedSpace {
-    /// The note is written before the removal, which may have failed.
+    /// Returns whether the backup is gone. The entry is saved before the removal, which can fail.
     fn is_removed(&self, root: &Path) -> bool {
         let path = root.join(&self.removed);
         path.symlink_metadata()
             .is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
 
-    /// The free space at which a removal has freed what was expected.
+    /// Returns the amount of free space at which the removal counts as complete.
     fn enough(&self) -> u64 {
         let expected_bytes = self.expected_bytes / 100 * EXPECTED_PERCENT;
         self.free_bytes_before.saturating_add(expected_bytes)

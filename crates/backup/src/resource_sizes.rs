@@ -1,7 +1,7 @@
-//! How much of etcd each resource has, once a day, for the logbook.
+//! Records the size of each resource type in the logbook once a day.
 //!
-//! The checks have just read the snapshot, so most of it is still in memory, and they know which records are live. So this is one more pass over the
-//! records, without a question to etcd.
+//! Verification has just read the snapshot into the page cache and identified the live records, so
+//! this costs one more pass over them and no request to etcd.
 
 use disk::Disk;
 use disk::progress::{Monitor, SharedMonitor};
@@ -16,7 +16,7 @@ use repository::logbook::resource_sizes::{NAMED, Sizes};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// A snapshot that was just checked.
+/// Counts the resources in a snapshot that was just verified.
 pub(crate) struct Counting {
     pub(crate) logbook: Logbook,
     pub(crate) snapshot: PathBuf,
@@ -26,11 +26,11 @@ pub(crate) struct Counting {
 }
 
 impl Counting {
-    /// Counts, if that was not done today. Returns a warning if the result could not be written.
+    /// Counts at most once a day. Returns a warning if the result could not be written.
     pub(crate) async fn run(self, disk: &Disk, monitor: &SharedMonitor) -> Option<String> {
         let what = "counting objects by resource type";
         let counting = disk.run_watched(what, monitor, move |monitor| {
-            // What cannot be read is reported when the next event is written.
+            // An unreadable logbook is reported when the next event is written.
             if self.logbook.end(self.now).map_or(true, |end| end.has_sizes) {
                 return None;
             }
@@ -38,12 +38,12 @@ impl Counting {
             let sizes = |_: &_| vec![Event::Sizes(sizes)];
             self.logbook.note(self.now, sizes)
         });
-        // If the disk hangs, the next step of the run says so.
+        // A hung disk is reported by the next step of the run.
         counting.await.ok().flatten()
     }
 }
 
-/// `None` if the run was stopped, or if the snapshot has too many records.
+/// Returns `None` if the run was stopped or the snapshot has too many records.
 fn sizes(path: &Path, data_bytes: u64, summary: &Summary, monitor: &dyn Monitor) -> Option<Sizes> {
     let file = File::open(path).ok()?;
     let data = Part::first(&file, data_bytes);

@@ -1,11 +1,12 @@
-//! Events that follow from comparing a new backup with the retained ones.
+//! Derives events from pruning and from comparing a new backup with the retained ones.
 
 use super::events::RunEvent;
 use policy::metadata::Record;
 use repository::directory::{Repository, RepositoryError};
 use repository::prune::Pruned;
 
-/// Whether a new backup is of another life of the cluster than the proven one before it. A flawed one begins nothing.
+/// Returns an event if `new` belongs to a different incarnation than the previous verified backup.
+/// A flawed backup never starts an incarnation.
 pub(crate) fn began_again(repository: &Repository, new: &Record) -> Option<RunEvent> {
     if new.flaw().is_some() {
         return None;
@@ -35,7 +36,6 @@ pub(crate) fn began_again(repository: &Repository, new: &Record) -> Option<RunEv
     })
 }
 
-/// What a run reports of its retention.
 pub(crate) fn events(result: Result<Pruned, RepositoryError>) -> Vec<RunEvent> {
     let pruned = match result {
         Ok(pruned) => pruned,

@@ -1,4 +1,4 @@
-//! One run: source → proof → seal → publish.
+//! Runs the stages of a backup: free space, take the snapshot, verify it, publish it and prune.
 
 use super::error::RunError;
 use super::events::RunEvent;
@@ -31,57 +31,52 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// btrfs frees space at the latest with the second commit, one each 30 s.
+/// btrfs commits every 30 s, and releases freed space by the second commit.
 const FREED_WITHIN: Duration = Duration::from_secs(90);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// A finished backup.
 #[derive(Debug, Clone)]
 pub struct Finished {
     /// The directory of the backup.
     pub path: PathBuf,
-    /// The record of the backup.
     pub record: Record,
 }
 
-/// Makes backups in a repository.
+/// Takes backups into a repository.
 #[derive(Clone)]
 pub struct Runner {
-    /// The repository that stores the backups.
     pub repository: Repository,
-    /// The disk of the repository. It remembers between runs whether it hangs.
+    /// The repository's disk, which remembers across runs whether it is hung.
     pub disk: Disk,
-    /// Whether the disk did not respond in the last run on this repository.
+    /// Whether the disk hung during the previous run on this repository.
     pub has_hung: bool,
-    /// Returns the current time.
     pub now: fn() -> Timestamp,
     /// Receives the progress of a run, and can stop it.
     pub monitor: SharedMonitor,
-    /// Receives the events of a run.
     pub on_event: Arc<dyn Fn(RunEvent) + Send + Sync>,
 }
 
-/// The state of the repository before the member is asked.
+/// The locked and swept repository.
 struct Prepared {
     lock: Arc<Locked>,
     warnings: Vec<String>,
 }
 
-/// What a run knows before it takes the snapshot.
+/// The state that a run gathers before it takes the snapshot.
 struct Begun {
     lock: Arc<Locked>,
     defragmentation: Defragmentation,
     member: MemberClient,
     status: Status,
     peers: Vec<Peer>,
-    /// The revision that the cluster had agreed on. `None` without a quorum.
+    /// The cluster's committed revision, or `None` without quorum.
     agreed: Option<i64>,
     started_at: Timestamp,
     warnings: Vec<String>,
     took: Steps,
 }
 
-/// What the making of a backup needs.
+/// The inputs of one attempt to take and verify a snapshot.
 #[derive(Clone, Copy)]
 struct Making<'m> {
     settings: &'m RunSettings,
@@ -92,7 +87,7 @@ struct Making<'m> {
     space: &'m SpaceGuard,
 }
 
-/// The directory of a run.
+/// The staging directory of a run.
 struct RunDir {
     staging: Staging,
     sequence: u64,
@@ -100,7 +95,7 @@ struct RunDir {
 }
 
 impl Runner {
-    /// Makes a backup, as `run` does, which also writes into the logbook.
+    /// Takes a backup like `run`, but without recording the outcome in the logbook.
     pub(super) async fn make_backup(
         &self,
         settings: &RunSettings,
@@ -194,7 +189,7 @@ impl Runner {
         })
     }
 
-    /// Frees space, and creates the directory of the run.
+    /// Frees space and creates the staging directory.
     async fn begin(
         &self,
         settings: &RunSettings,
@@ -236,7 +231,7 @@ impl Runner {
             .await?
     }
 
-    /// Makes space, takes a snapshot, proves it, and writes everything but the record.
+    /// Frees space, takes and verifies a snapshot, and writes everything but the metadata.
     async fn make(
         &self,
         settings: &RunSettings,
@@ -249,7 +244,7 @@ impl Runner {
             None => all_bytes,
         };
         loop {
-            // Its new file takes space only for a while.
+            // The temporary file of a defragmentation must not cause backups to be removed.
             self.wait_until_over(&begun.defragmentation).await?;
             let free_bytes = self.free_bytes().await?;
             let place = self.begin(settings, &begun.lock, needed_bytes).await?;
@@ -267,7 +262,7 @@ impl Runner {
                 Err(error) => error,
             };
             self.discard(place.staging).await;
-            // More pages differ than expected, for example after a defragmentation.
+            // Retry with more space if more pages differed than expected, as after defragmentation.
             if error.reason() != Reason::InsufficientSpace || needed_bytes >= all_bytes {
                 return Err(error);
             }
@@ -282,7 +277,8 @@ impl Runner {
         Ok(self.disk.run("checking free space", asking).await??)
     }
 
-    /// Waits until what was discarded is free: filesystems free space late. What is missing then is used by others.
+    /// Waits for the filesystem to release the space of a discarded attempt. Space that is still
+    /// missing after the timeout is assumed to be in use by others.
     async fn wait_until_free(&self, free_bytes: u64) -> Result<(), RunError> {
         let enough = free_bytes / 100 * 95;
         let deadline = Instant::now() + FREED_WITHIN;
@@ -295,7 +291,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Removes the directory of a run. If the disk hangs, the next run removes it.
+    /// Removes a staging directory. If the disk hangs, the next run removes it.
     async fn discard(&self, staging: Staging) {
         let discard = move || staging.discard();
         let _ = self
@@ -332,7 +328,7 @@ impl Runner {
         }
     }
 
-    /// Takes a snapshot from the source that is wanted, and proves it. If a defragmentation begins meanwhile, that is done again after it.
+    /// Takes and verifies a snapshot, retrying after any defragmentation that interrupts it.
     async fn prove_any(&self, place: &Making<'_>) -> Result<Proven, RunError> {
         let defragmentation = &place.begun.defragmentation;
         loop {
@@ -363,7 +359,7 @@ impl Runner {
         self.by_stream(place, reason.into()).await
     }
 
-    /// The backup with which the new one can share pages.
+    /// Finds the backup with which the new one can share pages.
     async fn base(
         &self,
         settings: &RunSettings,
@@ -377,7 +373,7 @@ impl Runner {
                 .repository
                 .space()?
                 .has_room_for(all_bytes, reserve_bytes);
-            // A disk can try for minutes to read a bad sector. Each run would compare it again.
+            // A disk can retry a bad sector for minutes, and every run would read it again.
             if this.has_hung && has_room && can_share(this.repository.root()) {
                 let problem = "the disk was unresponsive during the previous backup";
                 (this.on_event)(RunEvent::SharesNothing(problem.into()));
@@ -401,7 +397,8 @@ impl Runner {
         self.prove(place, &source, reason).await
     }
 
-    /// Waits while etcd defragments its database: it would not answer, or wait for the stream.
+    /// Waits until etcd is not defragmenting, since it would not respond or would block on the
+    /// stream.
     async fn wait_until_over(&self, defragmentation: &Defragmentation) -> Result<(), RunError> {
         let mut is_reported = false;
         while defragmentation.is_running().await {
@@ -432,7 +429,7 @@ impl Runner {
         self.prove(place, &source, reason.into()).await
     }
 
-    /// Takes and proves a snapshot, which shares pages with the newest backup.
+    /// Takes a snapshot from `source` and verifies it.
     async fn prove<S: Source>(
         &self,
         place: &Making<'_>,
@@ -551,7 +548,7 @@ impl Runner {
         })
     }
 
-    /// Gives the backup its name, and then removes what retention does not keep.
+    /// Publishes the backup under its final name, then applies retention.
     fn publish(
         &self,
         staging: Staging,
@@ -566,7 +563,7 @@ impl Runner {
         };
         let on_damage = |name, problem| (self.on_event)(RunEvent::Damaged { name, problem });
         let new = (staging.name(), files.snapshot.as_path());
-        // If the others cannot be read now, the next backup knows it.
+        // If the other backups are unreadable, the next backup determines the incarnation.
         let life = lock.life_of(&record, new, &progress, &on_damage);
         record.life = life.ok().flatten();
         match lock.register(&record) {

@@ -1,4 +1,4 @@
-//! The settings of a run.
+//! Defines the settings of a backup run.
 
 use etcd_client::Connection;
 use kubernetes_objects::encryption::EncryptedResources;
@@ -7,38 +7,36 @@ use std::path::PathBuf;
 
 #[derive(Clone)]
 pub struct RunSettings {
-    /// How to connect to the member.
     pub connection: Connection,
-    /// Where the member serves metrics. Empty if it does so on its client port.
+    /// The member's metrics URLs. Empty if it serves metrics on its client port.
     pub metrics_urls: Vec<String>,
     /// Who requested the backup: the name of a `Backup`, or `on-demand`.
     pub origin: String,
     /// What started the run: `schedule`, `catch-up` or `command`.
     pub trigger: Trigger,
-    /// The node's name.
     pub node: String,
-    /// The platform of the node, such as `kubeadm`, for the record.
+    /// The node's platform, such as `kubeadm`, for the metadata.
     pub platform: String,
-    /// The name of the etcd, if it is not the one with all objects of Kubernetes.
+    /// The name of the etcd cluster, unless it is the main one of Kubernetes.
     pub etcd: Option<String>,
-    /// Other etcds of this node that no run backs up, and why.
+    /// Other etcd instances on this node that are not backed up, and why.
     pub not_backed_up: Vec<String>,
-    /// The control-plane files to archive: a root directory, and paths below it. `None`: no archive is written.
+    /// A root directory and the control-plane paths below it to archive. `None` skips the archive.
     pub resources: Option<(PathBuf, Vec<PathBuf>)>,
-    /// Warnings about the node, to be written into the record.
+    /// Warnings about the node, for the metadata.
     pub warnings: Vec<String>,
     /// Control-plane files that cannot be archived, and why.
     pub archive_missing: Vec<String>,
-    /// How the API server encrypts what it stores.
+    /// The API server's encryption-at-rest configuration.
     pub encryption: Vec<EncryptedResources>,
-    /// The version of Kubernetes, if the node's files say it.
+    /// The Kubernetes version, if the node's files reveal it.
     pub kubernetes: Option<String>,
     /// The requested source of the snapshot. The default is the stream.
     pub source: Option<SnapshotSource>,
-    /// The member's data directory, as it is visible here. `None` if it is unknown.
+    /// The member's data directory as seen by this process, if known.
     pub data_dir: Option<PathBuf>,
-    /// Bytes to keep free; none for the default of the filesystem.
+    /// The space to keep free, or `None` for the filesystem's default.
     pub reserve_bytes: Option<u64>,
-    /// Limit for reading the snapshot back, in bytes per second; none for no limit.
+    /// The rate limit for reading the snapshot back.
     pub max_bytes_per_s: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! What is asked while the backup is made, so that it takes no longer.
+//! Queries the quotas and checks for v2 data concurrently with the snapshot.
 
 use super::settings::RunSettings;
 use super::v2_data;
@@ -26,7 +26,7 @@ impl Asked {
             status.version.clone(),
             settings.connection.clone(),
             settings.data_dir.clone(),
-            // That of etcd may hang, and the backup goes on without this answer.
+            // Use a separate watchdog, so that the backup continues if etcd's disk hangs.
             Disk::default(),
         );
         Asked {
@@ -35,7 +35,7 @@ impl Asked {
         }
     }
 
-    /// Adds the answers to the record of the backup.
+    /// Waits for the results and adds them to the backup's metadata.
     pub(super) async fn note(self, record: &mut Record, disk: &Disk, logbook: Logbook) {
         let quotas = self.quotas.await.unwrap_or_default();
         quotas.note(record, disk, logbook).await;

@@ -1,13 +1,12 @@
-//! Writes a snapshot. With a base, the file begins as a clone of the base, and only the pages that differ are written.
+//! Writes a snapshot file. Given a base, it clones the base and writes only the changed pages.
 //!
-//! Each page is compared with what the new file has on the disk. So this is also the proof that the pages that are not written are on the
-//! disk. Those that are written must be read back.
+//! Each page is compared with the new file's contents on disk, which also verifies the pages that
+//! are not written. Written pages must be read back afterward. Comparing hashes instead would
+//! require reading the entire new file afterward. The base is never etcd's own file, whose bad
+//! blocks must not reach the backups.
 //!
-//! Pages are compared, and not their hashes: otherwise the whole new file would have to be read afterwards. The base is never etcd's own
-//! file, whose bad blocks must not reach the backups.
-//!
-//! A page that differs is written into a hole. On XFS, 60 backups with 23 MiB of changes took 30 MiB in this way, and 730 MiB without
-//! holes.
+//! A hole is punched before a changed page is written. On XFS, 60 backups with 23 MiB of changes
+//! took 30 MiB this way, and 730 MiB without holes.
 
 use super::error::{RunError, write_error};
 use super::space_guard::{SPACE_CHECK_BYTES, SpaceGuard};
@@ -25,14 +24,13 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The blocks of filesystems, and the pages of bbolt on almost all machines.
+/// The filesystem block size, and bbolt's page size on almost all machines.
 const PAGE_BYTES: usize = 4096;
-/// Pages that are equal, between two that differ, are written too if there are so few: each gap makes the file come in more pieces.
+/// Up to this many unchanged pages between changed ones are rewritten, to limit fragmentation.
 const SMALL_GAP_PAGES: usize = 2;
-/// This many bytes are compared and written at once: whole blocks.
+/// The amount of data that is compared and written at once. Must be a multiple of the block size.
 const PIECE_BYTES: usize = 8 * BLOCK_BYTES;
 
-/// A snapshot that is being written.
 pub(crate) struct SnapshotWriter {
     path: PathBuf,
     file: File,
@@ -41,7 +39,7 @@ pub(crate) struct SnapshotWriter {
     not_cloned: Option<String>,
     space: SpaceGuard,
     piece: Vec<u8>,
-    /// Where the piece begins.
+    /// The file offset of `piece`.
     at: u64,
     hashes: block_hashes::Hasher,
     written_blocks: Vec<Range<usize>>,
@@ -50,42 +48,38 @@ pub(crate) struct SnapshotWriter {
     unchecked_bytes: u64,
 }
 
-/// What the new file is a clone of.
+/// The base that the new file was cloned from.
 struct Cloned {
     base: Arc<Base>,
-    /// The contents of its `blocks.b3`.
+    /// The contents of the base's `blocks.b3`.
     hashes: Vec<u8>,
-    /// The piece of the base that is compared.
+    /// The chunk of the base that is being compared.
     buf: Vec<u8>,
     damage: Option<String>,
 }
 
-/// A snapshot that is on the disk.
+/// A snapshot file that has been written and synced.
 pub(crate) struct Written {
-    /// Its length.
     pub(crate) file_bytes: u64,
     /// The contents of `blocks.b3`.
     pub(crate) blocks: Vec<u8>,
-    /// The blocks that were written. The others were read from the disk.
+    /// The blocks that were written. All others were read from disk and compared.
     pub(crate) written_blocks: Vec<Range<usize>>,
-    /// The base, if it has one.
     pub(crate) shared: Option<Shared>,
-    /// Why it shares nothing although there is a base. Missing if the filesystem cannot do it.
+    /// Why the base could not be cloned. `None` if the filesystem lacks reflinks.
     pub(crate) shares_nothing: Option<String>,
 }
 
-/// With which backup a snapshot shares pages.
 pub(crate) struct Shared {
-    /// The name of the backup.
+    /// The name of the base backup.
     pub(crate) with: String,
-    /// How many bytes differ from it.
     pub(crate) changed_bytes: u64,
-    /// The first place where the disk has damaged it. Nothing is shared there.
+    /// The first corrupt range of the base. That range is not shared.
     pub(crate) damage: Option<String>,
 }
 
 impl SnapshotWriter {
-    /// Creates the file. Without a base, or if the filesystem cannot clone, everything is written. It will have about `expected_bytes`.
+    /// Creates a file of about `expected_bytes`, as a clone of `base` if the filesystem allows.
     pub(crate) fn create(
         path: &Path,
         expected_bytes: u64,
@@ -101,7 +95,7 @@ impl SnapshotWriter {
             let is_cloned = durable_file::clone_from(&file, &base.snapshot);
             match hashes.and_then(|hashes| Ok(is_cloned?.then_some(hashes))) {
                 Ok(Some(hashes)) => {
-                    // The disk should have no more to do at once than what is compared: etcd waits for the same disk.
+                    // Disable readahead, because etcd may be waiting for the same disk.
                     let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
                     cloned = Some(Cloned {
                         base,
@@ -117,13 +111,13 @@ impl SnapshotWriter {
             }
         }
         if cloned.is_none() {
-            // Whatever is wrong with the older file, this one is written whole.
+            // Discard any partial clone and write the file in full.
             durable_file::set_len(&file, 0).map_err(write_error(path))?;
-            // The run may have asked only for the space of what changes.
+            // The run may have freed only enough space for an incremental backup.
             if has_base {
                 space.check_for(expected_bytes)?;
             }
-            // Later backups are clones of this one, and each piece takes time then.
+            // Preallocate: later backups clone this file, and each extent slows that down.
             if expected_bytes > 0 && path.parent().is_some_and(can_share) {
                 durable_file::reserve(&file, expected_bytes).map_err(write_error(path))?;
             }
@@ -144,10 +138,9 @@ impl SnapshotWriter {
         })
     }
 
-    /// Takes the next bytes.
     pub(crate) fn write(&mut self, mut bytes: &[u8]) -> Result<(), RunError> {
         while !bytes.is_empty() {
-            // Whole pieces need no copy.
+            // Full chunks bypass the buffer.
             if self.piece.is_empty()
                 && let Some((piece, later)) = bytes.split_at_checked(PIECE_BYTES)
             {
@@ -166,17 +159,17 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Syncs the file.
+    /// Writes the remaining data and syncs the file.
     pub(crate) fn finish(mut self) -> Result<Written, RunError> {
         if !self.piece.is_empty() {
             self.end_piece()?;
         }
         let path = self.path.as_path();
         let file_bytes = self.at;
-        // The base or the expected size may have been longer.
+        // The clone or the preallocation may be longer than the snapshot.
         durable_file::set_len(&self.file, file_bytes).map_err(write_error(path))?;
         durable_file::sync(&self.file).map_err(write_error(path))?;
-        // The other files of the backup come after it.
+        // The block hashes and the archive still have to fit.
         self.space.check_for(other_files_bytes(file_bytes))?;
         let changed_bytes = self.changed_bytes;
         Ok(Written {
@@ -231,7 +224,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// A block without a run is that of the base, and has its hash.
+    /// Hashes the blocks of `piece`, reusing the base's hash for each unchanged block.
     fn hash(&mut self, piece: &[u8], runs: &[(usize, usize)]) {
         let first = (self.at / BLOCK_BYTES as u64) as usize;
         for (number, block) in piece.chunks(BLOCK_BYTES).enumerate() {
@@ -260,8 +253,8 @@ impl SnapshotWriter {
 }
 
 impl Cloned {
-    /// The bytes at this place of the new file, which are still those of the base, and which no page cache has yet. Fewer at its end, and
-    /// none where they cannot be read.
+    /// Reads the base's data through the clone, which is not in the page cache yet. Returns fewer
+    /// bytes at the end of the base, and none on a read error.
     fn read(&mut self, file: &File, at: u64, most: usize) -> &[u8] {
         let rest = self.base.snapshot.size_bytes().saturating_sub(at);
         let wanted = most.min(usize::try_from(rest).unwrap_or(usize::MAX));
@@ -274,7 +267,8 @@ impl Cloned {
         &self.buf
     }
 
-    /// The hash of a block of this length. `None` behind the last block, and if the length differs, which is only possible for the last one.
+    /// Returns the base's hash for a block. Returns `None` past the end, or if the length differs,
+    /// which only the last block's can.
     fn hash_of_block(&self, index: usize, bytes: usize) -> Option<[u8; 32]> {
         let hashes = Hashes::parse(&self.hashes).ok()?;
         let hash = hashes.of_block(index as u64)?;
@@ -282,7 +276,7 @@ impl Cloned {
         (place.end - place.start == bytes as u64).then_some(hash)
     }
 
-    /// Whether a block of the base, which is at `start` of what was read, is as it was written.
+    /// Records corruption if the base's block at offset `start` of the buffer fails its hash.
     fn examine(&mut self, index: usize, start: usize) {
         let old = self.buf.get(start..).unwrap_or_default();
         let old = old.get(..BLOCK_BYTES).unwrap_or(old);
@@ -295,7 +289,7 @@ impl Cloned {
     }
 }
 
-/// The runs of pages that differ, as offsets in a block.
+/// Returns the byte ranges of the pages that differ.
 fn runs(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
     let mut runs: Vec<(usize, usize)> = Vec::new();
     for (number, page) in new.chunks(PAGE_BYTES).enumerate() {
@@ -312,7 +306,8 @@ fn runs(new: &[u8], old: &[u8]) -> Vec<(usize, usize)> {
     runs
 }
 
-/// Compares two pages. The comparison of long slices is that of the C library, and that of the shipped program goes byte by byte.
+/// Compares two pages in short chunks. Comparing long slices calls `memcmp`, which goes byte by
+/// byte in the C library of the release binary.
 fn is_equal(one: &[u8], other: &[u8]) -> bool {
     let ((one, end), (other, other_end)) = (one.as_chunks::<32>(), other.as_chunks::<32>());
     one.len() == other.len()
@@ -334,7 +329,7 @@ mod tests {
         }
         let pages = |start: usize, end: usize| (start * PAGE_BYTES, end * PAGE_BYTES);
         assert_eq!(runs(&new, &old), [pages(1, 6), pages(9, 10)]);
-        // The base ends in the block.
+        // The base ends within the chunk.
         assert_eq!(runs(&old, &old[..10 * PAGE_BYTES + 32]), [pages(10, 16)]);
         assert_eq!(runs(&old[..PAGE_BYTES + 32], &old), []);
     }

@@ -1,12 +1,11 @@
-//! The reserve of free space, while a run writes.
+//! Protects the free space reserve while a backup is written.
 
 use super::error::RunError;
 use repository::directory::Repository;
 
-/// The free space is checked again after this many bytes.
+/// The number of bytes between two free space checks.
 pub(crate) const SPACE_CHECK_BYTES: u64 = 64 << 20;
 
-/// Checks the reserve of free space while a run writes.
 #[derive(Clone)]
 pub(crate) struct SpaceGuard {
     pub(crate) repository: Repository,
@@ -18,7 +17,7 @@ impl SpaceGuard {
         self.check_for(0)
     }
 
-    /// Whether so many bytes can still be written.
+    /// Fails if writing `needed_bytes` would use up part of the reserve.
     pub(crate) fn check_for(&self, needed_bytes: u64) -> Result<(), RunError> {
         let free_bytes = self.repository.space()?.free_bytes;
         if free_bytes < self.reserve_bytes.saturating_add(needed_bytes) {

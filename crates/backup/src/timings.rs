@@ -1,9 +1,8 @@
-//! How long each step of a run took.
+//! Measures the duration of each step of a backup run.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// How long each step took.
 #[derive(Clone)]
 pub(super) struct Steps {
     since: Instant,

@@ -1,4 +1,4 @@
-//! Whether etcd has data in its API v2, which no snapshot contains.
+//! Detects data in etcd's v2 store, which snapshots do not contain.
 
 use disk::Disk;
 use disk::regular_file::read_small;
@@ -8,10 +8,11 @@ use etcd_file::raft::has_v2_data;
 use std::path::{Path, PathBuf};
 
 const SNAP_DIR: &str = "member/snap";
-/// The members alone have some KiB.
+/// Membership alone takes a few KiB, so a larger Raft snapshot must contain v2 data.
 const MAX_BYTES: u64 = 8 << 20;
 
-/// Looks in the snapshot of raft, and asks the member for what is newer. Later versions have no such data, because they do not start with it.
+/// Queries the member for v2 keys, then checks its Raft snapshot. etcd 3.6 and later refuse to
+/// start with v2 data, so they are skipped.
 pub(super) async fn is_there(
     version: String,
     connection: Connection,
@@ -37,7 +38,7 @@ pub(super) async fn is_there(
         .unwrap_or(false)
 }
 
-/// Whether the newest snapshot that is not damaged has such data, as etcd reads them.
+/// Checks the newest intact Raft snapshot, which is the one that etcd would load.
 fn is_in(dir: &Path) -> bool {
     let files = std::fs::read_dir(dir).into_iter().flatten();
     let paths = files.filter_map(|file| Some(file.ok()?.path()));

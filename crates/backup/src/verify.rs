@@ -1,11 +1,11 @@
-//! The proof of a snapshot: the bytes on the disk, every page, every record, and once a day the member's own hash.
+//! Verifies a snapshot: the bytes on disk, every page, every record and, once a day, its HashKV.
 //!
-//! What was written is compared with what the disk has. Then the checks read the page cache, as far as it still has the file. A disk that
-//! keeps written blocks in a cache of its own and loses them later cannot be detected.
+//! The written data is first compared with the disk. The remaining checks then read from the page
+//! cache where possible. A disk that caches writes and loses them later cannot be detected.
 //!
-//! Every backup is checked completely. Pages that did not change could inherit the proof of the last backup, but the record has a hash and
-//! the numbers of keys and records, which need every record. For 1 GiB the checks take 0.4 s of the processor, and the SHA-256 at the end
-//! of the file takes 0.9 s.
+//! Every backup is checked in full. Unchanged pages could inherit the previous result, but the hash
+//! and the key and record counts in the metadata need every record. Per GiB, the checks take 0.4 s
+//! of CPU time and the SHA-256 trailer takes 0.9 s.
 
 use super::error::{RunError, write_error};
 use super::notes::Notes;
@@ -33,21 +33,20 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A member does not write while it computes HashKV. Up to this size of the database, the pause is short.
+/// A member pauses writes while it computes HashKV. Up to this database size, the pause is short.
 const MAX_COMPARED_BYTES: u64 = 2 << 30;
 const COMPARE_EVERY_HOURS: i64 = 24;
 
-/// What the checks of a snapshot found.
 pub(crate) struct Checked {
     pub(crate) read_back: ReadBack,
     pub(crate) summary: Summary,
-    /// Which records are missing, if any.
+    /// A description of the missing records, if any.
     pub(crate) incomplete: Option<String>,
     /// Why a restore would refuse the snapshot.
     pub(crate) not_restorable: Option<String>,
 }
 
-/// Compares the blocks that were written with what is on the disk, and checks all of the snapshot.
+/// Reads the written blocks back from disk, then checks the entire snapshot.
 pub(crate) fn read_back_and_check(
     path: &Path,
     data_bytes: u64,
@@ -61,7 +60,7 @@ pub(crate) fn read_back_and_check(
         proven,
         Err(RunError::Damaged { .. } | RunError::Check(_)) | Ok((_, Some(_)))
     ) {
-        // Read it again: if the file now differs from what was written, the disk is damaged and not the member's database.
+        // Read everything back: a mismatch means that the disk is at fault, not the database.
         read_back::compare(path, &written.blocks, &**monitor)?;
     }
     let (summary, incomplete) = proven?;
@@ -78,7 +77,7 @@ pub(crate) fn read_back_and_check(
     })
 }
 
-/// Checks every page and every record of a snapshot. Returns its content, and which records are missing.
+/// Checks every page and record. Returns a summary, and a description of any missing records.
 fn check_content(
     path: &Path,
     data_bytes: u64,
@@ -134,17 +133,17 @@ fn scratch_beside(path: &Path) -> impl Fn() -> io::Result<Box<dyn Scratch>> {
     move || scratch_file::create_beside(dir)
 }
 
-/// Opens a snapshot for a walk over its trees.
+/// Opens a snapshot for random access.
 fn open(path: &Path) -> Result<File, RunError> {
     let file = File::open(path).map_err(write_error(path))?;
-    // Their pages are anywhere in the file. What the kernel reads ahead is not what comes next, and etcd waits for the same disk.
+    // Readahead does not help a tree walk, and etcd may be waiting for the same disk.
     let _ = rustix::fs::fadvise(&file, 0, None, Advice::Random);
     Ok(file)
 }
 
-/// Removes a file from the page cache after all checks. etcd needs that memory for its own files.
+/// Evicts a file from the page cache, because etcd needs that memory for its own files.
 pub(crate) fn forget(path: &Path) {
-    // If a filesystem cannot do this, the pages stay in memory, which does no harm.
+    // Failure is harmless: the pages just stay cached.
     if let Ok(file) = File::open(path) {
         let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
     }
@@ -154,7 +153,7 @@ fn member_key(status: &Status) -> String {
     format!("{:x}/{:x}", status.cluster_id, status.member_id)
 }
 
-/// When this member was last asked for its HashKV.
+/// Returns when the member was last asked for its HashKV.
 fn last_compared(
     repository: &Repository,
     status: &Status,
@@ -173,7 +172,7 @@ fn last_compared(
     Ok(known.filter(|at| *at <= now).max())
 }
 
-/// Whether to compare: once a day, never on a leader with followers, and only if the scan is short.
+/// Allows one comparison a day, never on a leader with followers, and only if the scan is short.
 fn wants_comparison(
     compared_at: Option<Timestamp>,
     status: &Status,
@@ -186,7 +185,7 @@ fn wants_comparison(
     !leads_others && !recently && status.db_bytes <= MAX_COMPARED_BYTES
 }
 
-/// What the daily comparison needs.
+/// The daily comparison of the snapshot's HashKV with the member's.
 pub(crate) struct DailyComparison<'c> {
     pub(crate) disk: &'c Disk,
     pub(crate) repository: &'c Arc<Locked>,
@@ -196,17 +195,16 @@ pub(crate) struct DailyComparison<'c> {
     pub(crate) snapshot: &'c Path,
     pub(crate) data_bytes: u64,
     pub(crate) summary: &'c Summary,
-    /// Without all its records it differs for sure.
+    /// An incomplete snapshot is not compared, because it is certain to differ.
     pub(crate) is_complete: bool,
     pub(crate) now: Timestamp,
     pub(crate) monitor: &'c SharedMonitor,
 }
 
-/// The result of the daily comparison.
 pub(crate) struct Compared {
     /// When the member was last asked.
     pub(crate) at: Option<Timestamp>,
-    /// Whether it was asked now and has the same hash.
+    /// Whether the member was asked during this run and has the same hash.
     pub(crate) is_equal: bool,
     pub(crate) warning: Option<String>,
 }
@@ -225,7 +223,7 @@ impl DailyComparison<'_> {
         if !self.is_complete || !wants_comparison(last, self.status, self.peers, now) {
             return Ok(not_compared(last, None));
         }
-        // Written before the member is asked, so that it is asked at most once a day, even if the run fails.
+        // Save first, so that the member is asked at most once a day even if the run fails.
         let (repository, key) = (self.repository.clone(), member_key(self.status));
         let noting = move || {
             let mut notes = Notes::of(&repository);
@@ -233,7 +231,7 @@ impl DailyComparison<'_> {
             notes.keep(&repository)
         };
         if let Err(error) = self.disk.run("writing .notes.json", noting).await? {
-            // Without the note, each run would ask the member again.
+            // Without the saved time, every run would ask the member again.
             return Ok(not_compared(
                 last,
                 Some(format!(
@@ -241,7 +239,7 @@ impl DailyComparison<'_> {
                 )),
             ));
         }
-        // A complete backup is also kept if the member cannot compute its hash.
+        // Keep the backup even if the member cannot compute its hash.
         let theirs = match hash_comparison::ask(self.member, self.summary).await {
             Ok(theirs) => theirs,
             Err(reason) => {

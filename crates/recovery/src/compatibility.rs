@@ -1,56 +1,53 @@
-//! Whether a backup fits the node on which it is to be restored.
+//! Checks whether a backup is compatible with the node on which it will be restored.
 
 use kubernetes_objects::encryption::EncryptedResources;
 use text::shell::ShellCommand;
 
-/// The quota that etcd has if no flag sets another one (etcd-io/etcd: `DefaultQuotaBytes` in `server/storage/quota.go`).
+/// etcd's default quota (etcd-io/etcd: `DefaultQuotaBytes` in `server/storage/quota.go`).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
-/// A file by which a cluster is known.
+/// A certificate or key file that identifies a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Sign {
     /// The cluster has no such file.
     #[default]
     NotUsed,
-    /// This file should exist, but does not, or cannot be read.
+    /// The file at this path should exist, but is missing or unreadable.
     Missing(String),
-    /// Its content.
+    /// The contents of the file.
     Is(Vec<u8>),
 }
 
-/// What shows which cluster something is of, and which programs can work with it.
+/// The properties of a node or backup that identify its cluster and software versions.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterSigns {
-    /// The certificate authority of the cluster, as PEM.
+    /// The cluster's CA certificate, as PEM.
     pub ca: Sign,
-    /// The certificate authority of etcd, as PEM.
+    /// etcd's CA certificate, as PEM.
     pub etcd_ca: Sign,
-    /// The public key for the tokens of service accounts, as PEM.
+    /// The public key for service account tokens, as PEM.
     pub service_account_key: Sign,
-    /// Whether the node has an API server.
     pub has_api_server: bool,
     /// The tag of the API server's image, such as `v1.37.2`.
     pub api_server_tag: Option<String>,
-    /// The file with the version of everything, where one process runs it.
+    /// The version file of a single-process distribution (MicroShift).
     pub version_file: Option<&'static str>,
-    /// The uid of the namespace kube-system, which no other cluster has.
+    /// The UID of the kube-system namespace, which is unique to the cluster.
     pub cluster_uid: Option<String>,
-    /// The revision of the node's own data, if it is known.
+    /// The revision of the data, if known.
     pub revision: Option<i64>,
-    /// How the API server encrypts what it stores.
+    /// The API server's encryption-at-rest configuration.
     pub encryption: Vec<EncryptedResources>,
 }
 
-/// What does not fit.
+/// The incompatibilities between a backup and a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Misfits {
-    /// Why the backup must not be restored here.
+    /// Problems that prevent the restore.
     pub refusals: Vec<String>,
-    /// What a person should know.
     pub warnings: Vec<String>,
 }
 
-/// Compares a backup with the node.
 #[must_use]
 pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
     let mut misfits = Misfits::default();
@@ -117,7 +114,7 @@ pub fn compare(node: &ClusterSigns, backup: &ClusterSigns) -> Misfits {
     misfits
 }
 
-/// Several clusters can have the same authorities.
+/// Compares the cluster UIDs, because several clusters can share the same CAs.
 fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits) {
     let (Some(one), Some(other)) = (&node.cluster_uid, &backup.cluster_uid) else {
         return;
@@ -127,7 +124,7 @@ fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits
     }
     let differs =
         format!("the kube-system namespace has UID {other} in the backup but {one} on this node");
-    // The API server makes a new one when etcd begins again with nothing.
+    // The API server recreates kube-system with a new UID after etcd is reset.
     let began_again = node.revision < backup.revision;
     match began_again {
         true => misfits.warnings.push(format!(
@@ -143,18 +140,17 @@ fn compare_uid(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut Misfits
     }
 }
 
-/// Whether a database fits into the quota of etcd.
+/// The result of comparing a database size with etcd's quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Quota {
-    /// There is space.
     Fits,
-    /// There is little space. What a person should know.
+    /// Little space would remain. Holds a warning.
     NearlyFull(String),
-    /// etcd would refuse every write. Why the backup must not be restored here.
+    /// etcd would reject all writes. Holds the reason for refusing the restore.
     Above(String),
 }
 
-/// The quota of a database, by the flag of etcd. `None` if it has no limit.
+/// Parses the value of `--quota-backend-bytes`. Returns `None` if the quota is disabled.
 #[must_use]
 fn quota_bytes(flag: Option<&str>) -> Option<u64> {
     match flag.and_then(|flag| flag.parse::<i64>().ok()) {
@@ -164,7 +160,7 @@ fn quota_bytes(flag: Option<&str>) -> Option<u64> {
     }
 }
 
-/// Compares the size of a database with the quota, as the flag of etcd has it.
+/// Compares a database size with the value of `--quota-backend-bytes`.
 #[must_use]
 pub fn above_quota(db_bytes: u64, flag: Option<&str>) -> Quota {
     let Some(quota) = quota_bytes(flag) else {
@@ -187,8 +183,8 @@ pub fn above_quota(db_bytes: u64, flag: Option<&str>) -> Quota {
     }
 }
 
-/// What a person must know before etcd starts from this database with a quota that is not known here. `had_no_space` is whether the old cluster
-/// refused writes for lack of space. `None` if the default quota leaves enough.
+/// Returns a warning if the default quota may be too small, for use when the actual quota is
+/// unknown. `had_no_space` tells whether the source cluster had a NOSPACE alarm.
 #[must_use]
 pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
     let reason = if db_bytes >= DEFAULT_QUOTA_BYTES / 10 * 9 {
@@ -209,7 +205,7 @@ pub fn quota_to_set(db_bytes: u64, had_no_space: bool) -> Option<String> {
     ))
 }
 
-/// `1.37` of `v1.37.2`.
+/// Returns `1.37` for the tag `v1.37.2`.
 fn minor(signs: &ClusterSigns) -> Option<String> {
     let tag = signs.api_server_tag.as_deref()?.strip_prefix('v')?;
     let mut parts = tag.split('.').map(str::parse::<u32>);
@@ -237,7 +233,7 @@ fn compare_encryption(node: &ClusterSigns, backup: &ClusterSigns, misfits: &mut 
                     provider.provider,
                     encrypted.resources.join(", ")
                 );
-                // The first one encrypted what was written last.
+                // The first key of the first provider encrypts all new writes.
                 match (place, number) {
                     (0, 0) => misfits.refusals.push(format!(
                         "{missing}, so the API server would be unable to decrypt those \

@@ -1,51 +1,44 @@
-//! The person who restores: sees what happens, and decides. A terminal, or a test, takes this part.
+//! Defines how a recovery shows output and asks the user for decisions.
 
 use crate::error::NotConfirmed;
 use disk::progress::Monitor;
 use kubernetes_objects::{Concern, VolumeAttachment};
 use restore::options::ranking::RecoveryOption;
 
-/// What a person reads.
 #[derive(Debug, Clone, Copy)]
 pub enum Shown<'s> {
-    /// What happens now, in one line.
+    /// A one-line progress message.
     Step(&'s str),
-    /// Why a choice was made.
+    /// An explanation of an automatic choice.
     Reason(&'s str),
-    /// What was done, and what comes next, in lines.
+    /// A multi-line summary of the outcome and the next steps.
     Result(&'s str),
-    /// What a restore will do, as names and values.
+    /// A restore plan, as name-value rows.
     Plan(&'s [[String; 2]]),
-    /// What this node can restore from.
+    /// The node's recovery options.
     Options(&'s [RecoveryOption]),
-    /// What to look at before controllers go on.
+    /// Objects to review before the controllers resume.
     Concerns(&'s [Concern]),
     /// Volumes that the cluster believes to be attached to lost nodes.
     Attachments(&'s [VolumeAttachment]),
 }
 
-/// The person who restores.
+/// The user interface of a recovery, implemented by the terminal and by tests.
 pub trait Console {
-    /// Shows something.
     fn show(&self, what: Shown<'_>);
 
-    /// Lets the person confirm `what`, with the name of this node's member, so that nothing happens on the wrong node.
-    ///
-    /// # Errors
-    /// The person did not, or cannot be asked. Nothing may be changed then.
+    /// Asks the user to confirm `what` with the name of this node's member, which guards against
+    /// acting on the wrong node. On error, the caller must not change anything.
     fn confirm(&self, member: &str, what: &str) -> Result<(), NotConfirmed>;
 
-    /// Lets the person choose one of several, by their names and what they are. Returns the name.
-    ///
-    /// # Errors
-    /// The person did not choose.
+    /// Asks the user to choose among `(name, description)` pairs, and returns the name.
     fn choose<'o>(
         &self,
         question: &str,
         options: &[(&'o str, String)],
     ) -> Result<&'o str, NotConfirmed>;
 
-    /// Shows the progress of long work.
+    /// Returns a monitor that displays the progress of a long operation.
     fn progress(&self) -> Box<dyn Monitor + Send + Sync>;
 }
 

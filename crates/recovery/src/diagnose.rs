@@ -1,4 +1,4 @@
-//! Collects everything that the advice for a node is based on.
+//! Collects the facts on which the advice for a node is based.
 
 use super::console::Console;
 use super::node::Node;
@@ -9,7 +9,7 @@ use crate::preflight::checks::{check_disk, without_reassurance};
 use etcd_client::{AlarmKind, MemberClient, MemberError};
 use restore::options::ranking::best;
 
-/// Changes nothing, apart from temporary files that it removes again.
+/// Inspects the node. Changes nothing apart from temporary files, which are removed afterward.
 pub async fn diagnose(node: &Node, console: &dyn Console) -> NodeFacts {
     let mut facts = survey(node).await.facts;
     let has_quorum = matches!(facts.member, MemberState::Quorum { .. });

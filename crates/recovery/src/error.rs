@@ -1,4 +1,4 @@
-//! Why a restore, a stand-down or a join did not go on.
+//! Defines the errors of restoring, fencing and rejoining a node.
 
 use crate::control_plane::NodeError;
 use disk::DiskHangs;
@@ -11,21 +11,20 @@ use restore::new_cluster::token::NotARestoreId;
 use restore::{ChoiceError, RestoreError, WriteError};
 use std::io;
 
-/// This platform restores etcd itself.
+/// Indicates that the platform has its own tools for restoring etcd.
 #[derive(Debug)]
 pub struct HasOwnTools {
-    /// The commands of its tools, for this node.
+    /// Instructions for using those tools on this node.
     pub text: String,
-    /// Whether etcd of this node has a quorum, so that nothing has to be done.
+    /// Whether this node's etcd has quorum, so that no action is needed.
     pub has_quorum: bool,
 }
 
-/// Why a person did not confirm, or could not be asked.
+/// The user declined, or could not be asked.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct NotConfirmed(pub String);
 
-/// Why a restore, a stand-down or a join did not go on.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
@@ -68,14 +67,14 @@ pub enum RecoveryError {
 
 pub(crate) type Result<T, E = RecoveryError> = std::result::Result<T, E>;
 
-/// An error with this text. It says what is in the way, and what to do about it.
+/// Formats an error that describes an obstacle and how to resolve it.
 macro_rules! problem {
     ($($text:tt)*) => {
         $crate::error::RecoveryError::InTheWay(format!($($text)*))
     };
 }
 
-/// Returns such an error.
+/// Returns early with a `problem!` error.
 macro_rules! bail {
     ($($text:tt)*) => {
         return Err($crate::error::problem!($($text)*).into())
@@ -84,7 +83,7 @@ macro_rules! bail {
 
 pub(crate) use {bail, problem};
 
-/// What was attempted, before its error.
+/// Returns a `map_err` function that prefixes the error with `what`.
 pub(crate) fn failed<E: Into<RecoveryError>>(
     what: impl Into<String>,
 ) -> impl FnOnce(E) -> RecoveryError {

@@ -1,4 +1,4 @@
-//! Who owns what is restored: etcd often runs as another user than the restore.
+//! Warns about the ownership of restored files, because etcd often runs as a different user.
 
 use crate::leftovers::{MEMBER, files_in};
 use std::fs::Metadata;
@@ -6,10 +6,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
-/// More directories are not looked at.
+/// The maximum number of sibling directories to inspect.
 const MAX_NEIGHBOURS: usize = 1000;
 
-/// What a person must know if a data directory belongs to root, and nothing says which user etcd runs as. `None` if it belongs to another user.
+/// Returns a `chown` hint for a root-owned data directory, for use when etcd's user is unknown.
+/// Returns `None` if another user owns the directory.
 pub(super) fn to_change(data_dir: &Path, wal_dir: Option<&Path>) -> Option<String> {
     let own = data_dir.symlink_metadata().ok()?;
     if own.uid() != 0 {
@@ -34,7 +35,7 @@ pub(super) fn to_change(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Strin
     })
 }
 
-/// An old data directory beside the new one, or the directory above, if it belongs to another user than root.
+/// Finds a sibling data directory, or else the parent directory, that root does not own.
 fn of_neighbour(data_dir: &Path) -> Option<(PathBuf, Metadata)> {
     let above = data_dir.parent()?;
     let neighbours = files_in(above).unwrap_or_default().into_iter();

@@ -1,7 +1,8 @@
-//! Putting a database in its place.
+//! Clones or copies a database file to its destination.
 //!
-//! A copy leaves out blocks that no page is in: bbolt keeps the pages that it frees. Only whole blocks are left out, so that the hash of
-//! every other block still proves it. The search for them takes a tenth of the time of a restore.
+//! bbolt never shrinks its file, so a copy skips blocks that contain only free pages. Only entire
+//! blocks are skipped, so that all other blocks can still be verified by their hashes. Finding them
+//! takes about a tenth of the restore time.
 
 use super::error::RestoreError;
 use super::source::Source;
@@ -19,25 +20,23 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-/// How the database came to its place.
+/// The method used to create the destination file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Placing {
-    /// It shares its blocks with the snapshot until one of them is written.
+    /// A reflink, which shares blocks with the snapshot until either file is written.
     Clone,
-    /// It has blocks of its own.
     Copy,
 }
 
-/// A database in its place.
 pub(super) struct Placed {
     pub(super) file: File,
     pub(super) placing: Placing,
-    /// Blocks that no page in use is in. They were not copied.
+    /// The byte ranges that were not copied because they contain only free pages.
     unused: Vec<Range<u64>>,
 }
 
-/// The copied bytes, and where nothing was copied those of the source.
+/// A view of the copy that reads the skipped ranges from the source.
 pub(super) struct Copied<'s> {
     source: &'s Source,
     pub(super) file: LocalFile,
@@ -45,7 +44,6 @@ pub(super) struct Copied<'s> {
 }
 
 impl Placed {
-    /// Opens what is in its place for reading.
     pub(super) fn read<'s>(
         &self,
         source: &'s Source,
@@ -83,7 +81,8 @@ impl ReadAt for Copied<'_> {
     }
 }
 
-/// Creates `path` with the bytes of a source, its SHA-256 included. A clone where the filesystem can, else a copy.
+/// Creates `path` with the contents of `source`, including the SHA-256 trailer. Uses a reflink if
+/// the filesystem supports it.
 pub(super) fn place(
     source: &Source,
     path: &Path,
@@ -106,7 +105,8 @@ pub(super) fn place(
     })
 }
 
-/// The blocks that need not be copied. If the database is damaged, there are none: the proof then finds the damage.
+/// Returns the ranges that can be skipped. A corrupt database has none, which leaves it to
+/// verification to report the corruption.
 fn unused(source: &Source) -> Vec<Range<u64>> {
     let data = source.data();
     let found = Bolt::open(&data)
@@ -115,7 +115,7 @@ fn unused(source: &Source) -> Vec<Range<u64>> {
     found.and_then(Result::ok).unwrap_or_default()
 }
 
-/// Copies what is neither a hole nor unused, and syncs it in pieces.
+/// Copies everything except holes and `unused` ranges, syncing after each chunk.
 fn copy(
     source: &Source,
     file: &File,
@@ -142,9 +142,9 @@ fn copy(
         let used_end = unused.map_or(total_bytes, |unused| unused.start);
         let start = match rustix::fs::seek(&source.file, SeekFrom::Data(at)) {
             Ok(start) => start,
-            // Nothing but a hole until the end.
+            // The rest of the file is a hole.
             Err(Errno::NXIO) => total_bytes,
-            // Without holes.
+            // The filesystem does not report holes.
             Err(_) => at,
         };
         let start = start.min(used_end);
@@ -163,7 +163,7 @@ fn copy(
         if monitor.advance(end - at).is_break() {
             return Err(RestoreError::Stopped);
         }
-        // A file that shrinks meanwhile must not keep this going.
+        // Always advance, in case the file shrinks during the copy.
         at = end.max(at + 1);
     }
     Ok(())

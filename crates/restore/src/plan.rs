@@ -1,4 +1,4 @@
-//! What a restore will do, found out without a change.
+//! Plans a restore without changing anything on disk.
 
 use super::error::RestoreError;
 use super::refusal::Refusal;
@@ -24,47 +24,44 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use text::shell::ShellCommand;
 
-/// Beside the database: the log, raft's snapshot, the record of the restore, and directories.
+/// Space for everything but the database: WAL, Raft snapshot, restore metadata and directories.
 const OTHER_BYTES: u64 = 4 << 20;
 
-/// What will be done.
+/// A validated description of a restore that has not started yet.
 pub struct Plan {
     pub(super) source: Source,
-    /// What was ordered, with absolute paths.
+    /// The requested settings, with absolute paths.
     pub settings: RestoreSettings,
-    /// What the database says about itself.
     pub facts: Facts,
-    /// The members, in the order of their ids.
+    /// The members, sorted by ID.
     pub members: Vec<MemberIdentity>,
-    /// The id of the member itself.
     pub member_id: u64,
-    /// The id of the cluster.
     pub cluster_id: u64,
-    /// The token from which the ids follow.
+    /// The cluster token from which the member and cluster IDs are derived.
     pub token: String,
-    /// What the other members of this restore need. `None` if a token was given.
+    /// The ID to pass when restoring the other members. `None` if a token was given.
     pub restore_id: Option<RestoreId>,
-    /// The revision at which the cluster begins. `None` if it stays as it is.
+    /// The bumped revision, or `None` without a revision bump.
     pub target: Option<Target>,
-    /// The version of etcd for which the data directory is made.
+    /// The etcd version that the data directory is built for.
     pub etcd_version: EtcdVersion,
-    /// Bytes that the data directory can need.
+    /// An upper bound on the size of the data directory.
     pub needed_bytes: u64,
-    /// Bytes that are free where it is made.
+    /// The free space on the destination filesystem.
     pub free_bytes: u64,
 }
 
-/// What a restore is told to accept.
+/// Options that control which sources a restore accepts.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Accepted {
-    /// The version of etcd that will start. `None` stands for that of the data.
+    /// The etcd version that will be started. `None` means the version that wrote the data.
     pub etcd_version: Option<EtcdVersion>,
     pub skip_hash_check: bool,
     pub allow_corrupt_alarm: bool,
 }
 
 impl Accepted {
-    /// The same for the database of a member, which has no SHA-256.
+    /// Disables the hash check, because a member's database has no SHA-256 trailer.
     pub(super) fn without_hash(self) -> Self {
         Accepted {
             skip_hash_check: true,
@@ -72,7 +69,7 @@ impl Accepted {
         }
     }
 
-    /// The checks that read only a few pages. Also returns the version that will start.
+    /// Runs the checks that read only a few pages. Also returns the etcd version that will start.
     fn check(self, source: &Source) -> Result<(Facts, EtcdVersion), RestoreError> {
         let path = source.path.clone();
         if source.trailer.is_none() && !self.skip_hash_check {
@@ -90,7 +87,7 @@ impl Accepted {
         }
     }
 
-    /// Every check that the restore of a cluster applies to its source.
+    /// Runs every check that a cluster restore applies to its source.
     pub(super) fn verify(
         self,
         source: &Source,
@@ -120,21 +117,17 @@ impl Accepted {
 }
 
 impl Plan {
-    /// Verifies the source where it is. The restore verifies its copy instead.
-    ///
-    /// # Errors
-    /// The source is damaged.
+    /// Verifies the source in place. The restore itself verifies its copy instead.
     pub fn prove_source(&self, monitor: &dyn Monitor) -> Result<Proof, RestoreError> {
         Accepted::of(&self.settings).prove(&self.source, monitor)
     }
 
-    /// The snapshot.
     #[must_use]
     pub fn source(&self) -> &Source {
         &self.source
     }
 
-    /// The revision at which the cluster begins, raised or not.
+    /// Returns the initial revision of the restored cluster, including any bump.
     #[must_use]
     pub fn revision(&self) -> i64 {
         let current = self.facts.current_revision;
@@ -144,10 +137,7 @@ impl Plan {
     }
 }
 
-/// Finds out what a restore will do. Reads the snapshot only as far as that needs, and does not prove it.
-///
-/// # Errors
-/// Why it can't be restored.
+/// Plans a restore. Reads only as much of the snapshot as necessary, and does not verify it.
 pub fn plan(
     settings: &RestoreSettings,
     advertised: &[String],
@@ -167,7 +157,8 @@ pub fn plan(
     leftovers::check(&settings.data_dir, settings.wal_dir.as_deref())?;
     let (facts, etcd_version) = Accepted::of(&settings).check(&source)?;
     let mut target = target(settings.bump, &facts, &settings.witnesses, now)?;
-    // A token that people give does not contain the revision, so members with different ones would form a cluster.
+    // A user-supplied token does not cover the revision, so members with different revisions could
+    // form a cluster.
     if let (Identity::Token(_), Bump::Auto, Some(target)) =
         (&settings.identity, settings.bump, &mut target)
         && settings.cluster.members().len() > 1
@@ -226,7 +217,7 @@ fn token(
         Identity::Token(token) => return Ok((token.clone(), None)),
         Identity::Restore { id, is_given } => (id, *is_given),
     };
-    // Without a comparison, the SHA-256 at the end may be that of other data.
+    // An unchecked trailer may be the hash of different data.
     let sha256 = match source.trailer.filter(|_| !settings.skip_hash_check) {
         Some(trailer) => trailer,
         None => sha256(&source.file, source.data_bytes, &mut |_| {
@@ -234,7 +225,7 @@ fn token(
         })
         .map_err(|failure| RestoreError::failed(&source.path, failure))?,
     };
-    // Members that are restored to different moments, or whose logs differ, must not meet.
+    // Members with different recovery points or change logs must not form a cluster.
     let changes = match &source.point {
         Some(point) if settings.cluster.members().len() > 1 => {
             let facts = read_facts(&source.data(), &source.path)?;
@@ -256,7 +247,7 @@ fn token(
     Ok((id.token(&data, revision), Some(id)))
 }
 
-/// Free bytes of the filesystem on which a directory is, or will be.
+/// Returns the free space on the filesystem of `dir`, which need not exist yet.
 pub(super) fn free_bytes(dir: &Path) -> Result<u64, RestoreError> {
     let existing = dir
         .ancestors()
@@ -268,7 +259,7 @@ pub(super) fn free_bytes(dir: &Path) -> Result<u64, RestoreError> {
     Ok(space.free_bytes)
 }
 
-/// Whether URLs lead to the same addresses, as etcd compares them.
+/// Returns whether two URL lists resolve to the same addresses, as etcd compares them.
 fn same_addresses(one: &[String], other: &[String]) -> bool {
     let resolved = |urls: &[String]| {
         let mut all = Vec::new();

@@ -1,12 +1,12 @@
-//! Why a restore refuses an intact database. Backups are flagged by the same rule.
+//! Defines why a restore refuses an intact database. Backups are flagged by the same rules.
 
 use etcd_file::new_cluster::Facts;
 
-/// A state of the cluster that must not be carried into a new one.
+/// A cluster state that must not be carried into a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The IDs of the members, in hex.
+    /// Holds the IDs of the affected members, in hex.
     #[error("the database contains a CORRUPT alarm for member {}, whose data differed from the \
          rest of the cluster", .0.join(", "))]
     CorruptAlarm(Vec<String>),

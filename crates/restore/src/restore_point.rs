@@ -1,11 +1,11 @@
-//! A moment of a cluster that is restored: a backup, and the changes of the change log since.
+//! Defines the types that describe the target of a point-in-time recovery.
 
 use jiff::Timestamp;
 use repository::timeline::Life;
 use std::path::PathBuf;
 use text::shell::ShellCommand;
 
-/// Which moment is wanted.
+/// The time or revision that the user asked to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
     Time(Timestamp),
@@ -13,7 +13,7 @@ pub enum Wanted {
 }
 
 impl Wanted {
-    /// The flag of `restore` that means it.
+    /// Returns the equivalent flag of the `restore` command.
     pub fn flag(self) -> ShellCommand {
         match self {
             Wanted::Time(time) => ShellCommand::fragment().option("--at", format!("{time:.0}")),
@@ -24,44 +24,44 @@ impl Wanted {
     }
 }
 
-/// How a backup becomes the state at another revision: a later one through the change log, or an
-/// earlier one through its own uncompacted history.
+/// A revision to move a backup to: a later one through the change log, or an earlier one through
+/// the backup's uncompacted history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestorePoint {
     /// The repository with the change log.
     pub repository: PathBuf,
-    /// The number of the life of the cluster in the change log.
+    /// The incarnation number in the change log.
     pub life: u64,
     /// The last revision that is restored.
     pub revision: i64,
 }
 
-/// What a moment is restored from.
+/// A recovery target resolved to a backup and a revision.
 #[derive(Debug, Clone)]
 pub struct FoundPoint {
     pub backup: PathBuf,
-    /// The changes after the backup. `None` if it is of this moment.
+    /// `None` if the backup is already at `revision`.
     pub point: Option<RestorePoint>,
     pub revision: i64,
-    /// The last known time at which the cluster was there.
+    /// The last time that the cluster is known to have been at `revision`.
     pub at: Option<Timestamp>,
     /// Whether the backup is newer, and has the revision in its uncompacted history.
     pub is_in_history: bool,
-    /// What the log has after it.
+    /// The logged changes after `revision`.
     pub lost: Option<Lost>,
-    /// Which life of the cluster it is of, if not of the running one.
+    /// The incarnation of the recovery point, unless it is the current one.
     pub life: Option<Life>,
-    /// Another life that had the same revision with other data, and cannot be brought back to it.
+    /// Another incarnation that had different data at `revision` and cannot be restored to it.
     pub other: Option<Life>,
 }
 
-/// What came after a moment.
+/// The changes after a recovery point, which a restore discards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lost {
     /// Number of transactions.
     pub changes: i64,
-    /// When the newest of them were read.
+    /// When the newest change was recorded.
     pub until: Timestamp,
-    /// Whether etcd was restored or emptied since, so that even more is lost.
+    /// Whether etcd has since been reset or restored, so that even more is lost.
     pub is_earlier_life: bool,
 }

@@ -1,4 +1,4 @@
-//! Which revisions anyone may have seen, and so where a restored cluster begins.
+//! Finds the highest revision that clients may have seen, which a restored cluster must exceed.
 
 use super::error::RestoreError;
 use super::old_data_dir;
@@ -12,7 +12,6 @@ use repository::change_log::ChangeLog;
 use repository::directory::Repository;
 use std::path::Path;
 
-/// Decides the revision.
 pub(super) fn target(
     bump: Bump,
     facts: &Facts,
@@ -27,10 +26,6 @@ pub(super) fn target(
     Ok(revision_bump::target(bump, last, current, &evidence, now)?)
 }
 
-/// Everything that shows revisions.
-///
-/// # Errors
-/// A repository, or the data directory that is replaced, can't be read.
 fn of(witnesses: &Witnesses) -> Result<Vec<Evidence>, RestoreError> {
     let mut evidence = witnesses.known.clone();
     for repository in &witnesses.repositories {
@@ -46,7 +41,7 @@ fn of(witnesses: &Witnesses) -> Result<Vec<Evidence>, RestoreError> {
     Ok(evidence)
 }
 
-/// The newest change in the change log. It is often newer than every backup.
+/// Returns the last revision in the change log, which is often newer than every backup.
 fn of_change_log(root: &Path) -> Option<Evidence> {
     let log = ChangeLog::of(&Repository::open(root).ok()?);
     let newest = log.stored().ok()?.last()?.name;
@@ -57,7 +52,8 @@ fn of_change_log(root: &Path) -> Option<Evidence> {
     })
 }
 
-/// The proven backups of a repository. All of them count, whatever their cluster id: a cluster that was restored has another one.
+/// Returns the revisions of all verified backups. Cluster IDs are ignored, because a restore
+/// changes them.
 fn of_repository(root: &Path) -> Result<Vec<Evidence>, RestoreError> {
     let entries = Repository::open(root)?.entries()?;
     let records = entries.iter().filter_map(|entry| entry.record());

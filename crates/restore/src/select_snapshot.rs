@@ -1,4 +1,4 @@
-//! Which snapshot a person means.
+//! Resolves `latest`, a backup name or a path to a snapshot.
 
 use super::objects::cluster_uid;
 use policy::metadata::Record;
@@ -11,31 +11,30 @@ use std::io;
 use std::path::{Path, PathBuf};
 use text::escape::counted;
 
-/// The best proven backup.
+/// The keyword that selects the best verified backup.
 pub const LATEST: &str = "latest";
 
-/// A snapshot, and where it is known which revisions were seen.
 #[derive(Debug, Clone)]
 pub struct Chosen {
     /// A backup directory, or a file.
     pub path: PathBuf,
-    /// The repository of the node, and the one that the snapshot is in.
+    /// The node's repository and the snapshot's, which show the revisions that clients have seen.
     pub repositories: Vec<PathBuf>,
-    /// How it was chosen, if nobody named it.
+    /// Set if the snapshot was selected with `latest`.
     pub latest: Option<Latest>,
 }
 
 #[derive(Debug, Clone)]
 pub struct Latest {
     pub entry: Entry,
-    /// Which one it is, and why.
+    /// An explanation of the choice, for the user.
     pub reason: String,
-    /// The newest backups of other lives of the cluster that a person can mean as well.
+    /// The newest backups of other incarnations, which the user could also mean.
     pub others: Vec<Entry>,
 }
 
 impl Latest {
-    /// The backups that a person can mean, with what tells them apart. The first one is what a script gets.
+    /// Returns the name and description of each candidate. Scripts get the first one.
     #[must_use]
     pub fn options(&self) -> Vec<(&str, String)> {
         let described = |entry: &Entry| entry.record().map(described).unwrap_or_default();
@@ -45,11 +44,11 @@ impl Latest {
     }
 }
 
-/// Which data people are asked for.
+/// The prompt for choosing between backups of different incarnations.
 pub const QUESTION: &str = "etcd was reset or restored between these backups, so they may contain very different data. \
      Which one do you want to use?";
 
-/// A backup as people tell it from those of another life of the cluster.
+/// Describes a backup so that the user can tell it from those of other incarnations.
 #[must_use]
 pub fn described(record: &Record) -> String {
     let cluster = record.cluster.as_ref().and_then(|one| one.created_at);
@@ -63,7 +62,6 @@ pub fn described(record: &Record) -> String {
     )
 }
 
-/// Why no snapshot is meant.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChoiceError {
@@ -76,8 +74,9 @@ pub enum ChoiceError {
     None { root: PathBuf },
 }
 
-/// The backup in the repository `root` that people mean with `latest`. `is_of_cluster` says whether the backup in a directory can be of
-/// it, and `cluster_uid` reads the uid of the cluster from its data.
+/// Resolves `latest` in the repository `root`. Both callbacks take a backup directory:
+/// `is_of_cluster` tells whether it may belong to this cluster, and `cluster_uid` reads the cluster
+/// UID from its data.
 pub fn latest(
     root: &Path,
     is_of_cluster: impl Fn(&Path) -> bool,
@@ -89,7 +88,7 @@ pub fn latest(
     let mut candidates = all.clone();
     let mut most: Option<Candidate> = None;
     loop {
-        // Older records do not have it.
+        // Older metadata lacks the cluster UID.
         let uid = |one: &Candidate| {
             let recorded = one.cluster_uid.clone();
             recorded.or_else(|| cluster_uid(&root.join(&one.name)))
@@ -117,7 +116,8 @@ pub fn latest(
     }
 }
 
-/// Names a backup with more data that cannot be of the cluster: somebody who has just built the control plane again can mean that one.
+/// Mentions a larger backup of another cluster, which a user who has just rebuilt the control plane
+/// may want.
 fn of_foreign(foreign: Option<&Candidate>, best: &Candidate) -> String {
     let foreign = foreign.filter(|foreign| foreign.keys > best.keys);
     foreign.map_or_else(String::new, |foreign| {
@@ -130,7 +130,8 @@ fn of_foreign(foreign: Option<&Candidate>, best: &Candidate) -> String {
     })
 }
 
-/// Names a newer backup that was left out because a file of it is damaged or missing. Its snapshot can be whole.
+/// Mentions a newer backup that was skipped for a corrupt or missing file. Its snapshot may still
+/// be intact.
 fn of_unreadable(entries: &[Entry], best: &Candidate) -> String {
     let unreadable = entries
         .iter()
@@ -145,7 +146,7 @@ fn of_unreadable(entries: &[Entry], best: &Candidate) -> String {
     })
 }
 
-/// The proven backup of the same life that was made before this one.
+/// Returns the name of the verified backup that precedes `backup` in the same incarnation.
 #[must_use]
 pub fn one_before(root: &Path, backup: &Path) -> Option<String> {
     let repository = Repository::open(root).ok()?;
@@ -159,21 +160,21 @@ pub fn one_before(root: &Path, backup: &Path) -> Option<String> {
     Some(before.name.clone())
 }
 
-/// Finds a snapshot: `latest`, a backup in the repository `root` by its name, or a path, which can have any bytes.
+/// Resolves `latest`, the name of a backup in `root`, or a path, which need not be UTF-8.
 pub fn choose(wanted: &(impl AsRef<OsStr> + ?Sized), root: &Path) -> Result<Chosen, ChoiceError> {
     let text = wanted.as_ref();
     let path = Path::new(text);
-    // One that exists, and cannot be read, is reported when it is opened.
+    // An unreadable path is reported when it is opened.
     let is_path = match path.symlink_metadata() {
         Ok(_) => true,
         Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
     };
     if text != LATEST && is_path {
         let whole = path.canonicalize().unwrap_or_else(|_| path.into());
-        // A backup directory is in a repository, and its snapshot one level below.
+        // The repository is the parent of a backup directory, or the grandparent of its snapshot.
         let above = whole.ancestors().skip(1).take(2).map(Path::to_path_buf);
         let mut repositories: Vec<_> = above.filter(|dir| has_backups(dir)).collect();
-        // If it can't be read, that is reported when it is asked for revisions.
+        // An unreadable repository is reported when its revisions are read.
         let is_there = root.symlink_metadata().is_ok() && Repository::open(root).is_err();
         if (is_there || has_backups(root)) && !repositories.iter().any(|known| is_same(known, root))
         {
@@ -189,7 +190,7 @@ pub fn choose(wanted: &(impl AsRef<OsStr> + ?Sized), root: &Path) -> Result<Chos
         let latest = latest(root, |_| true, cluster_uid)?;
         Some(latest.ok_or_else(|| ChoiceError::None { root: root.into() })?)
     } else {
-        // A damaged backup is found, too: what is wrong with it is said when it is opened.
+        // Corrupt backups match too, so that opening them reports the problem.
         let is_named = |entry: &Entry| {
             text == entry.name.as_str()
                 && matches!(entry.kind, Kind::Backup(_) | Kind::Unreadable(_))

@@ -1,4 +1,4 @@
-//! What is to be restored, and how.
+//! Defines the settings of a restore.
 
 use super::error::RestoreError;
 use crate::new_cluster::initial_cluster::InitialCluster;
@@ -12,53 +12,48 @@ use std::path::{Path, PathBuf};
 pub struct RestoreSettings {
     /// A backup directory or a snapshot file.
     pub source: PathBuf,
-    /// A later moment than that of the source, which the change log leads to.
+    /// The recovery point, if it differs from the revision of the source.
     pub point: Option<RestorePoint>,
-    /// Where the data directory is made.
     pub data_dir: PathBuf,
-    /// The directory of the log, if it is not in the data directory.
+    /// The WAL directory, if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,
     /// The name of the member.
     pub name: String,
-    /// All members of the cluster that begins.
+    /// All members of the new cluster.
     pub cluster: InitialCluster,
-    /// Where the ids of the members and of the cluster follow from.
     pub identity: Identity,
-    /// The revision at which the cluster begins.
     pub bump: Bump,
-    /// Random: names this restore on the disk, so that what it leaves after a crash is recognised.
+    /// A random name that identifies this restore's leftovers on disk after a crash.
     pub id: String,
-    /// The version of etcd that will start. If `None`, that of the data.
+    /// The etcd version that will be started. `None` means the version that wrote the data.
     pub etcd_version: Option<EtcdVersion>,
-    /// Whether the SHA-256 is not compared.
     pub skip_hash_check: bool,
-    /// Whether data that differed from that of other members is accepted.
+    /// Whether to accept a database with a CORRUPT alarm.
     pub allow_corrupt_alarm: bool,
-    /// Where it is known which revisions were seen.
     pub witnesses: Witnesses,
 }
 
-/// What shows which revisions anyone may have seen.
+/// The sources that show which revisions clients may have seen.
 #[derive(Debug, Clone, Default)]
 pub struct Witnesses {
-    /// Repositories: their proven backups.
+    /// Repositories whose verified backups and change logs are consulted.
     pub repositories: Vec<PathBuf>,
-    /// The data directory that is replaced.
+    /// The data directory that is being replaced.
     pub data_dir: Option<PathBuf>,
-    /// The directory of its log, if it is not in the data directory.
+    /// The WAL directory of `data_dir`, if it is separate.
     pub wal_dir: Option<PathBuf>,
-    /// What is known from elsewhere.
+    /// Evidence that the caller already has.
     pub known: Vec<Evidence>,
 }
 
 impl RestoreSettings {
-    /// Makes the paths absolute: they are written down, and a restore may be repeated from elsewhere.
+    /// Makes the paths absolute. They are stored, and a retry may run from another directory.
     pub(super) fn resolved(&self) -> Result<RestoreSettings, RestoreError> {
         let absolute =
             |path: &Path| std::path::absolute(path).map_err(RestoreError::io("find", path));
         let data_dir = absolute(&self.data_dir)?;
         let wal_dir = self.wal_dir.as_deref().map(absolute).transpose()?;
-        // Where etcd has it by itself.
+        // This is etcd's default location.
         let wal_dir = wal_dir.filter(|dir| *dir != data_dir.join("member/wal"));
         if let Some(dir) = wal_dir.as_ref().filter(|dir| dir.starts_with(&data_dir)) {
             return Err(RestoreError::WalDirInside { path: dir.clone() });
@@ -71,15 +66,15 @@ impl RestoreSettings {
     }
 }
 
-/// Where the ids follow from.
+/// The input from which the member and cluster IDs are derived.
 #[derive(Debug, Clone)]
 pub enum Identity {
-    /// A token that someone chose.
+    /// A user-supplied cluster token.
     Token(String),
-    /// This restore of this data.
+    /// A restore ID, combined with a hash of the data.
     Restore {
         id: RestoreId,
-        /// Whether the id comes from the first node.
+        /// Whether the ID was passed on from the first restored node.
         is_given: bool,
     },
 }

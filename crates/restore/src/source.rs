@@ -1,4 +1,4 @@
-//! What is restored: one of our backups, a snapshot of any tool, or the database of a member.
+//! Opens the source of a restore: a backup, a snapshot from any tool, or a member's database.
 
 use super::error::RestoreError;
 use crate::database_facts::read_facts;
@@ -22,22 +22,22 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The contents of files, by their paths.
+/// File contents by path.
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// A snapshot that can be restored. Its content is not proven yet.
+/// An open snapshot whose content has not been verified yet.
 pub struct Source {
     pub path: PathBuf,
     pub(super) file: LocalFile,
-    /// Length of the database in it, in bytes.
+    /// The length of the database, excluding the trailer.
     pub data_bytes: u64,
-    /// The SHA-256 at its end.
+    /// The SHA-256 at the end of the file.
     pub(super) trailer: Option<[u8; 32]>,
-    /// Its record, if it is one of our backups.
+    /// The metadata, if this is an etcd-lifeboat backup.
     pub record: Option<Record>,
-    /// The later moment that is restored with the changes since.
+    /// The recovery point, if it differs from the revision of the snapshot.
     pub point: Option<RestorePoint>,
-    /// The content of `blocks.b3`, if the record says that the content was verified.
+    /// The contents of `blocks.b3`, if the metadata marks the backup as verified.
     pub(super) hashes: Option<Vec<u8>>,
 }
 
@@ -82,7 +82,7 @@ impl Source {
         })
     }
 
-    /// What tells this data at its moment from all other data: the SHA-256 of the source, and of the changes since.
+    /// Identifies the restored data by the source's hash, the changes' hash and the recovery point.
     pub(super) fn identity_at(&self, sha256: &[u8; 32], changes: Option<[u8; 32]>) -> [u8; 32] {
         let Some(point) = &self.point else {
             return *sha256;
@@ -101,10 +101,7 @@ impl Source {
         identity
     }
 
-    /// What the database says about itself when it is restored.
-    ///
-    /// # Errors
-    /// The database is damaged.
+    /// Reads the state of the database, with the revision of the recovery point if there is one.
     pub fn facts(&self) -> Result<Facts, RestoreError> {
         let facts = read_facts(&self.data(), &self.path)?;
         Ok(match &self.point {
@@ -117,27 +114,18 @@ impl Source {
         })
     }
 
-    /// The members of its cluster, as far as etcd can decode them.
-    ///
-    /// # Errors
-    /// The database is damaged.
+    /// Returns the cluster members that etcd would be able to decode.
     pub fn members(&self) -> Result<Vec<StoredMember>, RestoreError> {
         let facts = read_facts(&self.data(), &self.path)?;
         Ok(facts.membership.map_or_else(Vec::new, |all| all.members))
     }
 
-    /// Files of the archive of the control plane beside it, by their paths without the slash at their beginning. Empty if it has no archive.
-    ///
-    /// # Errors
-    /// The archive is damaged.
+    /// Reads files from the backup's control-plane archive, if any. Paths have no leading slash.
     pub fn archived(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<Files, RestoreError> {
         self.archive(&|path| read_archive(path, is_wanted))
     }
 
-    /// The files of this archive that contain a text.
-    ///
-    /// # Errors
-    /// The archive is damaged.
+    /// Reads the files in the control-plane archive that contain `text`.
     pub fn archived_with(&self, text: &str) -> Result<Files, RestoreError> {
         self.archive(&|path| search_archive(path, text))
     }
@@ -154,13 +142,13 @@ impl Source {
         read(&path).map_err(RestoreError::io("read", &path))
     }
 
-    /// The database, without the SHA-256 after it.
+    /// Returns the database without the SHA-256 trailer.
     pub fn data(&self) -> Part<'_> {
         Part::first(&self.file, self.data_bytes)
     }
 }
 
-/// The backup in a directory, after its files beside the snapshot were compared with its record.
+/// Reads the backup at `path`, and checks all files but the snapshot against its metadata.
 fn backup_at(path: &Path, snapshot: &Path) -> Result<Option<Backup>, RestoreError> {
     if !path.is_dir() || path.join(RECORD_FILE).symlink_metadata().is_err() {
         return Ok(None);
@@ -174,7 +162,7 @@ fn backup_at(path: &Path, snapshot: &Path) -> Result<Option<Backup>, RestoreErro
     Ok(Some(backup))
 }
 
-/// The block hashes, if they prove the snapshot: the record knows them, and says that what they are of was verified.
+/// Reads the block hashes, provided that the metadata lists them and marks the content as verified.
 fn block_hashes(backup: &Backup, file: &LocalFile) -> Result<Option<Vec<u8>>, RestoreError> {
     let record = &backup.record;
     if !record.sha256.contains_key(block_hashes::FILE) || !record.verified.contains(&Level::Content)

@@ -1,4 +1,4 @@
-//! Whether a file has the data of a source, and whether that is a whole database.
+//! Verifies that a file matches its source and contains an intact database.
 
 use super::error::RestoreError;
 use super::source::Source;
@@ -14,17 +14,17 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use text::hex::hex;
 
-/// How the data was proven.
+/// The method by which a restore verified its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Proof {
-    /// By the hash of each block in the backup. Its pages and records were checked when it was made.
+    /// All block hashes match. Pages and records were checked when the backup was taken.
     Blocks,
-    /// By the SHA-256 at its end, and a check of all pages and records.
+    /// The SHA-256 trailer matches, and all pages and records are intact.
     Sha256,
-    /// Its pages and records are intact, but it is not proven to be complete: there is no SHA-256.
+    /// Pages and records are intact, but without a SHA-256 trailer the data may be incomplete.
     Content,
-    /// The same, because its SHA-256 was not to be compared. It can be a wrong one.
+    /// Pages and records are intact, but the SHA-256 check was skipped.
     #[serde(rename = "content")]
     NotCompared,
 }
@@ -35,7 +35,7 @@ impl Proof {
         match self {
             Proof::Blocks => "verified (all block hashes match)",
             Proof::Sha256 => "verified (SHA-256, all pages and all records)",
-            // A copy of the database of a running member can have lost keys, and still look intact.
+            // A copy of a running member's database can lack keys and still look intact.
             Proof::Content => {
                 "possibly incomplete: all pages and records are intact, but the file has no \
                  SHA-256 trailer. Use it only if it was copied from a stopped member. A copy \
@@ -49,7 +49,7 @@ impl Proof {
     }
 }
 
-/// Proves that `file`, which is at least as long, has the data of `source`, and that a member can start from it.
+/// Verifies that `file` starts with the data of `source`, and that a member can start from it.
 pub(super) fn prove(
     source: &Source,
     file: &(dyn ReadAt + Sync),

@@ -1,4 +1,4 @@
-//! The files of a log.
+//! Opens and summarizes the segment files of a WAL.
 
 use super::error::RestoreError;
 use disk::regular_file::LocalFile;
@@ -6,18 +6,17 @@ use etcd_file::raft::{Segment, WalError, WalRecord, read_wal, segment_number};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The log in a data directory.
+/// The default WAL directory, relative to the data directory.
 pub(super) const WAL_DIR: &str = "member/wal";
 
-/// The segments of a log, open for reading, in order.
+/// The open segments of a WAL, in order.
 pub(super) struct LogFiles {
     files: Vec<(String, LocalFile)>,
-    /// When the log was last written.
+    /// The latest modification time of any segment.
     pub(super) modified: Option<SystemTime>,
 }
 
 impl LogFiles {
-    /// Opens all segments in a directory.
     pub(super) fn open(wal_dir: &Path) -> Result<Self, RestoreError> {
         let mut log = LogFiles {
             files: Vec::new(),
@@ -38,13 +37,12 @@ impl LogFiles {
         }
     }
 
-    /// What the log says about itself.
     pub(super) fn summary(&self) -> Result<LogSummary, WalError> {
         let mut summary = LogSummary::default();
         self.summarize(&mut summary).map(|()| summary)
     }
 
-    /// After an error, `summary` has what could be read before it.
+    /// Fills in `summary`. On error, it holds everything that was read up to that point.
     pub(super) fn summarize(&self, summary: &mut LogSummary) -> Result<(), WalError> {
         let (mut commit, mut snapshots) = (0, Vec::new());
         let read = read_wal(&self.segments(), &mut |record| {
@@ -68,7 +66,7 @@ impl LogFiles {
             }
             Ok(())
         });
-        // A snapshot that is not known to be committed does not count.
+        // Ignore snapshots that are not known to be committed.
         let known = snapshots.into_iter().filter(|index| *index <= commit);
         summary.snapshot = known.max().filter(|index| *index > 0);
         read.map(drop)
@@ -85,19 +83,16 @@ impl LogFiles {
     }
 }
 
-/// What a log says about itself.
 #[derive(Default)]
 pub(super) struct LogSummary {
     pub(super) member_id: Option<u64>,
     pub(super) cluster_id: Option<u64>,
-    /// The last entry.
     pub(super) last_index: u64,
     pub(super) last_term: u64,
-    /// The last entry of the newest snapshot of raft. The log before it may be gone.
+    /// The index of the newest Raft snapshot. Earlier entries may have been purged.
     pub(super) snapshot: Option<u64>,
 }
 
-/// The segments of a log, in order.
 fn segments(wal_dir: &Path) -> Result<Vec<PathBuf>, RestoreError> {
     let failed = || RestoreError::io("list", wal_dir);
     let mut paths = Vec::new();

@@ -1,12 +1,12 @@
 //! Replays the tail of a WAL onto a copy of a database.
 //!
 //! Only etcd knows exactly what each entry does, so the node's own etcd applies them. It never sees
-//! the member's WAL or snapshot files, which may be damaged. It gets a new data directory with the
-//! requests of the tail, all marked as committed: a member learns of a commit after the client does,
-//! so the last entries may have been acknowledged even if the WAL does not say so.
+//! the member's WAL or snapshot files, which may be corrupt. It gets a new data directory with the
+//! requests of the tail, all marked as committed: a member can learn of a commit after the client
+//! does, so the last entries may have been acknowledged even if the WAL does not say so.
 //!
-//! That data directory has a second member that never starts. Without a quorum, etcd applies what is
-//! committed but adds nothing, not even the expiry of a lease, so every replay has the same result.
+//! That data directory has a second member that never starts. Without quorum, etcd applies the
+//! committed entries but adds none, not even lease expirations, so the replay is deterministic.
 
 use super::database::{changed, write};
 use super::error::RestoreError;
@@ -32,7 +32,7 @@ const REPLAYS_WITHIN: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const NAME: &str = "replay";
 
-/// Creates `data_dir`, and returns the database in it that has the data of `source` and of `tail`.
+/// Creates `data_dir`, replays `tail` onto a copy of `source`, and returns the database path.
 pub(super) fn replay(
     source: &Source,
     tail: &WalTail<'_, '_>,
@@ -51,7 +51,7 @@ pub(super) fn replay(
     monitor.step("replay", 0);
     run_until(etcd, data_dir, &|| has_end_marker(&db, own_id))?;
 
-    // Any change removes NOSPACE alarms, and with them the marker.
+    // Every rewrite clears NOSPACE alarms, which removes the end marker.
     let file = LocalFile::open(&db)?;
     let rewritten = changed(&db, &file, &read_facts(&file, &db)?, &Changes::default())?;
     let file = std::fs::OpenOptions::new().write(true).open(&db);
@@ -112,8 +112,8 @@ fn write_wal(
         .map_err(RestoreError::io("write", &path))
 }
 
-/// Whether etcd has committed the last entry to its database. A read that races with a commit can
-/// fail, and is simply repeated.
+/// Returns whether etcd has committed the last entry to its database. A read that races with a
+/// commit can fail, and is retried by the caller.
 fn has_end_marker(db: &Path, own_id: u64) -> bool {
     let read = || {
         let file = LocalFile::open(db).ok()?;
@@ -127,7 +127,7 @@ fn not_replayed(problem: String) -> RestoreError {
     RestoreError::NotReplayed { problem }
 }
 
-/// Runs etcd in a network namespace of its own, and kills it once it is done.
+/// Runs etcd in its own network namespace, and kills it once `is_done` returns true.
 fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result<(), RestoreError> {
     let child = Command::new("unshare")
         .arg("--net")
@@ -140,7 +140,7 @@ fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result
             "--listen-peer-urls=http://0.0.0.0:2380",
             "--logger=zap",
             "--log-outputs=stderr",
-            // A full etcd raises its alarm with an entry of its own, which the tail has.
+            // Disable the quota. If the member hit it, the tail contains the alarm entry.
             "--quota-backend-bytes=-1",
         ])
         .env_clear()
@@ -183,7 +183,6 @@ fn run_until(etcd: &Path, data_dir: &Path, is_done: &dyn Fn() -> bool) -> Result
     Ok(())
 }
 
-/// A process that ends with this value.
 struct Running(Child);
 
 impl Drop for Running {

@@ -1,4 +1,4 @@
-//! A snapshot of its own, for restores of other tools: one that begins at a higher revision, or that of a later moment.
+//! Writes a standalone snapshot with a bumped revision or at a recovery point, for other tools.
 
 use super::database::{changed, write};
 use super::error::RestoreError;
@@ -23,25 +23,25 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// What was made.
 #[derive(Debug, Clone, Serialize)]
 pub struct RaisedSnapshot {
     #[serde(serialize_with = "lossy")]
     pub snapshot: PathBuf,
-    /// The revision at which a cluster begins that is restored from it.
+    /// The initial revision of a cluster restored from this snapshot.
     pub revision: i64,
-    /// How the data of the source was proven.
+    /// How the source was verified.
     pub proof: Proof,
     pub size_bytes: u64,
 }
 
-/// JSON has no place for bytes that are not UTF-8.
+/// Serializes a path lossily, because JSON strings must be UTF-8.
 fn lossy<S: serde::Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
     to.collect_str(&path.display())
 }
 
-/// Writes a whole snapshot with the same data, or that of a later moment, which can begin at a higher revision. Any tool restores it, without flags, and clients
-/// that watch then read everything again. If `out` is a directory, the name of the file has that revision.
+/// Writes a complete snapshot of `source` at its recovery point, optionally with a revision bump.
+/// Any tool can restore it without extra flags, and a bump makes watching clients relist. If `out`
+/// is a directory, the file is named after the revision.
 pub fn raise_snapshot(
     source: &Source,
     out: &Path,
@@ -89,7 +89,7 @@ pub fn raise_snapshot(
     let mut name = out.as_os_str().to_owned();
     name.push(".partial");
     let partial = Path::new(&name);
-    // One that a killed process has left.
+    // A killed process may have left a partial file.
     let _ = durable_file::remove_file(partial);
     let made = || {
         let placed = place(source, partial, monitor)?;
@@ -135,16 +135,13 @@ pub fn raise_snapshot(
     }
 }
 
-/// A snapshot that is removed when it is dropped.
+/// A snapshot file that is removed on drop.
 pub struct TemporarySnapshot {
     pub path: PathBuf,
     _dir: TempDir,
 }
 
-/// Writes a snapshot of the moment of a source into a temporary directory.
-///
-/// # Errors
-/// The moment cannot be reached, or the disk is full.
+/// Writes a snapshot of `source` at its recovery point into a temporary directory.
 pub fn temporary_snapshot(
     source: &Source,
     monitor: &dyn Monitor,

@@ -1,10 +1,9 @@
-//! The backlog holds changes that the watch has delivered but the log has not processed yet.
+//! Buffers changes that the watch has delivered but the change log has not processed yet.
 //!
-//! A watcher that does not keep up is expensive for etcd: it reloads all pending revisions again and
-//! again while holding the lock that writes need (`syncWatchers` in
-//! `server/storage/mvcc/watchable_store.go`). A separate task therefore reads the watch without ever
-//! waiting for the disk or for a lookup. Bursts overflow into a temporary file, and the watch is
-//! canceled as soon as that cannot absorb them.
+//! A slow watcher is expensive for etcd, which repeatedly reloads all pending revisions while
+//! holding the lock that writes need (`syncWatchers` in `server/storage/mvcc/watchable_store.go`).
+//! A separate task therefore reads the watch without ever waiting for the disk or for a lookup.
+//! Bursts overflow into a temporary file, and the watch is canceled as soon as that is full too.
 
 use change_log::{Mark, WatchedChange};
 use disk::{Disk, scratch_file};
@@ -25,19 +24,19 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-/// etcd sends this many revisions to a lagging watcher at once, and reloads the entire remaining backlog
-/// for each further batch (`watchBatchMaxRevs` in `server/storage/mvcc/watcher_group.go`).
+/// etcd sends a lagging watcher this many revisions at once, and reloads the entire remaining
+/// backlog for each batch (`watchBatchMaxRevs` in `server/storage/mvcc/watcher_group.go`).
 pub(super) const MAX_REPLAYED: i64 = 1000;
 /// Changes move to the temporary file in chunks of at least this size.
 const CHUNK_BYTES: usize = 512 << 10;
 /// If this much is waiting in memory, the disk cannot keep up.
 const MAX_MEMORY_BYTES: usize = 6 << 20;
 const MAX_FILE_BYTES: u64 = 512 << 20;
-/// The temporary file uses at most this fraction of the free disk space.
+/// The temporary file is limited to the free disk space divided by this.
 const PART_OF_FREE: u64 = 4;
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// After a longer pause of this process, the times of waiting changes are unknown, and etcd may already
-/// treat the watcher as slow.
+/// If this process is paused for longer, the times of pending changes are unknown, and etcd may
+/// already consider the watcher slow.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 
 /// The encoding of a change in a chunk.
@@ -146,7 +145,7 @@ impl Drop for Backlog {
 }
 
 impl Backlog {
-    /// Starts to read the watch. The temporary file goes into `dir`.
+    /// Starts reading the watch. Overflow goes to a temporary file in `dir`.
     pub(super) fn start(watch: Watch, dir: &Path, disk: &Disk, now: fn() -> Timestamp) -> Self {
         let shared = Arc::<Shared>::default();
         let task = {
@@ -161,7 +160,7 @@ impl Backlog {
                     // After an overflow, a snapshot is faster.
                     *queue = Queue::default();
                 } else if std::mem::take(&mut queue.is_spilling) {
-                    // What follows a lost chunk is of no use.
+                    // Changes after a lost chunk are unusable.
                     queue.newest = None;
                 }
                 queue.end = Some(end);
@@ -181,25 +180,22 @@ impl Backlog {
         }
     }
 
-    /// Cancels the watch.
     pub(super) fn cancel(&self) {
         self.task.abort();
     }
 
-    /// Whether the watch has ended. Some of its changes may still be waiting.
+    /// Returns whether the watch has ended. Changes may still be queued.
     pub(super) fn has_ended(&self) -> bool {
         self.shared.queue().end.is_some()
     }
 
-    /// When the change that [`Self::next`] last returned was received, or a little earlier.
+    /// Returns when the last change from [`Self::next`] was received, or slightly earlier.
     pub(super) fn received_at(&self) -> Instant {
         self.current.received_at
     }
 
-    /// The next change, or `None` if there is none by the deadline.
-    ///
-    /// # Errors
-    /// The watch has ended, and all of its changes have been returned.
+    /// Returns the next change, or `None` at the deadline. Once the watch has ended and the queue
+    /// is empty, returns the error that ended it.
     pub(super) async fn next(
         &mut self,
         deadline: Instant,
@@ -278,7 +274,7 @@ async fn receive(mut watch: Watch, shared: &Shared, now: fn() -> Timestamp) -> C
         }
         let decoded = events.decode(now(), &mut |change| {
             lag = change.seen.revision - change.revision.main;
-            // A vector always has room.
+            // Encoding into a `Vec` cannot fail.
             let _ = Entry::from(change).encode_length_delimited(&mut chunk.content);
         });
         if let Err(error) = decoded {

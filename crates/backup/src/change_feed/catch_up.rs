@@ -1,8 +1,8 @@
-//! Fills a gap in the log from a temporary snapshot of the member.
+//! Fills a gap in the change log from a temporary snapshot of the member.
 //!
-//! The stream is read to its end, because etcd counts an aborted `Snapshot` call as a failed request. The
-//! snapshot does not become a backup: backups that follow a mass deletion must not displace the ones
-//! from before it sooner than the schedule says.
+//! The stream is read to its end, because etcd counts an aborted `Snapshot` call as a failed
+//! request. The snapshot does not become a backup: after a mass deletion, extra backups would
+//! displace the earlier ones sooner than scheduled.
 
 use super::settings::FollowSettings;
 use crate::error::RunError;
@@ -57,7 +57,7 @@ impl Drop for Temporary {
     }
 }
 
-/// A snapshot for which the disk has room.
+/// A pending snapshot download that has passed the free space check.
 pub(super) struct Download {
     defragmentation: Defragmentation,
     space: SpaceGuard,
@@ -66,7 +66,7 @@ pub(super) struct Download {
 }
 
 impl Download {
-    /// Checks what can be checked without a request that would have to be canceled.
+    /// Runs the checks that could otherwise force the snapshot request to be canceled.
     pub(super) async fn prepare(
         repository: &Repository,
         settings: &FollowSettings,
@@ -93,7 +93,7 @@ impl Download {
         })
     }
 
-    /// Takes the snapshot, and adds its changes to the log through the writer that `lock` returns.
+    /// Takes the snapshot, and logs its changes through the writer that `lock` returns.
     pub(super) async fn read(
         self,
         member: &MemberClient,
@@ -114,7 +114,7 @@ impl Download {
         let read = move |monitor: &SharedMonitor| {
             let file = LocalFile::open(&path).map_err(io::Error::other);
             let file = file.map_err(ChangeLogError::io("read", &path))?;
-            // This unlinks the open file, along with anything that a crash has left.
+            // Locking unlinks the open file, along with any leftovers from a crash.
             let writer = lock(monitor)?;
             let staged = writer.stage(&file, &reading)?;
             let (revision, next) = staged.next.ok_or(ChangeLogError::MemberBehind)?;

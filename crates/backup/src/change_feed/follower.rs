@@ -1,15 +1,15 @@
-//! A follower keeps the log up to date from one long-lived watch on a member.
+//! Keeps the change log up to date from one long-lived watch on a member.
 //!
 //! Invariant: a change enters the log only if it directly follows the log's last change in the same
 //! history. There are two ways to establish that for a new watch:
 //!
-//! - [`Connected::replay`] starts the watch at the log's last revision, and requires etcd to deliver the
-//!   same record again. This is limited to short interruptions, because etcd blocks writes while it
-//!   loads a watcher's backlog.
-//! - [`Connected::catch_up`] starts the watch at the current revision, then reads a complete snapshot and
-//!   compares it with the log. The watch buffers changes meanwhile, so nothing has to be replayed.
+//! - [`Connected::replay`] starts the watch at the log's last revision, and requires etcd to
+//!   deliver the same record again. This is limited to short interruptions, because etcd blocks
+//!   writes while it loads a watcher's backlog.
+//! - [`Connected::catch_up`] starts the watch at the current revision, then compares a complete
+//!   snapshot with the log. The watch buffers changes meanwhile, so nothing has to be replayed.
 //!
-//! Whatever ends a follower, the log stays valid, and one of the two continues it.
+//! However a follower ends, the log stays valid and one of the two methods can continue it.
 
 use super::backlog::{Backlog, MAX_REPLAYED};
 use super::settings::FollowSettings;
@@ -31,16 +31,16 @@ use std::time::{Duration, Instant};
 
 /// How long the watch may stay silent about a revision that the member has already applied.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
-/// How long a change may wait in the backlog. The API server compacts revisions after five minutes, and
-/// a snapshot has to be taken before that if the log cannot keep up.
+/// How long a change may wait in the backlog. The API server compacts revisions after five minutes,
+/// so a log that cannot keep up must fall back to a snapshot before then.
 const MAX_LAG: Duration = Duration::from_secs(120);
-/// etcd counts a lease lookup that the leader does not answer as a failed request, even if we cancel it
-/// (`leaseTimeToLive` in `server/etcdserver/v3_server.go`). Its alert rule fires if a five-minute window
-/// contains failures for five minutes, so two failures must be further apart than that.
+/// etcd counts a lease lookup that the leader does not answer as a failed request, even if it is
+/// canceled (`leaseTimeToLive` in `server/etcdserver/v3_server.go`). Its alert fires if a
+/// five-minute window has failures for five minutes, so failures must be further apart than that.
 const LEASE_LOOKUP_PAUSE: Duration = Duration::from_secs(7 * 60);
 /// How long closing waits for the member to receive the cancellation of the watch.
 const CANCEL_WITHIN: Duration = Duration::from_millis(500);
-/// A backup holds the lock briefly when it removes old segments to make room.
+/// A backup run holds the lock briefly when it removes old segments to free space.
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_RETRY: Duration = Duration::from_millis(100);
 
@@ -56,10 +56,7 @@ pub struct Connected {
 }
 
 impl Connected {
-    /// Reads where the log ends, and connects to the member.
-    ///
-    /// # Errors
-    /// The log cannot be written, or the member is unreachable or a learner.
+    /// Reads the end of the log and connects to the member, which must not be a learner.
     pub async fn new(
         log: ChangeLog,
         settings: FollowSettings,
@@ -86,10 +83,8 @@ impl Connected {
         })
     }
 
-    /// Continues the log with a watch that replays the few changes that were missed.
-    ///
-    /// # Errors
-    /// The watch cannot be created, or too much is missing; see [`ChangeLogError::requires_snapshot`].
+    /// Continues the log with a watch that replays the missed changes. Fails if too many are
+    /// missing; see [`ChangeLogError::requires_snapshot`].
     pub async fn replay(self) -> Result<Follower, ChangeLogError> {
         let tail = self.tail;
         let tail = tail.filter(|(start, _)| start.life.cluster_id == self.status.cluster_id);
@@ -106,9 +101,6 @@ impl Connected {
     }
 
     /// Continues the log from a snapshot, which is stored in `repository` temporarily.
-    ///
-    /// # Errors
-    /// The snapshot cannot be taken, or the log cannot be written.
     pub async fn catch_up(
         mut self,
         repository: &Repository,
@@ -118,7 +110,7 @@ impl Connected {
         let download = Download::prepare(repository, &self.settings, db_bytes, &disk).await?;
         let backlog = self.watch(None).await?;
         self.status = self.member.status().await?;
-        // Changes that arrive during the snapshot are processed late, but their times are exact.
+        // Changes that arrive during the snapshot are processed late, but have exact times.
         let live_after = self.member.agreed_revision_given(&self.status).await?;
         let (log, reserve_bytes, now) = (self.log.clone(), self.settings.reserve_bytes, self.now);
         let writer =
@@ -189,15 +181,15 @@ pub struct Follower {
     end: End,
     /// Lag counts from here at the earliest, so that a snapshot or a merge does not count as lag.
     resumed_at: Instant,
-    /// The cluster's revision when the member was last known to have rejoined it. Up to there, the member
-    /// may be applying changes long after they were made. `None` while it may be cut off.
+    /// The cluster's revision when the member last rejoined it. The member may apply changes up to
+    /// this revision long after they were made. `None` while the member may be partitioned.
     live_after: Option<i64>,
     /// Only the leader can answer lease lookups.
     has_leader: bool,
     /// When the last lease lookup failed, and why.
     failed_lease_lookup: Option<(Instant, String)>,
     is_disconnected: bool,
-    /// What has been written since it was last reported.
+    /// The totals written since the last flush.
     taken: Taken,
 }
 
@@ -207,23 +199,20 @@ impl Follower {
         self.connected.log.left_out = left_out;
     }
 
-    /// Notes that the caller was busy with other work until now.
+    /// Restarts the lag timer after the caller was busy with other work.
     pub fn resume(&mut self) {
         self.resumed_at = Instant::now();
     }
 
-    /// Whether etcd's history does not continue the log, but no segment shows that yet. A gap or a new
-    /// history is only recorded together with the next change.
+    /// Returns whether etcd's history has a break that no segment records yet. A gap or a new
+    /// incarnation is only recorded together with the next change.
     #[must_use]
     pub fn has_unrecorded_break(&self) -> bool {
         let start = self.batch.start();
         self.end.is_some_and(|end| end != (start.life, start.after))
     }
 
-    /// Processes changes as they arrive, for this long.
-    ///
-    /// # Errors
-    /// The watch has ended, or the log cannot be written.
+    /// Processes incoming changes for `duration`.
     pub async fn follow(&mut self, duration: Duration) -> Result<(), ChangeLogError> {
         let deadline = Instant::now() + duration;
         while Instant::now() < deadline
@@ -234,13 +223,11 @@ impl Follower {
         Ok(())
     }
 
-    /// Processes every change that the member has applied so far.
+    /// Processes every change that the member has applied so far. Fails if the member may be
+    /// missing changes that the cluster has committed.
     ///
-    /// Calling this regularly also ends the watch promptly when the member shuts down. Otherwise etcd
-    /// would wait for it until its request timeout (`stopServers` in `server/embed/etcd.go`).
-    ///
-    /// # Errors
-    /// The watch has ended, the log cannot be written, or the member may lack changes of the cluster.
+    /// Calling this regularly also ends the watch promptly when the member shuts down. Otherwise
+    /// etcd would wait for it until its request timeout (`stopServers` in `server/embed/etcd.go`).
     pub async fn sync(&mut self) -> Result<(), ChangeLogError> {
         if self.is_disconnected {
             return Err(WatchError::Canceled("the connection was lost".into()).into());
@@ -252,7 +239,7 @@ impl Follower {
             let agreed = self.connected.member.agreed_revision_given(&status).await;
             self.live_after = agreed.inspect_err(|error| self.note_failure(error))?;
         }
-        // The client reconnects transparently, so the status only counts while the watch is still open.
+        // The client reconnects transparently, so trust the status only while the watch is open.
         let revision = status.revision.max(self.live_after.unwrap_or_default());
         while !self.continuity.has_reached(revision) || self.backlog.has_ended() {
             let change = self.backlog.next(Instant::now() + MAX_SILENCE).await?;
@@ -266,30 +253,25 @@ impl Follower {
         self.live_after.map(drop).ok_or(ChangeLogError::NoQuorum)
     }
 
-    /// Writes the processed changes to disk, and returns what has been written since the last call.
-    ///
-    /// # Errors
-    /// The log cannot be written.
+    /// Writes the processed changes to disk, and returns the totals since the last call.
     pub async fn flush(&mut self) -> Result<Taken, ChangeLogError> {
         self.write().await?;
         Ok(std::mem::take(&mut self.taken))
     }
 
     /// Cancels the watch, and writes the processed changes.
-    ///
-    /// # Errors
-    /// The log cannot be written.
     pub async fn close(mut self) -> Result<Taken, ChangeLogError> {
         self.backlog.cancel();
-        // etcd may be lost for good, and then the backlog has the only copy of these changes.
+        // If etcd is lost for good, the backlog has the only copy of these changes.
         while self.is_disconnected
             && let Ok(Some(change)) = self.backlog.next(Instant::now()).await
             && self.process(change).await.is_ok()
         {}
         self.write().await?;
         if !self.is_disconnected {
-            // A round trip delivers the cancellation. If the process exits first, etcd can count the
-            // watch as `Unavailable` (gRPC: `mapRecvMsgError` in `transport/handler_server.go`).
+            // A round trip delivers the cancellation. If the process exits first, etcd can count
+            // the watch as `Unavailable` (gRPC: `mapRecvMsgError` in
+            // `transport/handler_server.go`).
             let _ = tokio::time::timeout(CANCEL_WITHIN, self.connected.member.status()).await;
         }
         Ok(self.taken)
@@ -313,7 +295,7 @@ impl Follower {
         if self.batch.is_full() {
             self.write().await?;
         }
-        // Changes that need no lookup never wait, and must not starve the task that reads the watch.
+        // Changes without a lookup never await, so yield to the task that reads the watch.
         tokio::task::consume_budget().await;
         Ok(())
     }
@@ -357,8 +339,8 @@ impl Follower {
         Ok(None)
     }
 
-    /// The log continues even if this fails, because the last changes before a quorum loss matter more
-    /// than the TTL of a lease.
+    /// Looks up the TTL of a lease. Failures are tolerated, because the last changes before a
+    /// quorum loss matter more than a TTL.
     async fn look_up_lease(&mut self, lease: i64) {
         let is_over = |(at, _): &mut (Instant, String)| at.elapsed() > LEASE_LOOKUP_PAUSE;
         self.failed_lease_lookup.take_if(is_over);
@@ -398,7 +380,7 @@ impl Follower {
         let append = move |monitor: &SharedMonitor| {
             lock(&log, reserve_bytes, now, monitor.clone())?.append(batch, end, raft)
         };
-        // This has to work after a stop signal, too: it saves a replay or a snapshot at the next start.
+        // Ignore stop signals: finishing this write saves a replay or snapshot at the next start.
         let monitor: SharedMonitor = Arc::new(Silent);
         let appended = disk.run_watched("writing the change log", &monitor, append);
         let (taken, next) = appended.await??;
@@ -409,8 +391,8 @@ impl Follower {
     }
 }
 
-/// The Raft state that a snapshot taken together with this status would contain. etcd 3.4 does not store
-/// the term in its database, and a later snapshot must never appear to have a lower one.
+/// Returns the Raft state that a snapshot taken with this status would contain. etcd 3.4 does not
+/// store the term in its database, and a later snapshot must not appear to have a lower one.
 fn stored_progress(status: &Status) -> Progress {
     let stores_term = !status.version.starts_with("3.4.");
     Progress {

@@ -1,4 +1,7 @@
-//! Feeds the change log from a watch on the member, and fills gaps from temporary snapshots.
+//! Feeds the change log from a watch on the member.
+//!
+//! [`follower`] writes the changes, `backlog` buffers the watch, and `catch_up` fills gaps from
+//! temporary snapshots.
 
 mod backlog;
 mod catch_up;

@@ -1,4 +1,4 @@
-//! The settings that the log needs to follow a member.
+//! Defines the settings for following a member's changes.
 
 use crate::settings::RunSettings;
 use etcd_client::Connection;
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Default)]
 pub struct FollowSettings {
     pub connection: Connection,
-    /// The member's data directory, if it is visible. It only serves to notice a defragmentation.
+    /// The member's data directory, if accessible. Used only to detect defragmentation.
     pub data_dir: Option<PathBuf>,
     /// The disk space to keep free, or `None` for the filesystem's default.
     pub reserve_bytes: Option<u64>,

@@ -1,7 +1,8 @@
-//! When etcd reaches its quota, by the growth of what is live. The file says nothing of it: it stays as it is while it has free pages, and grows then.
+//! Forecasts when etcd will reach its quota from the growth of its live data. The file size is no
+//! indicator, because it stays constant until the free pages run out.
 //!
-//! A database that only breathes does not grow: what counts is more than there was at any time of the last month. And a single jump, as after an
-//! installation, is no growth either: the days before must have grown, too.
+//! Fluctuation is not growth: only sizes above the last month's peak count. Neither is a single
+//! jump, as after an installation: the preceding period must have grown too.
 
 use jiff::{SignedDuration, Timestamp};
 use policy::metadata::{ForecastRecord, SpaceRecord};
@@ -10,19 +11,20 @@ use repository::logbook::At;
 use repository::logbook::resource_sizes::{Size, Sizes};
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// Growth is judged over so many days and the same time before: a flood, and a slow growth with quiet weekends.
+/// The window lengths in days, each compared with the window before it. They detect a sudden flood
+/// and slow growth with quiet weekends, respectively.
 const SPANS: [i32; 2] = [1, 7];
-/// What was before is forgotten.
 const REMEMBERED: SignedDuration = SignedDuration::from_hours(31 * 24);
-/// The sizes are counted with the first backup of a day, which can be a little earlier or later.
+/// Sizes are measured by the first backup of each day, whose time varies.
 const SLACK: SignedDuration = SignedDuration::from_hours(8);
-/// Of what comes later nobody knows anything.
+/// Forecasts further ahead than this are too unreliable to report.
 const MAX_DAYS: u64 = 30;
 const DAY_S: u64 = 24 * 3600;
 
-/// When etcd is full. `None` if it does not grow, is full already, or is below half of its quota.
+/// Forecasts when etcd will be full. Returns `None` if it is not growing, is already full, or is
+/// below half of its quota.
 ///
-/// `counted` is what was live on each day, the oldest first. `bytes` is the size of the file now.
+/// `counted` holds the daily live sizes, oldest first. `bytes` is the current file size.
 #[must_use]
 pub fn forecast(
     counted: &[At<Sizes>],
@@ -35,7 +37,7 @@ pub fn forecast(
         return None;
     }
     let newest = counted.last()?;
-    // Without new numbers, nobody knows whether it still grows.
+    // Stale measurements do not show whether the database is still growing.
     if now.duration_since(newest.at) > DAY * 2 {
         return None;
     }
@@ -67,25 +69,25 @@ struct Days<'s> {
 }
 
 impl Days<'_> {
-    /// The last numbers from so many days ago, or from before.
+    /// Returns the latest measurement that is at least `days` old.
     fn ago(&self, days: i32) -> Option<&At<Sizes>> {
         let latest = self.counted.last()?.at.checked_sub(DAY * days).ok()?;
         let latest = latest.checked_add(SLACK).ok()?;
         self.counted.iter().rfind(|one| one.at <= latest)
     }
 
-    /// By how much the database has grown a day between two days, above the most that it had before. `None` if that is not known.
+    /// Returns the growth above the earlier peak, in bytes per day, from `from` to `to` days ago.
     fn growth(&self, from: i32, to: i32) -> Option<u64> {
         let (from, to) = (self.ago(from)?, self.ago(to)?);
         let since = to.at.checked_sub(REMEMBERED).ok()?;
         let earlier = self.counted.iter().rev().filter(|one| one.at < from.at);
         let earlier = earlier.take_while(|one| {
-            // What led to a full database is no comfort.
+            // A peak that filled the database is not a safe baseline.
             since <= one.at && !is_full(pages(one.what.total()), self.quota)
         });
         let size = pages(to.what.total());
         let earlier: Vec<_> = earlier.map(|one| pages(one.what.total())).collect();
-        // A level that was left only once is no breathing: somebody has made room.
+        // A single drop from this size is a cleanup, not fluctuation.
         let levels = earlier.chunk_by(|one, next| (*one >= size) == (*next >= size));
         let is_high = |level: &&[u64]| level.first().is_some_and(|one| *one >= size);
         let is_breathing = levels.filter(is_high).count() > 1;
@@ -95,7 +97,7 @@ impl Days<'_> {
         per_day(size.saturating_sub(most), from.at, to.at)
     }
 
-    /// Which resource has grown most in so many days, how much there is of it, and how fast it grows.
+    /// Returns the resource that grew most in `days`, its size, and its growth in bytes per day.
     fn fastest(&self, days: i32) -> Option<(String, Size, u64)> {
         let (from, to) = (self.ago(days)?, self.counted.last()?);
         let grown = to.what.resources.iter().map(|(name, size)| {
@@ -108,14 +110,14 @@ impl Days<'_> {
     }
 }
 
-/// `None` if no time lies between.
+/// Returns `None` if the interval is empty.
 fn per_day(bytes: u64, from: Timestamp, to: Timestamp) -> Option<u64> {
     let seconds = u128::try_from(to.duration_since(from).as_secs()).ok()?;
     let per_day = (u128::from(bytes) * u128::from(DAY_S)).checked_div(seconds)?;
     Some(u64::try_from(per_day).unwrap_or(u64::MAX))
 }
 
-/// What so many objects need in the file: each has a head and some numbers, and etcd fills pages to 90 %.
+/// Estimates the size on disk: each record has a fixed overhead, and etcd fills pages to 90%.
 fn pages(size: Size) -> u64 {
     const OF_A_RECORD: u64 = 70;
     let records = size.objects.saturating_mul(OF_A_RECORD);
@@ -133,7 +135,7 @@ mod tests {
         "2026-12-20T10:00:00Z".parse().unwrap()
     }
 
-    /// One number of MiB for each day, the last one today. Beside them, 100 MiB do not change.
+    /// Builds daily measurements that end today, plus a constant 100 MiB of pods.
     fn counted(mib: &[u64]) -> Vec<At<Sizes>> {
         let size = |mib: u64| Size {
             objects: mib,
@@ -151,7 +153,7 @@ mod tests {
         days.map(day).collect()
     }
 
-    /// In how many days a database with a quota of 2 GiB is full.
+    /// Returns the forecast in days for a quota of 2 GiB.
     fn full_in_days(mib: &[u64]) -> Option<i64> {
         let used = mib.last().unwrap() * MIB * 10 / 9;
         let space = SpaceRecord {
@@ -172,7 +174,7 @@ mod tests {
         assert_eq!(full_in_days(&[900, 900, 900, 1200, 1500]), Some(1));
         let slow: Vec<_> = (0..20).map(|day| 1000 + 20 * day).collect();
         assert_eq!(full_in_days(&slow), Some(23));
-        // Nothing happens at weekends.
+        // There is no growth on weekends.
         let weeks = (0..21).map(|day| 1000 + 30 * (day / 7 * 5 + (day % 7).min(5)));
         assert_eq!(full_in_days(&weeks.collect::<Vec<_>>()), Some(18));
     }

@@ -1,7 +1,7 @@
-//! How full etcd is, for the record of a backup: at which size its members refuse writes, and when it will have that size.
+//! Collects the members' quotas and a [`mod@forecast`] for the backup's metadata.
 //!
-//! The smallest quota counts: one full member makes all of etcd refuse every write. The members are asked while the backup is made, so it takes no
-//! longer, unless a member does not answer.
+//! The smallest quota counts, because one full member makes the whole cluster reject writes. The
+//! members are queried during the snapshot, so only an unresponsive one delays the backup.
 
 pub mod forecast;
 
@@ -13,22 +13,21 @@ use repository::logbook::file::Logbook;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// One member that is down must not delay each backup by more.
+/// Limits how long an unresponsive member can delay each backup.
 const WITHIN: Duration = Duration::from_secs(3);
-/// etcd advises at most seven.
+/// etcd recommends at most seven members.
 const MAX_MEMBERS: usize = 100;
 
-/// What the members say of their quotas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Quotas {
-    /// `u64::MAX` if they have none.
+    /// `u64::MAX` if quotas are disabled.
     smallest_bytes: Option<u64>,
-    /// How many members do not say it.
+    /// The number of members that did not report a quota.
     unknown: u64,
 }
 
 impl Quotas {
-    /// Asks all members. `connection` leads to the one with this status.
+    /// Queries all members. `connection` points to the member whose status is `own`.
     pub(super) async fn of(
         connection: Connection,
         metrics_urls: Vec<String>,
@@ -37,7 +36,7 @@ impl Quotas {
     ) -> Self {
         let mut asked = JoinSet::new();
         let others = peers.into_iter().filter(|peer| peer.id != own.member_id);
-        // One that has never started has told nobody where it is, and has no database.
+        // A member that has never started has no client URLs and no database.
         let others = others.filter(|peer| !peer.client_urls.is_empty());
         for peer in others.take(MAX_MEMBERS) {
             let (connection, urls) = (connection.clone(), metrics_urls.clone());
@@ -55,7 +54,7 @@ impl Quotas {
         }
     }
 
-    /// Adds them to the record of the backup, with the forecast.
+    /// Adds the quotas and the forecast to the backup's metadata.
     pub(super) async fn note(self, record: &mut Record, disk: &Disk, logbook: Logbook) {
         let (bytes, now) = (record.snapshot.size_bytes, record.finished_at);
         let Some(space) = &mut record.space else {
@@ -63,7 +62,7 @@ impl Quotas {
         };
         space.quota_bytes = self.smallest_bytes;
         space.unknown_quotas = self.unknown;
-        // If the logbook cannot be read, the run has said so when it has counted.
+        // An unreadable logbook was already reported when the resource sizes were counted.
         let reading = move || logbook.sizes(now).unwrap_or_default();
         let counted = disk.run("reading the logbook", reading).await;
         space.forecast = forecast(&counted.unwrap_or_default(), bytes, space, now);
@@ -88,7 +87,7 @@ async fn of_peer(peer: &Peer, own: &Connection, metrics_urls: &[String]) -> Opti
     None
 }
 
-/// Before 3.6, etcd says it only in its metrics.
+/// Returns the local member's quota. Before 3.6, etcd reports it only in its metrics.
 async fn of_own(status: &Status, connection: &Connection, metrics_urls: &[String]) -> Option<u64> {
     match status.quota_bytes {
         None => local_metrics(connection, metrics_urls).await.quota_bytes,

@@ -1,21 +1,21 @@
-//! Whether the member defragments its database. Meanwhile it answers almost nothing, and at the end it waits for all snapshot streams.
+//! Detects whether the member is defragmenting. During defragmentation it answers almost no
+//! requests, and at the end it blocks until all snapshot streams are closed.
 
 use disk::Disk;
 use restore::data_dir_lock::DB_FILE;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// etcd writes the new database beside the old one, into a file with this name and a number.
+/// The file name prefix of the new database, which etcd writes next to the old one.
 const NEW_DB: &str = "db.tmp.";
-/// etcd writes to this file all the time. One that was not written for longer was left by a crash.
+/// etcd writes to the new database continuously, so a file idle for this long is from a crash.
 const LEFT_AFTER: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Looks for a defragmentation in the data directory of a member.
 pub(crate) struct Defragmentation {
-    /// The directory of the database. `None` if it is unknown: then none is ever seen.
+    /// The directory of the database. If it is unknown, defragmentation is never detected.
     dir: Option<PathBuf>,
-    /// The disk of etcd. The member itself reports if it hangs.
+    /// The watchdog for etcd's disk. Reporting a hang there is left to the member.
     disk: Disk,
 }
 
@@ -28,7 +28,6 @@ impl Defragmentation {
         }
     }
 
-    /// Whether one is under way.
     pub(crate) async fn is_running(&self) -> bool {
         let Some(dir) = self.dir.clone() else {
             return false;
@@ -40,7 +39,6 @@ impl Defragmentation {
         looked.await.unwrap_or(false)
     }
 
-    /// Waits until one begins.
     pub(crate) async fn begins(&self) {
         while !self.is_running().await {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -75,7 +73,7 @@ mod tests {
         let file = std::fs::File::create(dir.path().join("db.tmp.1234")).unwrap();
         assert!(is_running_in(dir.path()));
         let now = SystemTime::now();
-        // Later: the clock was wrong when etcd wrote it.
+        // A future time means that the clock was wrong when etcd wrote the file.
         for left in [now - LEFT_AFTER, now + LEFT_AFTER] {
             file.set_modified(left).unwrap();
             assert!(!is_running_in(dir.path()));

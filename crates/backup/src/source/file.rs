@@ -1,17 +1,18 @@
-//! A snapshot from the file of the member's database, while the member only holds its transaction.
+//! Takes a snapshot from the member's database file while the member holds a read transaction.
 //!
-//! The member begins to stream its database. Its first pages are the metas of a read transaction. While the stream is open, bbolt changes none
-//! of the pages of this transaction, and its own stream is nothing but a copy of the file (etcd-io/bbolt: `tx.go`, `WriteTo`). So the stream
-//! waits after its first pages, and everything else is read from the file here. Pages that are not of the transaction can change meanwhile.
-//! They are free in the snapshot.
+//! A snapshot stream starts with the meta pages of a read transaction. While the stream is open,
+//! bbolt does not modify that transaction's pages, and the stream is merely a copy of the file
+//! (etcd-io/bbolt: `tx.go`, `WriteTo`). This source therefore pauses the stream after the meta
+//! pages and reads the rest from the file. Pages outside the transaction can change meanwhile, but
+//! they are free pages in the snapshot.
 //!
-//! The stream is then cancelled, which etcd counts as a failed request (see [`super::stream`]). No
-//! way to end it early avoids that, so this source is used only on request.
+//! The stream is then canceled, which etcd counts as a failed request (see [`super::stream`]). That
+//! is unavoidable when ending it early, so this source is used only on request.
 //!
-//! The file is only opened for reading and never locked: etcd holds a lock on it.
+//! The file is opened read-only and never locked, because etcd holds the lock.
 //!
-//! A reflink of the live file is no better way. etcd then writes each page to a new place: after one backup of 9 GiB, its file was in 2,287
-//! pieces instead of 3. It also cannot write while its file is cloned, which takes 20 µs for each piece.
+//! A reflink of the live file would be worse. It makes etcd's writes copy-on-write: one 9 GiB
+//! backup took its file from 3 extents to 2,287. Cloning also blocks writes for 20 µs per extent.
 
 use super::super::error::RunError;
 use super::super::snapshot_writer::SnapshotWriter;
@@ -40,24 +41,23 @@ use std::time::{Duration, Instant};
 use text::hex::hex;
 use tonic::codegen::Bytes;
 
-/// Both metas, also with the largest pages.
+/// Enough for both meta pages at the largest page size.
 const METAS_BYTES: usize = 128 << 10;
-/// More than a member can have sent before it waits. Whoever receives more than this had an open transaction until then.
+/// More than flow control lets a member send ahead. Receiving more than this shows that the
+/// transaction was still open.
 const SENT_AHEAD_BYTES: u64 = 2 * WINDOW_BYTES as u64;
 /// The stream of a smaller database could end before the file is read.
 pub(crate) const SMALLEST_DB_BYTES: u64 = 2 * SENT_AHEAD_BYTES;
-/// etcd cannot write to its file during a read, on some filesystems.
+/// Reads are kept short, because on some filesystems they block etcd's writes.
 const READ_BYTES: usize = 256 << 10;
 
-/// The file of the member's database.
 pub(crate) struct FileSource<'m> {
     pub(crate) db: PathBuf,
-    /// The member whose database it should be.
+    /// The member that is expected to own `db`.
     pub(crate) member: &'m MemberClient,
     pub(crate) member_id: u64,
-    /// The size of the database.
     pub(crate) db_bytes: u64,
-    /// Ends the reading, because the member would wait for it.
+    /// Aborts the copy, because defragmentation would block on the transaction.
     pub(crate) defragmentation: &'m Defragmentation,
 }
 
@@ -88,7 +88,7 @@ impl Source for FileSource<'_> {
         let taken = tokio::select! {
             taken = &mut copying => taken??,
             () = self.defragmentation.begins() => {
-                // First of all, the member must not wait, even if the disk hangs.
+                // Release the member first, in case the disk hangs.
                 drop(transaction);
                 ended.is_ended.store(true, Ordering::Relaxed);
                 let _ = copying.await;
@@ -101,7 +101,7 @@ impl Source for FileSource<'_> {
 }
 
 impl FileSource<'_> {
-    /// Begins a transaction of the member, and opens the database as it is in it.
+    /// Starts a read transaction on the member, and opens the database as of that transaction.
     async fn begin(&self, disk: &Disk) -> Result<(Transaction, Database), RunError> {
         let (transaction, metas) = tokio::select! {
             begun = Transaction::begin(self.member) => begun?,
@@ -123,12 +123,13 @@ impl FileSource<'_> {
         unusable(&self.db, problem)
     }
 
-    /// Whether it is the database of the member as it is now. A pod can see a directory that was moved away since it was started.
+    /// Checks that the file is the member's current database. A pod can still see a directory that
+    /// was moved after the pod started.
     async fn check(&self, facts: &Facts) -> Result<(), RunError> {
         let members = facts.membership.as_ref().map(|all| all.members.as_slice());
         let members = members.unwrap_or_default();
         let id = self.member_id;
-        // A member that has just begun has written none yet.
+        // A newly started member has not written its member list yet.
         if !members.is_empty() && !members.iter().any(|member| member.id == id) {
             return Err(self.unusable(format!(
                 "the file belongs to another cluster (member {id:x} is not in its member \
@@ -149,7 +150,7 @@ impl FileSource<'_> {
     }
 }
 
-/// The problem becomes a label of a metric, so it has no number that is another one in each run.
+/// `problem` becomes a metric label, so it must not contain numbers that vary between runs.
 fn unusable(db: &Path, problem: String) -> RunError {
     RunError::UnusableFile {
         db: db.into(),
@@ -157,14 +158,14 @@ fn unusable(db: &Path, problem: String) -> RunError {
     }
 }
 
-/// A read transaction of the member: a stream that waits.
+/// A read transaction on the member, held open by a paused snapshot stream.
 struct Transaction {
     stream: SnapshotStream,
     received_bytes: u64,
 }
 
 impl Transaction {
-    /// Returns the first bytes of the stream, too.
+    /// Starts the stream, and also returns its first bytes.
     async fn begin(member: &MemberClient) -> Result<(Self, Vec<u8>), RunError> {
         let mut begun = Transaction {
             stream: member.snapshot().await?,
@@ -186,7 +187,8 @@ impl Transaction {
         Ok(piece)
     }
 
-    /// Proves that it was open until now: the member sends what it could not send before.
+    /// Confirms that the transaction is still open by reading more than the member could send
+    /// ahead.
     async fn was_open(mut self) -> Result<(), RunError> {
         while self.received_bytes <= SENT_AHEAD_BYTES {
             self.next().await?;
@@ -195,7 +197,7 @@ impl Transaction {
     }
 }
 
-/// The database as a transaction sees it.
+/// The database file, overlaid with the meta pages of a transaction.
 struct Database {
     metas: Vec<u8>,
     file: LocalFile,
@@ -220,7 +222,6 @@ impl Database {
         Ok(database)
     }
 
-    /// Copies it into the new snapshot.
     fn copy(
         &self,
         db: &Path,
@@ -286,7 +287,7 @@ impl ReadAt for Database {
     }
 }
 
-/// Ends the work when the member must not wait for it.
+/// A monitor that can cancel the copy independently of the run.
 struct Ended {
     monitor: SharedMonitor,
     is_ended: AtomicBool,

@@ -1,4 +1,7 @@
-//! Where a snapshot comes from. A source writes it to the disk; everything after that is the same for all of them.
+//! Defines the sources of a snapshot. All stages after the file is written are the same for each.
+//!
+//! `stream` uses etcd's snapshot API and `file` reads the database file. `defragmentation` tells
+//! both when to abort.
 
 pub(crate) mod defragmentation;
 pub(crate) mod file;
@@ -17,11 +20,11 @@ use std::time::Duration;
 
 /// A way to get a snapshot of a member.
 pub(crate) trait Source {
-    /// Its name in the record.
+    /// The source's name in the metadata.
     const KIND: SnapshotSource;
 
-    /// Writes a snapshot to a new file and syncs it. Pages that are the same in `base` are shared with it, where the filesystem can do
-    /// that. The returned hashes were computed before the bytes were written to the disk.
+    /// Writes a snapshot to a new file and syncs it, sharing unchanged pages with `base` if the
+    /// filesystem allows. The returned hashes are computed before the data reaches the disk.
     async fn take(
         &self,
         disk: &Disk,
@@ -32,21 +35,21 @@ pub(crate) trait Source {
     ) -> Result<Taken, RunError>;
 }
 
-/// How long a snapshot stream of the member may be open. Until it ends, the member cannot reuse pages, and its database grows.
+/// Returns how long a snapshot stream may stay open. Until it closes, the member cannot reuse
+/// pages, so its database grows.
 fn allowed(db_bytes: u64) -> Duration {
     const SLOWEST_BYTES_PER_S: u64 = 4 << 20;
-    /// For a database of any size.
     const GRACE: Duration = Duration::from_secs(60);
     GRACE + Duration::from_secs(db_bytes / SLOWEST_BYTES_PER_S)
 }
 
-/// A snapshot that is on the disk.
+/// A snapshot that a source has written to disk.
 pub(crate) struct Taken {
-    /// The size of the database.
+    /// The size of the database, excluding the trailer.
     pub(crate) data_bytes: u64,
     /// SHA-256 of the file, in hexadecimal.
     pub(crate) file_sha256: String,
-    /// The file. Its hashes have megabytes, so that they are in the memory once.
+    /// Shared rather than cloned, because the block hashes can take megabytes.
     pub(crate) written: Arc<Written>,
     pub(crate) verified: Vec<Level>,
 }

@@ -1,13 +1,13 @@
-//! Writes a member's snapshot stream to the disk. A separate thread writes to the disk, and nothing
-//! is read while the run waits for that thread.
+//! Writes a member's snapshot stream to disk. A separate thread does the writing, and the stream is
+//! not read while that thread is behind.
 //!
 //! etcd 3.4 to 3.7 count a stream that the client cancels as `grpc_code="Unknown"` (`Snapshot` and
 //! `togRPCError` in `etcdserver/api/v3rpc`). Snapshots are rare, so two such failures within five
 //! minutes fire the critical alert `etcdHighNumberOfFailedGRPCRequests` of etcd's mixin. Therefore
 //! the stream is read to its end even if the snapshot cannot be stored.
 //!
-//! One thread hashes and writes. More threads would take their time from etcd, which works on the same stream. The pages are checked
-//! afterwards: they arrive in any order, so a check on the way would have to remember most of them.
+//! One thread hashes and writes, because more would compete with etcd for CPU. Pages are checked
+//! afterward: they do not arrive in tree order, so a streaming check would have to buffer most.
 
 use super::super::error::RunError;
 use super::super::snapshot_writer::SnapshotWriter;
@@ -30,22 +30,20 @@ use text::hex::hex;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tonic::codegen::Bytes;
 
-/// Members send 32 or 64 KiB at once. Waking the writer for each of these costs more than the writing.
+/// Members send 32 or 64 KiB at a time. Waking the writer for each costs more than the write.
 const BATCH_BYTES: usize = 512 << 10;
-/// How many batches may wait for the disk.
 const BATCHES_WAITING: usize = 4;
 const WRITING: &str = "writing the snapshot";
-/// How often a run checks whether it should stop, also without data.
+/// How often to check for a stop request while no data arrives.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long a run that was told to stop continues to read the stream. It has 4 s to clean up and end.
+/// How long to keep draining after a stop request. The run has 4 s in total to clean up and exit.
 const DRAIN_AFTER_STOP: Duration = Duration::from_secs(2);
 
-/// The snapshot stream of a member.
 pub(crate) struct StreamSource<'m> {
     pub(crate) member: &'m MemberClient,
     /// The size of the member's database.
     pub(crate) expected_bytes: u64,
-    /// Ends the stream, because the member would wait for it.
+    /// Aborts the stream, because defragmentation would block on it.
     pub(crate) defragmentation: &'m Defragmentation,
 }
 
@@ -64,7 +62,7 @@ impl Source for StreamSource<'_> {
         let (sender, pieces) = mpsc::channel(BATCHES_WAITING);
         let (path, space) = (path.to_path_buf(), space.clone());
         let expected_bytes = self.expected_bytes;
-        // Before the request: once the stream has begun, it has to be read to its end.
+        // Create the file first: once the stream has started, it must be read to its end.
         let creating = move || SnapshotWriter::create(&path, expected_bytes, base, space);
         let writer = disk.run(WRITING, creating).await??;
         if monitor.advance(0).is_break() {
@@ -79,14 +77,14 @@ impl Source for StreamSource<'_> {
         if let Err(RunError::DiskHangs(_)) = received {
             return Err(disk.hangs(&writing, HANGS_AFTER).into());
         }
-        // Also after another failure: the directory must not be removed while the writer uses it.
+        // Wait even after a failure: the directory must not be removed while the writer uses it.
         let written = disk.end(writing).await?;
         received?;
         written
     }
 }
 
-/// Requests the stream and passes it to the writer. If that fails on our side, discards the rest.
+/// Requests the stream and passes it to the writer. After a local failure, drains the rest.
 async fn receive(
     member: &MemberClient,
     sender: Sender<Vec<Bytes>>,
@@ -114,7 +112,7 @@ struct Timing {
 }
 
 impl Timing {
-    /// What is left of the limit if the time spent waiting for our disk is not counted.
+    /// Returns the remaining time, not counting the time spent waiting for the backup disk.
     fn left_for_member(&self) -> Duration {
         (self.allowed + self.waited_for_disk).saturating_sub(self.start.elapsed())
     }
@@ -129,7 +127,7 @@ async fn drain(stream: &mut SnapshotStream, monitor: &SharedMonitor) {
     }
 }
 
-/// Sends the pieces of the stream to the writer, until the stream or the writer ends.
+/// Sends the stream to the writer in batches, until either of them ends.
 async fn forward(
     stream: &mut SnapshotStream,
     sender: Sender<Vec<Bytes>>,
@@ -171,7 +169,7 @@ async fn forward(
         timing.waited_for_disk += waiting_since.elapsed();
         match sent? {
             Ok(Ok(())) => {}
-            // The writer has ended. Its own result has the reason.
+            // The writer has exited, and its own result has the error.
             Ok(Err(_)) => return Ok(()),
             Err(_) => {
                 return Err(RunError::DiskHangs(DiskHangs {
@@ -199,7 +197,7 @@ async fn until_stopped<T>(
     }
 }
 
-/// Receives pieces until the stream ends, and writes them.
+/// Writes batches until the stream ends, then checks the SHA-256 trailer.
 fn write(mut writer: SnapshotWriter, mut batches: Receiver<Vec<Bytes>>) -> Result<Taken, RunError> {
     let mut digest = Context::new(&SHA256);
     // The last 32 bytes so far: they may be the trailer.

@@ -1,4 +1,4 @@
-//! The parts of a node's control plane: stopped so that they stay stopped, and started again.
+//! Stops control-plane components so that they stay stopped, and starts them again.
 
 use super::error::NodeError;
 use super::manifests::Manifests;
@@ -6,18 +6,17 @@ use super::{processes, units};
 use platform::control_plane::StartedBy;
 use std::path::Path;
 
-/// The parts of a node's control plane, whatever starts them.
+/// Controls components uniformly, whether they are static pods or systemd units.
 pub(crate) struct Parts {
     manifests: Manifests,
 }
 
 impl Parts {
-    /// `manifests` are those of the static pods.
     pub(crate) fn new(manifests: Manifests) -> Self {
         Parts { manifests }
     }
 
-    /// Stops a part, so that nothing starts it again. Does not wait for its end. Does nothing if it is stopped.
+    /// Stops a component and prevents it from restarting. Idempotent; does not wait for its exit.
     pub(crate) fn stop(&self, part: &StartedBy) -> Result<(), NodeError> {
         match part {
             StartedBy::Manifest(file) => self.manifests.stop(file),
@@ -25,7 +24,7 @@ impl Parts {
         }
     }
 
-    /// Starts a part. Does not wait until it serves.
+    /// Starts a component without waiting for it to become ready.
     pub(crate) fn start(&self, part: &StartedBy) -> Result<(), NodeError> {
         match part {
             StartedBy::Manifest(file) => self.manifests.start(file),
@@ -33,7 +32,7 @@ impl Parts {
         }
     }
 
-    /// Whether the kubelet or systemd may start it.
+    /// Returns whether the kubelet or systemd may start the component.
     pub(crate) fn can_start(&self, part: &StartedBy) -> bool {
         match part {
             StartedBy::Manifest(file) => self.manifests.is_in_folder(file),
@@ -41,7 +40,7 @@ impl Parts {
         }
     }
 
-    /// Its processes: those with the command line of a manifest, or the main one of a service.
+    /// Returns the PIDs that match a static pod's command line, or a unit's main PID.
     pub(crate) fn processes(
         &self,
         part: &StartedBy,
@@ -55,7 +54,7 @@ impl Parts {
         }
     }
 
-    /// Asks its processes to end, or kills them.
+    /// Sends SIGTERM to the component's processes, or SIGKILL if `is_killed` is set.
     pub(crate) fn end(
         &self,
         part: &StartedBy,
@@ -71,13 +70,14 @@ impl Parts {
         }
     }
 
-    /// Lets the kubelet forget static pods. One that has reached no API server since its own start neither ends nor replaces them (kubernetes/kubernetes:
-    /// `pkg/kubelet/kubelet.go`, `deletePod`): that of a node which has restarted without its etcd.
+    /// Restarts the kubelet so that it forgets removed static pods. A kubelet that has never
+    /// reached an API server, as after a reboot without etcd, neither stops nor replaces them
+    /// (kubernetes/kubernetes: `pkg/kubelet/kubelet.go`, `deletePod`).
     pub(crate) fn restart_kubelet(&self) -> Result<(), NodeError> {
         units::restart_kubelet()
     }
 
-    /// Replaces the manifest of a static pod that is stopped.
+    /// Replaces the manifest of a stopped static pod.
     pub(crate) fn replace_stopped(&self, file: &str, text: &str) -> Result<(), NodeError> {
         self.manifests.replace_stopped(file, text)
     }

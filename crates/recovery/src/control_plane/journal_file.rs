@@ -1,4 +1,4 @@
-//! The journal on the disk.
+//! Stores the recovery journal on disk.
 
 use super::error::NodeError;
 use crate::journal::{Journal, OWN_PREFIX};
@@ -10,23 +10,22 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where the journal and the manifests are that were moved away, below the root directory. It is on the filesystem of the manifests, so
-/// that they can be renamed, and outside their folder, because the kubelet reads everything in that.
+/// The directory for the journal and stopped manifests, relative to the root. It is on the
+/// manifests' filesystem so that they can be renamed, but outside the directory that the kubelet
+/// reads.
 pub(crate) const STATE_DIR: &str = "etc/kubernetes/etcd-lifeboat";
-/// The same on a node without Kubernetes.
 const STATE_DIR_WITHOUT_KUBERNETES: &str = "etc/etcd-lifeboat";
 const NAME: &str = "journal.json";
 const MAX_BYTES: u64 = 1 << 20;
 
-/// The journal of a node.
 pub struct JournalFile {
     dir: PathBuf,
-    /// Held while something is changed.
+    /// Held while the node is being modified.
     lock: Option<File>,
 }
 
 impl JournalFile {
-    /// The journal in a directory that may not exist.
+    /// Uses the journal in `dir`, which need not exist.
     #[must_use]
     pub fn in_dir(dir: &Path) -> Self {
         JournalFile {
@@ -35,7 +34,7 @@ impl JournalFile {
         }
     }
 
-    /// The journal of the node with this root directory.
+    /// Uses the journal of the node whose filesystem is at `root`.
     #[must_use]
     pub fn of_node(root: &Path) -> Self {
         if root.join("etc/kubernetes").is_dir() {
@@ -45,7 +44,7 @@ impl JournalFile {
         }
     }
 
-    /// What was begun on this node and is not ended, if there is anything.
+    /// Reads the journal of the unfinished operation, if any.
     pub fn read(&self) -> Result<Option<Journal>, NodeError> {
         let path = self.dir.join(NAME);
         let json = match read_small(&path, MAX_BYTES) {
@@ -58,7 +57,7 @@ impl JournalFile {
             .map_err(|problem| NodeError::Journal { path, problem })
     }
 
-    /// The journals of what ended on this node. One that cannot be read is left out.
+    /// Returns the journals of finished operations, skipping unreadable ones.
     #[must_use]
     pub fn ended(&self) -> Vec<Journal> {
         let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
@@ -74,7 +73,8 @@ impl JournalFile {
         journals.collect()
     }
 
-    /// Makes the directory, and keeps other processes from changing the node. `seen` is what was read before.
+    /// Creates the directory and locks out other processes. Fails if the journal differs from
+    /// `seen`, which the caller read earlier.
     pub fn lock(&mut self, seen: Option<&Journal>) -> Result<(), NodeError> {
         durable_file::create_dir_all(&self.dir).map_err(NodeError::io("create", &self.dir))?;
         let dir = File::open(&self.dir).map_err(NodeError::io("open", &self.dir))?;
@@ -102,25 +102,26 @@ impl JournalFile {
             .map_err(NodeError::io("write", &path))
     }
 
-    /// Keeps a journal among those of what ended, as long as another one takes its place.
+    /// Archives a journal while another one takes its place.
     pub fn keep(&self, journal: &Journal) -> Result<(), NodeError> {
         self.write_as(&format!("{}.json", journal.own_dir()), journal)
     }
 
-    /// Keeps that of a restore that was given up. What begins next on the node has the same directory, so the name also has the time.
+    /// Archives the journal of an abandoned restore. The file name includes the start time, because
+    /// the next operation reuses the same directory.
     pub fn keep_given_up(&self, journal: &Journal) -> Result<(), NodeError> {
         let (own, began) = (journal.own_dir(), journal.started_at.as_second());
         self.write_as(&format!("{own}-{began}.json"), journal)
     }
 
-    /// One of those that ended, or were kept, by the name of its directory.
+    /// Reads an archived journal by the name of its operation's directory.
     pub fn kept(&self, own_dir: &str) -> Result<Journal, NodeError> {
         let path = self.dir.join(format!("{own_dir}.json"));
         let json = read_small(&path, MAX_BYTES).map_err(NodeError::io("read", &path))?;
         Journal::from_json(&json).map_err(|problem| NodeError::Journal { path, problem })
     }
 
-    /// Ends what was begun. The journal stays under another name, which is given back.
+    /// Finishes the operation by archiving its journal, and returns the new path.
     pub fn end(&self, journal: &Journal) -> Result<PathBuf, NodeError> {
         let path = self.dir.join(NAME);
         let ended = self.dir.join(format!("{}.json", journal.own_dir()));

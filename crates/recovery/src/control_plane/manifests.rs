@@ -1,17 +1,17 @@
-//! Moves manifests out of the folder of the kubelet, and back.
+//! Moves static pod manifests out of the kubelet's manifest directory and back.
 
 use super::error::NodeError;
 use disk::durable_file;
 use std::path::{Path, PathBuf};
 
-/// The folder of the kubelet, and the directory of what was moved out of it.
+/// The kubelet's manifest directory, and the directory that holds stopped manifests.
 pub(crate) struct Manifests {
     folder: PathBuf,
     stopped: PathBuf,
 }
 
 impl Manifests {
-    /// The folder of the kubelet, and a directory on the same filesystem.
+    /// Both directories must be on the same filesystem.
     pub(crate) fn new(folder: &Path, stopped: &Path) -> Self {
         Manifests {
             folder: folder.into(),
@@ -19,37 +19,30 @@ impl Manifests {
         }
     }
 
-    /// Moves a manifest out of the folder. Its pod ends.
-    ///
-    /// # Errors
-    /// It is in both places, in none of them, or the operating system failed.
+    /// Moves a manifest out of the kubelet's directory, which stops its pod.
     pub(crate) fn stop(&self, file: &str) -> Result<(), NodeError> {
         durable_file::create_dir_all(&self.stopped)
             .map_err(NodeError::io("create", &self.stopped))?;
         move_file(&self.folder.join(file), &self.stopped.join(file))
     }
 
-    /// Moves a manifest back. The kubelet starts its pod.
-    ///
-    /// # Errors
-    /// It is in both places, in none of them, or the operating system failed.
+    /// Moves a manifest back, which starts its pod.
     pub(crate) fn start(&self, file: &str) -> Result<(), NodeError> {
         move_file(&self.stopped.join(file), &self.folder.join(file))
     }
 
-    /// Whether a manifest is in the folder of the kubelet.
+    /// Returns whether the manifest is in the kubelet's directory.
     pub(crate) fn is_in_folder(&self, file: &str) -> bool {
         self.folder.join(file).symlink_metadata().is_ok()
     }
 
-    /// Replaces a manifest that was moved away.
     pub(crate) fn replace_stopped(&self, file: &str, text: &str) -> Result<(), NodeError> {
         let path = self.stopped.join(file);
         durable_file::replace(&path, text.as_bytes()).map_err(NodeError::io("write", &path))
     }
 }
 
-/// Does nothing if it was moved before.
+/// Moves a file unless it was already moved. Fails if both paths exist, or neither does.
 fn move_file(from: &Path, to: &Path) -> Result<(), NodeError> {
     let exists = |path: &Path| path.symlink_metadata().is_ok();
     match (exists(from), exists(to)) {
@@ -78,7 +71,7 @@ mod tests {
             manifests.stop("etcd.yaml").unwrap();
             assert!(!manifests.is_in_folder("etcd.yaml"));
         }
-        // Somebody wrote another one.
+        // Another manifest has appeared in the meantime.
         std::fs::write(folder.join("etcd.yaml"), "two").unwrap();
         let error = manifests.start("etcd.yaml").unwrap_err().to_string();
         assert!(error.contains("destination already exists"), "{error}");

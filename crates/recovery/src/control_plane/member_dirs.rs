@@ -1,5 +1,5 @@
-//! The directories of a member: the old one is moved aside within the data directory, which is often a mount point, and a new one is put
-//! in its place.
+//! Swaps a member's directories. The old member is moved aside within the data directory, which is
+//! often a mount point, and the new one takes its place.
 
 use super::error::NodeError;
 use crate::journal::OWN_PREFIX;
@@ -10,25 +10,28 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const MEMBER: &str = "member";
-/// How the names of the directories begin that have members which were started and given up. They stay.
+/// The name prefix of directories with abandoned members. They are never removed.
 const GIVEN_UP: &str = "given-up";
-/// The same in released versions, which remove one with this name before they make another.
+/// The prefix used by earlier releases, which remove such a directory before creating another.
 const ABANDONED: &str = "abandoned";
 
-/// The directories of the member of a node.
+/// The directory layout of a node's member during one recovery operation.
 #[derive(Debug, Clone)]
 pub(crate) struct MemberDirs {
     data_dir: PathBuf,
     wal_dir: Option<PathBuf>,
     own: String,
-    /// For what is moved and made of the log, if that is not in the data directory.
+    /// The working directory for the WAL, if the WAL is outside the data directory.
     own_of_log: Option<PathBuf>,
 }
 
 impl MemberDirs {
-    /// `own` is the name of the directory for what is moved and made, in the data directory. That for the log is beside the directory of
-    /// the log: an empty member removes everything in that when it begins its log (etcd-io/etcd: `server/storage/wal/wal.go`). Only if it
-    /// is a mount point, in which no empty member can begin, it is in it.
+    /// `own` names the operation's working directory inside the data directory.
+    ///
+    /// The WAL's working directory is a sibling of the WAL directory, because an empty member
+    /// clears the latter when it creates its WAL (etcd-io/etcd: `server/storage/wal/wal.go`). It is
+    /// inside only if the WAL directory is a mount point, where an empty member cannot start
+    /// anyway.
     pub(crate) fn new(data_dir: &Path, wal_dir: Option<&Path>, own: &str) -> Self {
         MemberDirs {
             data_dir: data_dir.into(),
@@ -38,47 +41,48 @@ impl MemberDirs {
         }
     }
 
-    /// The data directory of the old member, once it is aside.
+    /// Returns where the old member is moved to.
     pub(crate) fn old_data_dir(&self) -> PathBuf {
         self.data_dir.join(&self.own).join("old")
     }
 
-    /// The directory of the log of the old member, if it is not in its data directory.
+    /// Returns where the old member's WAL is moved to, if it has a separate directory.
     pub(crate) fn old_wal_dir(&self) -> Option<PathBuf> {
         Some(self.own_of_log.as_ref()?.join("old"))
     }
 
-    /// Where the new member is made.
+    /// Returns where the new member is built.
     pub(crate) fn new_data_dir(&self) -> PathBuf {
         self.data_dir.join(&self.own).join("new")
     }
 
-    /// Where the log of the new member is made, if it is not in its data directory.
+    /// Returns where the new member's WAL is built, if it has a separate directory.
     pub(crate) fn new_wal_dir(&self) -> Option<PathBuf> {
         Some(self.own_of_log.as_ref()?.join("new"))
     }
 
-    /// Where a copy of the old member is for a replay of its log.
+    /// Returns the scratch directory for replaying the old member's WAL.
     pub(crate) fn replay_dir(&self) -> PathBuf {
         self.data_dir.join(&self.own).join("replay")
     }
 
-    /// Where the program of the node's own etcd is kept.
+    /// Returns the path of the saved copy of the node's etcd binary.
     pub(crate) fn etcd_program(&self) -> PathBuf {
         self.data_dir.join(&self.own).join("etcd")
     }
 
-    /// Whether there is an old member aside.
     pub(crate) fn has_old(&self) -> bool {
         exists(&self.old_data_dir().join(MEMBER))
     }
 
-    /// Whether the member from before is still here: aside, or in its place. See [`MemberDirs::discard_new`].
+    /// Returns whether the old member still exists, aside or in place. See
+    /// [`MemberDirs::discard_new`] for `may_be_placed`.
     pub(crate) fn has_old_member(&self, may_be_placed: bool) -> bool {
         self.has_old() || self.has_member() && !(may_be_placed && self.is_new_placed())
     }
 
-    /// Whether the new member is in its place, if it can be. Undoing removes where it was made before it moves the old one back.
+    /// Returns whether the new member is in place. A rollback removes the build directory before it
+    /// moves the old member back, so the two cannot be confused.
     fn is_new_placed(&self) -> bool {
         let made = self.new_data_dir();
         is_from_a_restore(&self.data_dir.join(MEMBER))
@@ -86,12 +90,12 @@ impl MemberDirs {
             && !exists(&made.join(MEMBER))
     }
 
-    /// Whether a member is in its place.
+    /// Returns whether any member is in place.
     pub(crate) fn has_member(&self) -> bool {
         exists(&self.data_dir.join(MEMBER))
     }
 
-    /// Gives the new member to the owner of the data directory, who is the user of etcd, with the `SELinux` label of the directory.
+    /// Gives the new member the owner (etcd's user) and `SELinux` label of the data directory.
     pub(crate) fn give_new_to_owner(&self) -> Result<(), NodeError> {
         let pairs = [
             (Some(self.data_dir.clone()), Some(self.new_data_dir())),
@@ -101,7 +105,7 @@ impl MemberDirs {
             let (Some(like), Some(dir)) = (like, dir) else {
                 continue;
             };
-            // One that does not exist is made later, for root.
+            // A missing directory is created later, owned by root.
             let Ok(owner) = std::fs::metadata(&like) else {
                 continue;
             };
@@ -116,10 +120,7 @@ impl MemberDirs {
         Ok(())
     }
 
-    /// Moves the member aside, if there is one. Does nothing if it is aside.
-    ///
-    /// # Errors
-    /// There is one in both places, or the operating system failed.
+    /// Moves the member aside, if there is one. Idempotent, and never overwrites.
     pub(crate) fn move_aside(&self) -> Result<(), NodeError> {
         let (member, aside) = (self.data_dir.join(MEMBER), self.old_data_dir().join(MEMBER));
         if exists(&member) && exists(&aside) {
@@ -138,10 +139,7 @@ impl MemberDirs {
         Ok(())
     }
 
-    /// Puts the new member in its place. Does nothing if it is there.
-    ///
-    /// # Errors
-    /// There is another one, there is no new one, or the operating system failed.
+    /// Moves the new member into place. Idempotent, and never overwrites.
     pub(crate) fn place(&self) -> Result<(), NodeError> {
         let new = self.new_data_dir().join(MEMBER);
         let member = self.data_dir.join(MEMBER);
@@ -156,15 +154,15 @@ impl MemberDirs {
             (false, _) => return Err(NodeError::Gone { path: new }),
             (true, false) => rename(&new, &member)?,
         }
-        // Last: a new log beside an old member would be taken for its own.
+        // Move the WAL last, or an old member could mistake the new WAL for its own.
         match (self.new_wal_dir(), &self.wal_dir) {
             (Some(new), Some(wal_dir)) => self.move_log(&new, wal_dir),
             _ => Ok(()),
         }
     }
 
-    /// Moves a member that was started and given up out of its place. It may have data that nothing else has, so it stays beside the old one. Returns
-    /// where it is. `None` if there was none.
+    /// Moves a member that was started and then abandoned next to the old one, because it may have
+    /// data that exists nowhere else. Returns its new path, or `None` if there was no member.
     pub(crate) fn abandon(&self) -> Result<Option<PathBuf>, NodeError> {
         let member = self.data_dir.join(MEMBER);
         if !exists(&member) {
@@ -185,8 +183,8 @@ impl MemberDirs {
         Ok(Some(place))
     }
 
-    /// Removes the new member. `may_be_placed` says that the old one is aside, so that what is in the place of the member can be the new
-    /// one.
+    /// Removes the new member. `may_be_placed` means that the old one was moved aside, so the
+    /// member in place may be the new one.
     pub(crate) fn discard_new(&self, may_be_placed: bool) -> Result<(), NodeError> {
         let made = self.new_data_dir();
         if may_be_placed && self.is_new_placed() {
@@ -201,15 +199,11 @@ impl MemberDirs {
         self.discard_replay()
     }
 
-    /// Removes what a replay of the log has left.
     pub(crate) fn discard_replay(&self) -> Result<(), NodeError> {
         remove(&self.replay_dir())
     }
 
-    /// Moves the old member back to its place, and removes the new one. See [`MemberDirs::discard_new`].
-    ///
-    /// # Errors
-    /// There is another member in its place, or the operating system failed.
+    /// Removes the new member and moves the old one back. See [`MemberDirs::discard_new`].
     pub(crate) fn undo(&self, may_be_placed: bool) -> Result<(), NodeError> {
         self.discard_new(may_be_placed)?;
         let member = self.data_dir.join(MEMBER);
@@ -227,7 +221,7 @@ impl MemberDirs {
         Ok(())
     }
 
-    /// Moves the files of a log. Directories of others, such as `lost+found`, stay.
+    /// Moves the files of a WAL, but not subdirectories such as `lost+found`.
     fn move_log(&self, from: &Path, to: &Path) -> Result<(), NodeError> {
         let entries = match std::fs::read_dir(from) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -262,7 +256,7 @@ fn own_of_log(wal_dir: &Path, own: &str) -> PathBuf {
     }
 }
 
-/// Whether a restore left its record in this member.
+/// Returns whether the member directory contains restore metadata.
 fn is_from_a_restore(member: &Path) -> bool {
     exists(&member.join(RECORD))
 }
@@ -271,7 +265,7 @@ fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
-/// Removes what is there, if there is anything.
+/// Removes a directory if it exists.
 fn remove(path: &Path) -> Result<(), NodeError> {
     if exists(path) {
         durable_file::remove_dir(path).map_err(NodeError::io("remove", path))
@@ -280,7 +274,7 @@ fn remove(path: &Path) -> Result<(), NodeError> {
     }
 }
 
-/// Removes the directory of an operation. What else is in it was made by that, and is of no use any more.
+/// Removes an operation's working directory, except for abandoned members.
 fn remove_all_but_given_up(own: &Path) -> Result<(), NodeError> {
     let entries = match std::fs::read_dir(own) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -340,7 +334,7 @@ mod tests {
         found
     }
 
-    /// A data directory and that of a log, each with things of others.
+    /// Creates a data directory and a WAL directory, each with unrelated files in it.
     fn node(dir: &Path) -> (MemberDirs, [PathBuf; 2]) {
         let (data, wal) = (dir.join("etcd"), dir.join("wal"));
         write(&data.join("member/snap/db"), "old");
@@ -385,7 +379,7 @@ mod tests {
             let dir = tempfile::TempDir::new().unwrap();
             let (dirs, [data, wal]) = node(dir.path());
             if steps == 0 {
-                // Killed while it was built. The old one has the record of an earlier restore.
+                // The build was interrupted. The old member has metadata from an earlier restore.
                 let new = dirs.new_data_dir();
                 std::fs::rename(new.join("member"), new.join("member.new")).unwrap();
                 write(&data.join("member").join(RECORD), "earlier");
@@ -407,7 +401,7 @@ mod tests {
         }
     }
 
-    /// It may have served, so its data may be nowhere else.
+    /// An abandoned member may have served clients, so its data may exist nowhere else.
     #[test]
     fn members_that_were_given_up_stay_also_when_the_old_one_comes_back() {
         let dir = tempfile::TempDir::new().unwrap();
@@ -447,7 +441,7 @@ mod tests {
         const NAME: &str = "security.selinux";
         let dir = tempfile::TempDir::new().unwrap();
         let (dirs, [data, _]) = node(dir.path());
-        // Without SELinux, it is an attribute like others, which root can set.
+        // Without SELinux, the label is an ordinary attribute that root can set.
         let label = b"system_u:object_r:etcd_t:s0\0";
         let flags = rustix::fs::XattrFlags::empty();
         if let Err(error) = rustix::fs::lsetxattr(&data, NAME, label, flags) {

@@ -1,4 +1,8 @@
-//! The parts of a node's control plane, and the directories of its etcd: what a restore stops, moves and starts.
+//! Stops and starts a node's control-plane components, and moves its etcd directories.
+//!
+//! - `components`: controls a component through `manifests`, `units` and `processes`.
+//! - `member_dirs`: swaps the old member for the new one.
+//! - `journal_file`: stores the progress of an operation.
 
 mod components;
 mod error;

@@ -1,17 +1,14 @@
-//! Processes of the node, found by their exact command line: the one in a manifest. So a control plane that a tenant runs in a pod is not
-//! taken for that of the node.
+//! Finds and signals processes by the exact command line in their manifest, so that a tenant's
+//! control plane in a pod is not mistaken for the node's.
 //!
-//! containerd starts nothing again by itself, so no client of it is needed to stop a pod.
+//! containerd never restarts a container by itself, so stopping a pod needs no containerd client.
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// The processes with this command line.
-///
-/// # Errors
-/// The processes of the node can't be listed.
+/// Returns the PIDs of the processes with this command line.
 pub(crate) fn with_command(command: &[String]) -> io::Result<Vec<i32>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
@@ -26,7 +23,7 @@ pub(crate) fn with_command(command: &[String]) -> io::Result<Vec<i32>> {
     Ok(found)
 }
 
-/// Whether a process has this file open. Only a process with access to the file can.
+/// Returns whether a process has `path` open, which shows that it has access to the file.
 pub(crate) fn has_open(pid: i32, path: &Path) -> bool {
     let Ok(wanted) = std::fs::metadata(path) else {
         return false;
@@ -38,9 +35,9 @@ pub(crate) fn has_open(pid: i32, path: &Path) -> bool {
     })
 }
 
-/// Words with a variable are expanded by the kubelet, so only the others are compared.
+/// Compares a process's command line, ignoring arguments that the kubelet expands.
 fn has_command(pid: i32, command: &[String]) -> bool {
-    // One that ends meanwhile is gone.
+    // The process may have exited in the meantime.
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let line = line.strip_suffix(b"\0").unwrap_or_default();
     if line.is_empty() || command.is_empty() {
@@ -54,17 +51,16 @@ fn has_command(pid: i32, command: &[String]) -> bool {
             .all(|(word, expected)| *word == expected.as_bytes() || expected.contains("$("))
 }
 
-/// Whether a kubelet runs on this node.
 pub(crate) fn kubelet_runs() -> bool {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.into_iter().any(|entry| {
         let read = |file: &str| std::fs::read(entry.path().join(file)).unwrap_or_default();
-        // One that has ended, and that nobody asks for, has no command line any more.
+        // A zombie has an empty command line.
         read("comm") == b"kubelet\n" && !read("cmdline").is_empty()
     })
 }
 
-/// Asks the processes with this command line to end, or kills them.
+/// Sends SIGTERM to the matching processes, or SIGKILL if `is_killed` is set.
 pub(crate) fn end(command: &[String], is_killed: bool) -> io::Result<()> {
     let signal = if is_killed {
         Signal::KILL
@@ -78,7 +74,7 @@ pub(crate) fn end(command: &[String], is_killed: bool) -> io::Result<()> {
         let Ok(process) = pidfd_open(id, PidfdFlags::empty()) else {
             continue;
         };
-        // The number may be that of another process by now. From here on it cannot change.
+        // Check again, because the PID may have been reused before the pidfd pinned the process.
         if has_command(pid, command) {
             match pidfd_send_signal(&process, signal) {
                 Err(rustix::io::Errno::SRCH) | Ok(()) => {}
@@ -96,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_process_is_found_by_its_whole_command_line_and_ended() {
-        // Nothing else on this machine sleeps for so long.
+        // This duration makes the command line unique.
         let time = format!("{}.25", 100_000 + std::process::id());
         let words = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
         let command = words(&["sleep", &time]);
@@ -104,7 +100,7 @@ mod tests {
         let mut sleeps = Command::new("sleep").arg(&time).spawn().unwrap();
         let pid = i32::try_from(sleeps.id()).unwrap();
         let found = loop {
-            // Between fork and exec it has the command line of the test.
+            // Between fork and exec, the child has the command line of the test.
             match with_command(&command).unwrap() {
                 found if found.is_empty() => std::thread::yield_now(),
                 found => break found,

@@ -1,8 +1,8 @@
-//! Stops services of systemd so that they stay stopped, and starts them again.
+//! Stops systemd services so that they stay stopped, and starts them again.
 //!
-//! `systemctl stop` alone is not enough: after a power failure, or when a person starts it, etcd would begin a new cluster in the empty
-//! data directory. So a drop-in keeps the service from starting until it is removed. `systemctl mask` refuses units in
-//! `/etc/systemd/system`, where kubespray's are.
+//! `systemctl stop` is not enough: after a reboot or a manual start, etcd would bootstrap a new
+//! cluster in the empty data directory. A drop-in therefore blocks the service until it is removed.
+//! `systemctl mask` does not work for units in `/etc/systemd/system`, such as kubespray's.
 
 use super::error::NodeError;
 use disk::durable_file;
@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use text::shell::ShellCommand;
 
-/// Where an administrator's drop-ins are.
 const DIR: &str = "/etc/systemd/system";
 const DROP_IN: &str = "etcd-lifeboat.conf";
 const STAY_STOPPED: &str = "# Created by etcd-lifeboat to keep this service stopped during recovery; removed automatically.
@@ -19,7 +18,7 @@ const STAY_STOPPED: &str = "# Created by etcd-lifeboat to keep this service stop
 AssertPathExists=/etc/systemd/system/NAME.service.d/remove-etcd-lifeboat.conf-to-start
 ";
 
-/// Stops a service, and keeps it from starting. Does not wait for its end.
+/// Stops a service and blocks it from starting. Does not wait for its exit.
 pub(super) fn stop(unit: &str) -> Result<(), NodeError> {
     let path = drop_in(unit);
     if !is_kept_stopped(unit) {
@@ -33,24 +32,24 @@ pub(super) fn stop(unit: &str) -> Result<(), NodeError> {
     systemctl(&["stop", "--no-block", &service(unit)]).map(drop)
 }
 
-/// Starts a service, and lets it start from now on. Does not wait until it serves.
+/// Unblocks and starts a service. Does not wait for it to become ready.
 pub(super) fn start(unit: &str) -> Result<(), NodeError> {
     let path = drop_in(unit);
     if is_kept_stopped(unit) {
         durable_file::remove_file(&path).map_err(NodeError::io("remove", &path))?;
-        // Only if it has no other drop-ins.
+        // The directory is removed only if it has no other drop-ins.
         if let Some(dir) = path.parent() {
             durable_file::sync_dir(dir).map_err(NodeError::io("sync", dir))?;
             let _ = std::fs::remove_dir(dir);
         }
     }
     systemctl(&["daemon-reload"])?;
-    // One that failed too often is not started any more.
+    // systemd refuses to start a unit that has hit its start limit.
     let _ = systemctl(&["reset-failed", &service(unit)]);
     systemctl(&["start", "--no-block", &service(unit)]).map(drop)
 }
 
-/// Starts the kubelet again, which harms no pod.
+/// Restarts the kubelet, which does not affect running pods.
 pub(super) fn restart_kubelet() -> Result<(), NodeError> {
     systemctl(&["restart", "kubelet.service"]).map(drop)
 }
@@ -60,12 +59,10 @@ pub(super) fn kill(unit: &str, signal: &str) -> Result<(), NodeError> {
     systemctl(&["kill", "--signal", signal, &service(unit)]).map(drop)
 }
 
-/// Whether the service can start.
 pub(super) fn can_start(unit: &str) -> bool {
     !is_kept_stopped(unit)
 }
 
-/// The main process of a service. `None` if it has none.
 pub(super) fn main_process(unit: &str) -> Result<Option<i32>, NodeError> {
     let shown = systemctl(&["show", "--property", "MainPID", "--value", &service(unit)])?;
     Ok(shown.trim().parse().ok().filter(|pid| *pid != 0))

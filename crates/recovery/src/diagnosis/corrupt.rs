@@ -1,4 +1,4 @@
-//! Advice for a `CORRUPT` alarm (etcd.io, "Data Corruption", and `server/etcdserver/corrupt.go`).
+//! Advises on a `CORRUPT` alarm (etcd.io, "Data Corruption", and `server/etcdserver/corrupt.go`).
 
 use super::facts::{Advice, CorruptAlarm, NodeFacts, PeerState, Situation};
 use super::without_quorum::{NEWEST, names};
@@ -51,8 +51,8 @@ pub(super) fn advise(facts: &NodeFacts) -> Option<Advice> {
     Some(advice(text, next))
 }
 
-/// The periodic check of etcd 3.6 names the first member that differs from the leader, even if the
-/// leader is the corrupt one (`PeriodicCheck`). Replacing that member would spread the corruption.
+/// Explains which member to replace. etcd 3.6's `PeriodicCheck` flags the first member that differs
+/// from the leader even if the leader is corrupt, and replacing it would spread the corruption.
 fn how_to_replace(facts: &NodeFacts, alarms: &[&CorruptAlarm]) -> String {
     let suspects: Vec<_> = alarms
         .iter()

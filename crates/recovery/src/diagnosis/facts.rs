@@ -1,4 +1,4 @@
-//! What a diagnosis is based on, and its result.
+//! Defines the inputs and the result of a diagnosis.
 
 use crate::journal::rollback_action::WayBack;
 use crate::journal::{Operation, Step};
@@ -7,30 +7,29 @@ use restore::options::ranking::RecoveryOption;
 use serde::Serialize;
 use text::shell::ShellCommand;
 
-/// What is known on a node.
+/// The state of etcd as observed from one node.
 #[derive(Debug, Clone, Serialize)]
 pub struct NodeFacts {
-    /// What was begun here and is not ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unfinished: Option<Unfinished>,
     /// The node's own member.
     pub member: MemberState,
-    /// Its data directory.
+    /// The state of the node's data directory.
     pub disk: DiskState,
-    /// All other members of its cluster.
+    /// All other members of the cluster.
     pub peers: Vec<PeerFacts>,
-    /// The best proven backup that this node can see.
+    /// The best verified backup on this node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupFacts>,
-    /// Other members whose cluster has a quorum, and is not that of this node: an old cluster beside the restored one.
+    /// Peers that have quorum in a different cluster, such as the old cluster after a restore.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub in_other_cluster: Vec<String>,
-    /// Whether the member serves older data of the same cluster than that backup has: somebody has restored it.
+    /// Whether the member was restored to a state of the same cluster that predates `backup`.
     pub serves_older_data: bool,
-    /// What this node can restore from. Empty unless the advice depends on it.
+    /// The node's recovery options. Empty unless the advice depends on them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<RecoveryOption>,
-    /// The `CORRUPT` alarms of a cluster that has a quorum.
+    /// The `CORRUPT` alarms, if the cluster has quorum.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub corrupt_alarms: Vec<CorruptAlarm>,
     /// The last fatal error in the log of a member that does not answer.
@@ -44,28 +43,26 @@ pub struct NodeFacts {
 /// A `CORRUPT` alarm. While it is raised, etcd refuses all writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CorruptAlarm {
-    /// The ID of the member that diverged, in hex. It is 0 if etcd could not tell which one did.
+    /// The ID of the diverged member in hex, or 0 if etcd could not identify it.
     pub member_id: String,
-    /// Its name. `None` if the cluster has no such member.
+    /// The member's name, or `None` if the cluster has no such member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
     /// Whether the cluster has no other voting member.
     pub is_only_member: bool,
 }
 
-/// What was begun on a node and is not ended.
+/// A recovery operation that was started on this node and has not finished.
 #[derive(Debug, Clone, Serialize)]
 pub struct Unfinished {
-    /// What was begun.
     pub operation: Operation,
-    /// The next step.
     pub next: Step,
-    /// How it can be undone. The JSON says whether it can.
+    /// How the operation can be rolled back. The JSON only says whether it can.
     #[serde(rename = "can_be_undone", serialize_with = "WayBack::exists")]
     pub way_back: WayBack,
-    /// Whether it is being undone.
+    /// Whether a rollback is in progress.
     pub is_undone: bool,
-    /// Whether the cluster had a quorum when this node was stood down. Then its data was probably wrong.
+    /// Whether the cluster had quorum when this node was fenced, which suggests unwanted data.
     pub had_quorum: bool,
 }
 
@@ -73,26 +70,23 @@ pub struct Unfinished {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum MemberState {
-    /// It answers, and the cluster has a quorum.
+    /// The member responds, and the cluster has quorum.
     Quorum {
-        /// Whether it has no vote yet.
         learner: bool,
-        /// The revision that the cluster has agreed on.
+        /// The cluster's committed revision.
         revision: i64,
     },
-    /// It answers, but the cluster has no quorum.
+    /// The member responds, but the cluster has no quorum.
     NoQuorum {
-        /// The revision that it has.
+        /// The member's local revision.
         revision: i64,
     },
-    /// It answers, but does not say whether the cluster has a quorum.
+    /// The member responds, but its quorum status cannot be determined.
     Unknown {
-        /// Why.
         problem: String,
     },
-    /// It does not answer.
+    /// The member does not respond.
     Silent {
-        /// Why.
         problem: String,
     },
 }
@@ -101,42 +95,36 @@ pub enum MemberState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum DiskState {
-    /// There is no member in it.
+    /// The directory contains no member.
     Missing,
-    /// etcd runs in it.
+    /// etcd is running in the directory.
     InUse,
-    /// It can be read.
     Readable {
-        /// The highest revision that it can have.
+        /// An upper bound on the revision.
         revision: i64,
-        /// Entries of the log that are not in the database.
+        /// The number of WAL entries that are not yet in the database.
         unapplied_entries: u64,
-        /// The term of the last entry of the log.
+        /// The term of the last WAL entry.
         last_term: u64,
-        /// The index of the last entry. Of several disks, the one with the highest term and then the highest index has the newest data.
+        /// The index of the last WAL entry. The highest term, then index, marks the newest disk.
         last_index: u64,
-        /// Whether its member had no vote.
         learner: bool,
-        /// Whether the cluster had removed its member.
+        /// Whether the member was removed from the cluster.
         removed: bool,
-        /// Whether its data differed from that of other members.
+        /// Whether the database has a `CORRUPT` alarm.
         corrupt: bool,
     },
-    /// It cannot be read.
+    /// The member's files are unreadable.
     Damaged {
-        /// Why.
         problem: String,
     },
 }
 
-/// Another member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PeerFacts {
-    /// Its name.
     pub name: String,
-    /// Where it is looked for.
+    /// The URLs at which the peer is probed.
     pub urls: Vec<String>,
-    /// What is there.
     pub state: PeerState,
 }
 
@@ -144,18 +132,18 @@ pub struct PeerFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PeerState {
-    /// It answers, and its cluster has a quorum.
+    /// The peer responds, and its cluster has quorum.
     Quorum,
-    /// Something answers at its address.
+    /// Something responds at the peer's address.
     Answers,
-    /// Its machine answers, but nothing listens: etcd is stopped there.
+    /// The host responds, but nothing is listening, so etcd is stopped.
     Stopped,
-    /// Nothing answers: its machine may be off, or cut off and at work.
+    /// Nothing responds. The host may be down, or partitioned and still running.
     Unreachable,
 }
 
 impl PeerState {
-    /// For people.
+    /// Describes the state for the user.
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
@@ -167,47 +155,42 @@ impl PeerState {
     }
 }
 
-/// A proven backup.
+/// A verified backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct BackupFacts {
-    /// Its name.
     pub name: String,
-    /// Its revision.
     pub revision: i64,
-    /// When it was complete.
     pub finished_at: Timestamp,
 }
 
-/// What to do.
+/// The result of a diagnosis.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Advice {
-    /// What is the case.
     pub situation: Situation,
-    /// The same for people, with the reasons.
+    /// An explanation for the user.
     pub text: String,
-    /// What to run next, on this node if nothing else is said.
+    /// The commands to run next, on this node unless stated otherwise.
     pub next: Vec<String>,
 }
 
-/// What is the case.
+/// The classification of a node's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Situation {
-    /// Something was begun here.
+    /// A recovery operation on this node has not finished.
     Unfinished,
-    /// This node waits for a restore elsewhere, or for one here.
+    /// This node is fenced and is waiting for a restore here or elsewhere.
     StoodDown,
-    /// The node's member works.
     Healthy,
-    /// etcd has a quorum, but refuses writes because of a `CORRUPT` alarm.
+    /// etcd has quorum, but rejects writes because of a `CORRUPT` alarm.
     Corrupt,
-    /// etcd works, and another cluster with members of this one does, too.
+    /// Split brain: some of this cluster's members have quorum in another cluster.
     TwoClusters,
-    /// etcd works, but without the data of the cluster.
+    /// etcd is running, but has lost the cluster's data.
     DataLost,
-    /// The cluster works, this member does not.
+    /// The cluster has quorum, but this member is unhealthy.
     MemberLost,
-    /// Whether there is a quorum is not known.
+    /// The quorum status cannot be determined.
     Unknown,
     /// There is no quorum, and this node has data.
     QuorumLost,

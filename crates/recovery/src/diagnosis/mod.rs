@@ -1,4 +1,7 @@
-//! What is wrong with the etcd of a node, and which command is right for it. The wrong one is how data is lost.
+//! Diagnoses a node's etcd and recommends the next command, since the wrong one can lose data.
+//!
+//! [`advise`] is a pure function of [`NodeFacts`]. `corrupt`, `unfinished` and `without_quorum`
+//! each handle one kind of situation.
 
 mod corrupt;
 mod facts;
@@ -19,10 +22,10 @@ use restore::options::ranking::best;
 use unfinished::{go_on, suspects_data};
 use without_quorum::{NEWEST, names, next_without_quorum, quorum_lost};
 
-/// The revision of an etcd into which nobody has written.
+/// The revision of an etcd that has never been written to.
 const EMPTY: i64 = 1;
 
-/// Whether the advice depends on the recovery options, which take a while to validate.
+/// Returns whether the advice depends on the recovery options, which are slow to validate.
 #[must_use]
 pub fn needs_options(facts: &NodeFacts) -> bool {
     match advise(facts).situation {
@@ -37,7 +40,7 @@ pub fn needs_options(facts: &NodeFacts) -> bool {
     }
 }
 
-/// Decides what is the case, and what to do.
+/// Classifies the node's situation and recommends the next steps.
 #[must_use]
 pub fn advise(facts: &NodeFacts) -> Advice {
     if let Some(unfinished) = &facts.unfinished {
@@ -133,7 +136,8 @@ pub fn advise(facts: &NodeFacts) -> Advice {
     }
 }
 
-/// Members that were lost in a restore, and are switched on together, go on with the old cluster.
+/// Detects split brain: members left out of a restore can revive the old cluster if they start
+/// together.
 fn two_clusters(facts: &NodeFacts) -> Option<Advice> {
     let MemberState::Quorum { revision, .. } = facts.member else {
         return None;
@@ -163,8 +167,8 @@ fn two_clusters(facts: &NodeFacts) -> Option<Advice> {
     })
 }
 
-/// A member whose data directory was emptied begins with nothing when it starts. With the manifest of `kubeadm init` its cluster even has
-/// the same id again.
+/// Detects a member that restarted with a wiped data directory. With the manifest from `kubeadm
+/// init`, it even has the same cluster ID as before.
 fn began_again(facts: &NodeFacts) -> Option<Advice> {
     let MemberState::Quorum { revision, .. } = facts.member else {
         return None;

@@ -1,4 +1,4 @@
-//! What the diagnosis of a node proposes.
+//! Tests the advice for each situation.
 
 use crate::diagnosis::facts::{
     BackupFacts, CorruptAlarm, DiskState, MemberState, NodeFacts, PeerFacts, PeerState, Situation,
@@ -162,7 +162,7 @@ fn without_a_quorum_the_best_option_is_proposed_with_all_that_must_be_stood_down
         "{}",
         advice.text
     );
-    // A backup that its metadata calls verified is of no use if a restore would refuse it.
+    // A backup marked as verified is useless if a restore would refuse it.
     let mut damaged = facts();
     damaged.options[0].verdict = Verdict::Rejected("it is corrupt".into());
     assert_eq!(advise(&damaged).situation, Situation::NothingHere);
@@ -301,7 +301,7 @@ fn what_was_begun_goes_on_first() {
     let [go_on, stand_down] = ["--continue", "--stand-down"];
     let command = |flag| format!("etcd-lifeboat cluster-restore {flag}");
     assert_eq!(advice.next, [go_on, stand_down].map(command));
-    // It has died since.
+    // etcd has since stopped responding.
     assert!(
         advice.text.contains("is no longer responding"),
         "{advice:?}"
@@ -310,7 +310,7 @@ fn what_was_begun_goes_on_first() {
     if let Some(unfinished) = &mut undone.unfinished {
         unfinished.is_undone = true;
     }
-    // The others are silent, and one of them may have been restored.
+    // The peers are unreachable, and one of them may have been restored.
     assert_eq!(
         advise(&undone).next,
         ["etcd-lifeboat cluster-restore --rollback --without MEMBERS-THAT-WERE-NOT-RESTORED"]
@@ -323,7 +323,7 @@ fn what_was_begun_goes_on_first() {
         "{advice:?}"
     );
     assert!(advice.next.concat().contains("--newest"));
-    // Somebody deleted the world: the newest backup has that, too.
+    // After a mass deletion, the newest backup contains the deletion too.
     if let Some(unfinished) = &mut stood_down.unfinished {
         unfinished.had_quorum = true;
     }
@@ -360,7 +360,7 @@ fn each_state_that_a_crash_leaves_has_a_next_command() {
         Operation::Join,
     ] {
         for next in operation.steps() {
-            // What ended has no journal any more.
+            // A finished operation has no journal.
             if *next == Step::Done && operation != Operation::StandDown {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Advice for a node on which an operation was started and has not ended.
+//! Advises on a node with an unfinished recovery operation.
 
 use super::facts::{
     Advice, DiskState, MemberState, NodeFacts, PeerFacts, PeerState, Situation, Unfinished,
@@ -60,11 +60,12 @@ pub(super) fn go_on(facts: &NodeFacts, unfinished: &Unfinished) -> Advice {
     }
 }
 
-/// Undoes what was begun. Who lets the old member start again says that no other node was restored.
+/// Returns the rollback command. To restart the old member, the user must confirm that no other
+/// node was restored.
 fn undo(facts: &NodeFacts, unfinished: &Unfinished) -> String {
     let is_silent =
         |peer: &PeerFacts| matches!(peer.state, PeerState::Unreachable | PeerState::Stopped);
-    // A person types these, because only a person can know.
+    // Use a placeholder, because only the user can know these names.
     let needs_names =
         matches!(unfinished.way_back, WayBack::OldMember) && facts.peers.iter().any(is_silent);
     ShellCommand::new(COMMAND)
@@ -73,7 +74,7 @@ fn undo(facts: &NodeFacts, unfinished: &Unfinished) -> String {
         .into()
 }
 
-/// What a person must know before the member on the disk starts again: it may have begun with nothing.
+/// Returns a warning if the data on disk is older than the backup, which suggests a reset.
 #[must_use]
 pub fn older_than_backup(facts: &NodeFacts) -> Option<String> {
     let (DiskState::Readable { revision, .. }, Some(backup)) = (&facts.disk, &facts.backup) else {
@@ -90,7 +91,8 @@ pub fn older_than_backup(facts: &NodeFacts) -> Option<String> {
     })
 }
 
-/// The new member has the data of the cluster now, so what begins next takes it for the member of this node.
+/// Advises on a node whose new member has already served the cluster's data. Any later operation
+/// treats that member as the node's own.
 fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec<String>) {
     let answers = !matches!(facts.member, MemberState::Silent { .. });
     let (mut text, go_on) = match unfinished.next {
@@ -132,7 +134,7 @@ fn after_etcd_served(facts: &NodeFacts, unfinished: &Unfinished) -> (String, Vec
     )
 }
 
-/// Whether the node was stood down while etcd worked, so that its newest data is probably wrong.
+/// Returns whether the node was fenced while etcd was healthy, which suggests unwanted data.
 pub(super) fn suspects_data(facts: &NodeFacts) -> bool {
     let had_alarm = matches!(facts.disk, DiskState::Readable { corrupt: true, .. });
     !had_alarm && facts.unfinished.as_ref().is_some_and(|one| one.had_quorum)

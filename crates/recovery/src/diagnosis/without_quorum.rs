@@ -1,4 +1,4 @@
-//! Advice for a cluster that has lost its quorum.
+//! Advises on a cluster that has lost quorum.
 
 use super::facts::{MemberState, NodeFacts, PeerFacts, PeerState};
 use crate::instructions::cluster_restore;
@@ -47,7 +47,7 @@ pub(super) fn quorum_lost(facts: &NodeFacts, best: &RecoveryOption) -> String {
     text + &best_option(facts, best)
 }
 
-/// Names the best option, and says how to compare it with the other nodes.
+/// Describes the best option, and how to compare it with those of the other nodes.
 pub(super) fn best_option(facts: &NodeFacts, best: &RecoveryOption) -> String {
     let mut text = format!(
         " The most recent recovery point on this node is {} (source: {}).",
@@ -90,7 +90,7 @@ pub(super) fn next_without_quorum(facts: &NodeFacts, source: &'static str) -> Ve
     let is_known = |peer: &PeerFacts| peer.state != PeerState::Unreachable;
     let without = match facts.peers.iter().all(is_known) {
         true => names,
-        // A person types these, because only a person can know.
+        // Use a placeholder, because only the user can know these names.
         false => vec![GONE_MEMBERS],
     };
     next.push(cluster_restore::restore(source, &without));

@@ -1,4 +1,4 @@
-//! What shows of which cluster this node and a backup are.
+//! Determines which cluster a node or a backup belongs to.
 
 use crate::compatibility::{ClusterSigns, Sign};
 use crate::diagnosis::MemberState;
@@ -15,7 +15,7 @@ use std::path::Path;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// The files of this node by which its cluster is known.
+/// The paths of the files that identify this node's cluster.
 struct SignFiles {
     ca: Option<String>,
     etcd_ca: Option<String>,
@@ -41,7 +41,7 @@ impl SignFiles {
     }
 }
 
-/// The file with the version of everything, where one process runs it.
+/// Returns the version file of a single-process distribution.
 fn version_file(node: &Node) -> Option<&'static str> {
     (node.found().platform == Platform::MicroShift).then_some(VERSION_FILE)
 }
@@ -51,7 +51,7 @@ fn namespace_key(node: &Node) -> Option<String> {
     Some(cluster_namespace_key(&server.etcd_prefix))
 }
 
-/// Those of this node. Its data is that of a member that answers, or of one that is stopped.
+/// Reads the node's cluster identity, using the running member or else the stopped one.
 pub(crate) async fn of_node(
     node: &Node,
     member: &MemberState,
@@ -91,12 +91,12 @@ pub(crate) async fn of_node(
     }
 }
 
-/// The uid of the cluster in the data of a backup, or of a member that is stopped.
+/// Reads the cluster UID from a backup or a stopped member.
 pub(super) fn uid_in(node: &Node, data: &Path) -> Option<String> {
     uid_of(&value_in(data, &namespace_key(node)?)?)
 }
 
-/// The uid of the cluster in the data of this node.
+/// Reads the cluster UID from this node's member.
 pub(super) async fn own_uid(node: &Node, is_stopped: bool) -> Option<String> {
     if is_stopped {
         return uid_in(node, &node.old_data().0);
@@ -106,7 +106,8 @@ pub(super) async fn own_uid(node: &Node, is_stopped: bool) -> Option<String> {
     uid_of(&member.own_value(&key).await.ok()??)
 }
 
-/// Those of a backup. Its archive has the same paths as the node. `of_data` also reads its database.
+/// Reads a backup's cluster identity from its archive, which uses the same paths as the node. If
+/// `of_data` is set, also reads the cluster UID from its database.
 pub(crate) fn of_backup(
     node: &Node,
     source: &Source,
@@ -149,10 +150,10 @@ pub(crate) fn of_backup(
     })
 }
 
-/// Whether this node was a member of the cluster that a copy is of. Somebody can have fetched one of another cluster, to look at it. A machine that replaces a
-/// lost one can have another address, and then has its name.
+/// Returns whether this node is among a downloaded backup's members, since the user may have
+/// downloaded another cluster's backup. A replacement machine may match only by name.
 fn has_member(members: &[ClusterMember], name: &str, urls: &[String]) -> bool {
-    /// That of each etcd that nobody has named.
+    /// etcd's default member name, which identifies nothing.
     const UNNAMED: &str = "default";
     members.is_empty()
         || members.iter().any(|member| {
@@ -161,7 +162,8 @@ fn has_member(members: &[ClusterMember], name: &str, urls: &[String]) -> bool {
         })
 }
 
-/// Whether a backup in a repository can be of this node's cluster. What cannot be read, or has no certificates, can be.
+/// Returns whether a backup may belong to this node's cluster. A backup that is unreadable or has
+/// no certificates gets the benefit of the doubt.
 pub(crate) fn can_be_of(node: &Node, backup: &Path) -> bool {
     let Ok(source) = Source::open(backup) else {
         return true;

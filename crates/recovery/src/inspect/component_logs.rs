@@ -1,4 +1,4 @@
-//! Reads the log of a part of the control plane, to find out why it does not start.
+//! Reads the log of a control-plane component to find out why it does not start.
 
 use platform::control_plane::{Part, StartedBy};
 use restore::etcd_log::FailureCause;
@@ -14,7 +14,7 @@ const POD_LOGS: &str = "/var/log/pods";
 const TAIL_BYTES: u64 = 1 << 20;
 const TAIL_LINES: &str = "--lines=3000";
 
-/// The last fatal error. `None` if there is none, or if the log cannot be read.
+/// Returns the last fatal error, or `None` if there is none or the log is unreadable.
 pub(crate) fn failure_of(part: &Part) -> Option<String> {
     let log = match &part.started_by {
         StartedBy::Unit(unit) => journal(unit),

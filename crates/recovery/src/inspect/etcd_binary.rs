@@ -1,7 +1,8 @@
-//! The program of the node's own etcd. A node of static pods has it only in an image; a service of systemd names it.
+//! Locates the node's own etcd binary, in a container image or through its systemd unit.
 //!
-//! Anyone who can start a container can have a program named etcd on this node, and a process with any command line. So it is taken from
-//! the process that has the database of this member open, or from the image that the manifest names.
+//! Anyone who can start a container can run a binary named etcd with any command line on this node.
+//! The binary is therefore taken only from the process that has the member's database open, or from
+//! the image in the manifest.
 
 use crate::console::Console;
 use crate::control_plane::{MemberDirs, processes};
@@ -19,7 +20,6 @@ use text::shell::ShellCommand;
 
 /// Where containerd mounts the image.
 const MOUNT: &str = "/run/etcd-lifeboat-image";
-/// How long the program has to say its version.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 const IN_IMAGE: &str = "usr/local/bin/etcd";
 
@@ -57,8 +57,8 @@ fn copy_from_image(node: &Node, place: &Path) -> Result<()> {
     copied
 }
 
-/// Copies the binary of a running etcd that is not installed on the node. Once etcd is stopped, only
-/// containerd can provide it; other runtimes cannot.
+/// Saves the binary of a running etcd that is not installed on the node. Once etcd is stopped, it
+/// can be extracted only from containerd, not from other runtimes.
 pub(crate) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Console) {
     let place = dirs.etcd_program();
     if !matches!(of_service(node), Ok(Some(_)))
@@ -73,7 +73,7 @@ pub(crate) fn keep_if_it_runs(node: &Node, dirs: &MemberDirs, console: &dyn Cons
     }
 }
 
-/// The program of the process that has the database open.
+/// Returns the executable of the process that has the database open.
 fn running(node: &Node) -> Result<Option<PathBuf>> {
     let db = node.data_dir().join("member/snap/db");
     let mut pids = node.etcd_processes()?.into_iter();
@@ -81,7 +81,7 @@ fn running(node: &Node) -> Result<Option<PathBuf>> {
     Ok(own.map(|pid| format!("/proc/{pid}/exe").into()))
 }
 
-/// The program that systemd starts. A script is none: it may start etcd in a container.
+/// Returns the binary that systemd starts. Rejects scripts, which may run etcd in a container.
 fn of_service(node: &Node) -> Result<Option<PathBuf>> {
     let etcd = node.etcd()?;
     let StartedBy::Unit(unit) = &etcd.started_by else {
@@ -104,12 +104,12 @@ fn is_elf(program: &Path) -> bool {
     read.is_ok() && start == *b"\x7fELF"
 }
 
-/// The version that will start. `None` if neither the tag of an image nor the program says it.
+/// Returns the etcd version that will start, from the image tag or else from the binary.
 pub(crate) fn version(node: &Node) -> Option<EtcdVersion> {
     if let Some(version) = node.control_plane.member.version {
         return Some(version);
     }
-    // An image can be named by its digest. What runs now is what starts again.
+    // An image pinned by digest has no version tag, so ask the binary that will be restarted.
     let program = match of_service(node) {
         Ok(Some(program)) => program,
         _ => running(node).ok()??,
@@ -130,7 +130,7 @@ pub(crate) fn version(node: &Node) -> Option<EtcdVersion> {
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    // It is a few lines, which fit into the pipe.
+    // The output is short enough to fit in the pipe buffer.
     let mut text = String::new();
     child.stdout.take()?.read_to_string(&mut text).ok()?;
     let version = text
@@ -141,7 +141,7 @@ pub(crate) fn version(node: &Node) -> Option<EtcdVersion> {
 
 fn image(node: &Node) -> Result<&str> {
     let image = node.etcd()?.image.as_deref();
-    // Never a flag of another program.
+    // The image name must not be parsed as a flag of `ctr`.
     let image = image.filter(|image| !image.starts_with('-'));
     image.ok_or_else(|| problem!("the etcd manifest does not specify an image"))
 }

@@ -1,4 +1,4 @@
-//! The recovery options of this node.
+//! Finds and validates the recovery options of this node.
 
 use crate::console::Console;
 use crate::inspect::{cluster_identity, etcd_binary};
@@ -7,7 +7,7 @@ use crate::node::Node;
 use restore::{Accepted, Backups, MemberFiles, RecoveryOptions};
 use std::path::{Path, PathBuf};
 
-/// What the restore in this journal accepts.
+/// Returns the source checks for the node, relaxed by any flags recorded in `journal`.
 pub(crate) fn accepted(node: &Node, journal: Option<&Journal>) -> Accepted {
     Accepted {
         etcd_version: etcd_binary::version(node),
@@ -16,7 +16,7 @@ pub(crate) fn accepted(node: &Node, journal: Option<&Journal>) -> Accepted {
     }
 }
 
-/// Validates the backups in the history of `latest`, and the member in these data and WAL
+/// Validates the backups in the history of `latest`, and `member`, which is a pair of data and WAL
 /// directories.
 pub(crate) fn find(
     node: &Node,

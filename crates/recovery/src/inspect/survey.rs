@@ -1,4 +1,4 @@
-//! Looks at the node, at the other members and at the backups. Changes nothing.
+//! Gathers the state of the node, its peers and its backups without changing anything.
 
 use crate::console::{Console, Shown};
 use crate::diagnosis::{BackupFacts, DiskState, MemberState, NodeFacts, PeerFacts, Unfinished};
@@ -17,25 +17,24 @@ use restore::{LATEST, OldMember, QUESTION, RestoreError, choose, is_locked, late
 use std::path::{Path, PathBuf};
 use tokio::task::JoinSet;
 
-/// What is known, and where it is from.
+/// The facts for a diagnosis, and the sources that they came from.
 pub(crate) struct Survey {
-    /// What the diagnosis is made of.
     pub(crate) facts: NodeFacts,
     /// The node's old member, if its files can be read.
     pub(crate) old: Option<OldMember>,
-    /// The cluster that the node's own member is in, if it answers or its files can be read.
+    /// The cluster ID of the node's member, if it responds or its files are readable.
     pub(crate) own_cluster_id: Option<u64>,
-    /// Where clients reach other members that say of which cluster they are.
+    /// The client endpoints of the peers that reported their cluster ID.
     pub(crate) endpoints: Vec<Endpoint>,
 }
 
 impl Survey {
-    /// Those of members that have a quorum.
+    /// Returns the endpoints of the peers that have quorum.
     pub(crate) fn with_quorum(&self) -> impl Iterator<Item = &Endpoint> {
         self.endpoints.iter().filter(|endpoint| endpoint.has_quorum)
     }
 
-    /// Whether another member is of this cluster, by its id as hex digits.
+    /// Returns whether the peer `name` is in the cluster with this hexadecimal ID.
     pub(crate) fn is_member_of(&self, name: &str, cluster_id: Option<&str>) -> bool {
         self.endpoints.iter().any(|endpoint| {
             endpoint.name == name
@@ -44,23 +43,22 @@ impl Survey {
     }
 }
 
-/// Looks at everything.
 pub(crate) async fn survey(node: &Node) -> Survey {
     survey_with(node, &[]).await
 }
 
-/// Looks at everything, and also for these members, which a backup has.
+/// Surveys the node, and also probes `members`, which come from a backup.
 pub(crate) async fn survey_with(node: &Node, members: &[StoredMember]) -> Survey {
     let (member, live_peers, live_cluster_id) = own_member(node).await;
     let (disk, old) = disk(node);
-    // A damaged WAL or an etcd that is starting must not hide the other members.
+    // A corrupt WAL or a starting etcd must not hide the other members.
     let salvaged = match (&old, &member) {
         (None, MemberState::Silent { .. }) => salvage(node),
         _ => None,
     };
     let on_disk = old.as_ref().or(salvaged.as_ref());
     let backup = best_backup(node);
-    // A member that began again with nothing knows of no other, but the backup does.
+    // A member that was reset knows no peers, but the backup does.
     let known = [
         live_peers,
         on_disk.and_then(peers_of_old),
@@ -104,8 +102,8 @@ pub(crate) async fn survey_with(node: &Node, members: &[StoredMember]) -> Survey
     }
 }
 
-/// The names of this node's peers that have a quorum. `members` are those of a snapshot. It may be of
-/// any cluster, so they only supply the client URLs of peers that this node's own files name.
+/// Returns the names of the peers that have quorum. `members` come from a snapshot that may belong
+/// to any cluster, so they only supply client URLs for peers that this node's own files list.
 pub async fn peers_with_quorum(node: &Node, members: &[StoredMember]) -> Vec<String> {
     let mut configured = salvage(node)
         .as_ref()
@@ -130,7 +128,8 @@ fn salvage(node: &Node) -> Option<OldMember> {
     Some(old)
 }
 
-/// Whether the member is behind a backup of the same cluster, so that it was restored, and did not begin again with nothing.
+/// Returns whether the member is behind a backup of the same cluster, which indicates a restore
+/// rather than a reset.
 async fn serves_older_data(
     node: &Node,
     member: &MemberState,
@@ -146,7 +145,7 @@ async fn serves_older_data(
     own.is_some() && own == cluster_identity::uid_in(node, &node.backup_path.join(&backup.name))
 }
 
-/// All but the own one, each once.
+/// Deduplicates `known` and removes this node's own member.
 fn others(node: &Node, known: impl Iterator<Item = Peer>) -> Vec<Peer> {
     let own_urls = node.peer_urls();
     let mut others: Vec<Peer> = Vec::new();
@@ -191,11 +190,11 @@ async fn own_member(node: &Node) -> (MemberState, Option<Vec<Peer>>, Option<u64>
         (Ok(status), Ok(None)) => MemberState::NoQuorum {
             revision: status.revision,
         },
-        // For example, because it asks for a password.
+        // For example, the member requires authentication.
         (Ok(_), Err(error)) => MemberState::Unknown {
             problem: error.to_string(),
         },
-        // Newer versions of etcd do not even say their status without one.
+        // Newer etcd versions require authentication even for the status.
         (Err(error), _) if error.needs_user() => MemberState::Unknown {
             problem: error.to_string(),
         },
@@ -204,7 +203,7 @@ async fn own_member(node: &Node) -> (MemberState, Option<Vec<Peer>>, Option<u64>
     (state, peers, cluster_id)
 }
 
-/// One that has never started has no name.
+/// Falls back to the ID, because a member that has never started has no name.
 pub(crate) fn name_or_id(name: String, id: u64) -> String {
     if name.is_empty() {
         format!("{id:x}")
@@ -253,7 +252,7 @@ fn peers_of_old(old: &OldMember) -> Option<Vec<Peer>> {
     Some(peers_of_database(&old.facts.membership.as_ref()?.members))
 }
 
-/// With which it was started first.
+/// Returns the peers in the member's `--initial-cluster`.
 fn peers_of_manifest(node: &Node) -> Vec<Peer> {
     let members = node.control_plane.member.initial_cluster.as_deref();
     let members = members.and_then(|members| InitialCluster::parse(members).ok());
@@ -270,7 +269,7 @@ fn peers_of_database(members: &[StoredMember]) -> Vec<Peer> {
     members.collect()
 }
 
-/// The proven backup with the most of the data of this cluster, and the members of its cluster.
+/// Returns this cluster's best verified backup, and the members that it lists.
 pub(crate) fn best_backup(node: &Node) -> Option<(BackupFacts, Names)> {
     let entry = local_backups::best_backup(
         &node.backup_path,
@@ -286,7 +285,7 @@ pub(crate) fn best_backup(node: &Node) -> Option<(BackupFacts, Names)> {
     Some((facts, names_of(record)))
 }
 
-/// The backup that a person named. For `latest`, which one it is, and why, is printed.
+/// Resolves the backup that the user specified. For `latest`, explains the choice or prompts.
 pub(crate) fn chosen_backup(node: &Node, text: &str, console: &dyn Console) -> Result<PathBuf> {
     let root = &node.backup_path;
     if text != LATEST {
@@ -310,7 +309,7 @@ pub(crate) fn chosen_backup(node: &Node, text: &str, console: &dyn Console) -> R
     Ok(root.join(console.choose(QUESTION, &latest.options())?))
 }
 
-/// All at once, because each may take its time.
+/// Probes all peers concurrently, because each may take until its timeout.
 async fn look_at_peers(node: &Node, mut peers: Vec<Peer>) -> (Vec<PeerFacts>, Vec<Endpoint>) {
     discover_client_urls(&mut peers).await;
     let mut looks = JoinSet::new();

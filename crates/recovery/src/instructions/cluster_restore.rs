@@ -1,29 +1,29 @@
-//! The commands of `etcd-lifeboat cluster-restore`, on platforms where it restores etcd itself.
+//! Builds the `etcd-lifeboat cluster-restore` commands that are suggested to the user.
 
 use super::Instruction;
 use platform::{Platform, RestoredBy};
 use text::shell::ShellCommand;
 
-/// Says what is the case on a node.
+/// The base command. Without arguments, it diagnoses the node.
 pub const COMMAND: &str = "etcd-lifeboat cluster-restore";
 
-/// Where only a person can know which members are gone.
+/// A placeholder for the members that only the user can confirm to be gone.
 pub const GONE_MEMBERS: &str = "POWERED-OFF-OR-FENCED-MEMBERS";
 
-/// Stops the control plane of a node, and moves its member aside.
+/// Returns the command that stops a node's control plane and moves its member aside.
 #[must_use]
 pub fn stand_down() -> String {
     format!("{COMMAND} --stand-down")
 }
 
-/// Lets a node join again, with an empty member.
+/// Returns the command that rejoins a node with an empty member.
 #[must_use]
 pub fn join() -> String {
     format!("{COMMAND} --join")
 }
 
-/// Starts a new cluster. `source` is fixed text, such as `latest`, `--newest` or a placeholder.
-/// `without` lists all other members of the old cluster.
+/// Returns the command that starts a new cluster. `source` is fixed text, such as `latest`,
+/// `--newest` or a placeholder. `without` lists all other members of the old cluster.
 #[must_use]
 pub fn restore(source: &'static str, without: &[&str]) -> String {
     let without = (!without.is_empty()).then(|| without.join(","));
@@ -33,7 +33,7 @@ pub fn restore(source: &'static str, without: &[&str]) -> String {
         .into()
 }
 
-/// Starts what waits on the restored node until a person has looked.
+/// Returns the commands that resume the restored node after the user has inspected it.
 #[must_use]
 pub fn go_on() -> [String; 2] {
     [
@@ -42,7 +42,7 @@ pub fn go_on() -> [String; 2] {
     ]
 }
 
-/// How another node of the old cluster joins a restored one.
+/// Returns the commands that join another node of the old cluster to the restored one.
 #[must_use]
 pub fn join_restored() -> [String; 3] {
     [
@@ -52,7 +52,8 @@ pub fn join_restored() -> [String; 3] {
     ]
 }
 
-/// How the program comes from its image to a node, where containerd has it. `None` where the static program must be copied.
+/// Returns the step that extracts etcd-lifeboat from its image with containerd. Returns `None` on
+/// platforms where the static binary must be copied instead.
 #[must_use]
 pub fn get_program(platform: Platform, image: &str) -> Option<Instruction> {
     let ctr = match platform {
@@ -83,7 +84,7 @@ pub fn get_program(platform: Platform, image: &str) -> Option<Instruction> {
     })
 }
 
-/// The control planes that must stop before a restore.
+/// Returns the step that fences nodes before a restore.
 #[must_use]
 pub fn stop(text: String) -> Instruction {
     Instruction {
@@ -92,12 +93,12 @@ pub fn stop(text: String) -> Instruction {
     }
 }
 
-/// Two of three old members are a quorum of the old cluster.
+/// Warns that two of three old members are enough to revive the old cluster.
 pub const ONE_AT_A_TIME: &str = "If any of the other nodes are powered off, start them one at a \
  time and immediately fence each one with --stand-down. Otherwise, they could regain quorum \
  among themselves and form a second cluster with the old data. ";
 
-/// Shows the cluster, on a control-plane node. root has no kubeconfig there.
+/// Returns the commands that inspect the cluster from a node where root has no kubeconfig.
 #[must_use]
 pub fn look(platform: Platform) -> Vec<String> {
     let config = platform.admin_kubeconfig();
@@ -110,7 +111,7 @@ pub fn look(platform: Platform) -> Vec<String> {
     config.into_iter().chain(shows).collect()
 }
 
-/// What follows a restore on the node `first`. `others` are the other nodes.
+/// Returns the steps that follow a restore on the node `first`.
 #[must_use]
 pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<Instruction> {
     let mut steps = vec![
@@ -127,7 +128,7 @@ pub fn after_restore(platform: Platform, first: &str, others: &[&str]) -> Vec<In
             commands: go_on().into(),
         },
     ];
-    // Its controllers have started with it, and it is the only node.
+    // This platform has a single node, and its controllers started with the service.
     if platform.restored_by() == Some(RestoredBy::OneService) {
         steps.truncate(1);
         return steps;

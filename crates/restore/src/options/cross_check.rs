@@ -1,9 +1,9 @@
-//! Checks a member's database against sources that have checksums. bbolt has none on its data pages,
-//! so a flipped bit in a value passes every structural check.
+//! Checks a member's database against sources that have checksums. bbolt has none on its data
+//! pages, so a flipped bit in a value passes every structural check.
 //!
-//! A database is verified if the newest backup with the WAL replayed onto it has the same keys, or
-//! the backup rolled forward by the change log does.
-//! Failing that, it is at least compared with what the backup and the change log do cover.
+//! A database is verified if it has the same keys as the newest backup after replaying the WAL or
+//! the change log onto that backup. Failing that, it is at least compared with the revisions that
+//! the backup and the change log cover.
 
 use crate::options::ranking::Verdict;
 use crate::restore_point::RestorePoint;
@@ -27,16 +27,15 @@ type Checked<T> = Result<T, Box<dyn Error>>;
 pub(super) struct Reference {
     pub(super) source: Source,
     pub(super) revision: i64,
-    /// The index of the last entry in the backup.
+    /// The Raft index of the last entry applied to the backup.
     pub(super) applied: Option<u64>,
-    /// How far the change log takes the backup.
+    /// The latest point that the backup can be rolled forward to.
     pub(super) rolled_forward: Option<RestorePoint>,
     pub(super) log: ChangeLog,
     pub(super) segments: Vec<SegmentName>,
 }
 
 impl Reference {
-    /// Judges a database that is at `revision`.
     pub(super) fn cross_check(
         &self,
         (database, revision): (&Source, i64),
@@ -116,8 +115,8 @@ impl Reference {
         )))
     }
 
-    /// The backup rolled forward, if the change log ends at this revision. The database then wins
-    /// the tie if it has the same keys, because only it has the latest users and roles.
+    /// Returns the rolled-forward backup if the change log ends at `revision`. A database with the
+    /// same keys then wins the tie, because only it has the latest users and roles.
     fn state_at(
         &self,
         revision: i64,
@@ -148,7 +147,7 @@ impl Reference {
             LiveKeys::of(of_backup, &nothing),
         );
         let mut earlier = next_key(&mut of_backup)?;
-        // An etcd that was emptied and has since passed the backup's revision shares no key with it.
+        // An etcd that was reset and has since passed the backup's revision shares no key with it.
         let mut is_related = earlier.is_none();
         while let Some(key) = next_key(&mut own)? {
             while earlier.as_ref().is_some_and(|one| one.key < key.key) {

@@ -1,4 +1,4 @@
-//! A member's own files as recovery options.
+//! Derives recovery options from a member's own database and WAL.
 
 use super::cross_check::Reference;
 use crate::error::RestoreError;
@@ -15,21 +15,21 @@ use disk::progress::Monitor;
 use std::path::{Path, PathBuf};
 use text::escape::counted;
 
-/// A data directory. Nothing in its `member` directory is changed.
+/// The files of a stopped or failed member. Its `member` directory is never modified.
 pub struct MemberFiles<'m> {
     pub data_dir: &'m Path,
     /// The WAL directory, if it is not in the data directory.
     pub wal_dir: Option<&'m Path>,
-    /// Provides the etcd binary, and may copy it into the directory that it is given.
+    /// Returns the path of the etcd binary, possibly after copying it into the given directory.
     pub etcd: &'m dyn Fn(&Path) -> Result<PathBuf, String>,
 }
 
-/// Space for a replay, on the filesystem that the restore will use for its own.
+/// A scratch directory for a WAL replay, on the filesystem that the restore itself will use.
 struct Workspace(HiddenDir);
 
 impl Drop for Workspace {
     fn drop(&mut self) {
-        // The next one removes what is left.
+        // The next replay removes any leftovers.
         let _ = durable_file::remove_dir(&self.0.path);
     }
 }
@@ -115,8 +115,8 @@ impl MemberFiles<'_> {
         options
     }
 
-    /// Whether a restore has started another cluster here. The backup then has the history that was
-    /// given up on purpose.
+    /// Returns whether a restore has created a different cluster here since the backup. The backup
+    /// then holds history that was discarded on purpose.
     pub(super) fn was_restored_after(&self, reference: &Reference) -> bool {
         let ids = restored_cluster(self.data_dir).zip(reference.source.record.as_ref());
         ids.is_some_and(|(own, record)| own != record.member.cluster_id)

@@ -1,6 +1,9 @@
-//! Lists what a node can restore from, and validates each option with the code of the restore itself.
+//! Lists the sources that a node can restore from, and validates each with the restore's own
+//! checks.
 //!
-//! Options are validated from the newest down, and those that can no longer win are skipped.
+//! Options are validated newest first, and those that cannot win are skipped. `member` and
+//! `backups` produce the options, `cross_check` compares a member's database with a backup, and
+//! [`ranking`] picks the best option.
 
 mod backups;
 mod cross_check;
@@ -17,12 +20,12 @@ use ranking::{RecoveryOption, data_loss};
 const BEFORE_RESTORE: &str = "this backup appears to predate the last restore on this node. Using \
     it may reintroduce changes that the earlier restore rolled back";
 
-/// What a node can restore from.
+/// The validated recovery options of a node.
 #[derive(Debug, Clone)]
 pub struct RecoveryOptions {
     /// The member's own files first, then the backups from the newest down.
     pub all: Vec<RecoveryOption>,
-    /// The last revision that the change log should have, even if it cannot be reached.
+    /// The last revision that the change log should contain, even if it is unreachable.
     logged: Option<i64>,
 }
 
@@ -34,7 +37,7 @@ impl RecoveryOptions {
         accepted: Accepted,
         monitor: &dyn Monitor,
     ) -> Self {
-        // A backup with a CORRUPT alarm is only restored by name, and can confirm nothing.
+        // A backup with a CORRUPT alarm is restored only by name, and cannot verify other data.
         let strict = Accepted {
             allow_corrupt_alarm: false,
             ..accepted
@@ -58,7 +61,7 @@ impl RecoveryOptions {
         }
     }
 
-    /// The rows that a plan shows for one of the options.
+    /// Returns the rows that describe `chosen` in a restore plan.
     #[must_use]
     pub fn rows(&self, chosen: &RecoveryOption) -> Vec<[String; 2]> {
         let rows = [

@@ -1,16 +1,16 @@
-//! What a node can restore from, and which of these options loses the least data.
+//! Defines recovery options and ranks them by how little data they lose.
 
 use jiff::Timestamp;
 use serde::Serialize;
 use std::fmt;
 
-/// Where the data of a recovery option comes from.
+/// The data source of a recovery option.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "source", rename_all = "kebab-case")]
 pub enum RecoverySource {
     /// The member's database, with the rest of its WAL replayed.
     DatabaseAndWal,
-    /// The same with a damaged WAL, as far as it can be read.
+    /// The member's database, with the readable part of a corrupt WAL replayed.
     DatabaseAndPartialWal,
     Database,
     Backup {
@@ -19,7 +19,7 @@ pub enum RecoverySource {
     /// A backup, rolled forward.
     BackupAndChangeLog {
         backup: String,
-        /// The number of the history in the change log.
+        /// The incarnation number in the change log.
         #[serde(skip)]
         history: u64,
     },
@@ -31,14 +31,14 @@ pub enum RecoverySource {
 pub enum Verdict {
     /// Every key is covered by a checksum, or matches a source that has checksums.
     Verified,
-    /// It can be restored, but nothing confirms its keys. bbolt has no checksums on data pages.
+    /// The option is restorable, but its keys are unverified: bbolt has no data page checksums.
     Unverified(String),
-    /// It can be restored on request, but it is not part of the history of the backups: the database
-    /// is corrupt, or etcd was emptied or restored since.
+    /// The option is restorable on request, but does not match the history of the backups. Either
+    /// the database is corrupt, or etcd has since been reset or restored.
     Diverged(String),
-    /// A restore would refuse it or fail.
+    /// A restore would refuse the option or fail.
     Rejected(String),
-    /// It cannot be the best option, so the remaining checks were skipped.
+    /// The option cannot be the best one, so the remaining checks were skipped.
     Superseded,
 }
 
@@ -58,9 +58,9 @@ pub struct RecoveryOption {
     /// How the restored state can differ from the cluster at that revision.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub caveats: Vec<String>,
-    /// The Raft term of the last entry in the member's WAL. Between members it counts before the
-    /// revision, because a deposed leader can have more entries, none of them committed
-    /// (`isUpToDate` in etcd-io/raft, `log.go`).
+    /// The Raft term of the last WAL entry. It outranks the revision when comparing members,
+    /// because a deposed leader can have more entries, none of them committed (`isUpToDate` in
+    /// etcd-io/raft, `log.go`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raft_term: Option<u64>,
     /// The highest revision that a readable WAL could lead to, if it cannot be replayed.
@@ -69,7 +69,7 @@ pub struct RecoveryOption {
 }
 
 impl RecoverySource {
-    /// The name of the backup. `None` for the member's own files.
+    /// Returns the name of the backup, or `None` for the member's own files.
     #[must_use]
     pub fn backup(&self) -> Option<&str> {
         match self {
@@ -78,8 +78,8 @@ impl RecoverySource {
         }
     }
 
-    /// Decides between equal revisions. Changes to users, roles and leases create no revision, and
-    /// only the member's own files have the newest ones.
+    /// Breaks ties between equal revisions. Changes to users, roles and leases create no revision,
+    /// and only the member's own files have the newest ones.
     fn completeness(&self) -> u8 {
         match self {
             Self::DatabaseAndWal | Self::DatabaseAndPartialWal => 3,
@@ -128,20 +128,20 @@ impl RecoveryOption {
         }
     }
 
-    /// Whether it may be chosen automatically.
+    /// Returns whether the option may be chosen automatically.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         matches!(self.verdict, Verdict::Verified | Verdict::Unverified(_))
     }
 
-    /// A higher rank is better.
+    /// Returns a sort key. Higher is better.
     #[must_use]
     pub fn rank(&self) -> (Option<i64>, bool, u8) {
         let is_verified = self.verdict == Verdict::Verified;
         (self.revision, is_verified, self.source.completeness())
     }
 
-    /// The revision, and its time if that is known.
+    /// Formats the revision, with its time if known.
     #[must_use]
     pub fn recovery_point(&self) -> String {
         match (self.revision, self.time) {
@@ -152,15 +152,16 @@ impl RecoveryOption {
     }
 }
 
-/// The valid option with the newest recovery point.
+/// Returns the valid option with the newest recovery point.
 #[must_use]
 pub fn best(options: &[RecoveryOption]) -> Option<&RecoveryOption> {
-    // Of equal options the first wins, and backups are listed newest first.
+    // Among equal options the first wins, and backups are listed newest first.
     let valid = options.iter().rev().filter(|option| option.is_valid());
     valid.max_by_key(|option| option.rank())
 }
 
-/// What is lost by restoring `chosen`. `logged` is the last revision that the change log should have.
+/// Describes the data lost by restoring `chosen`. `logged` is the last revision that the change log
+/// should contain.
 #[must_use]
 pub fn data_loss(chosen: &RecoveryOption, all: &[RecoveryOption], logged: Option<i64>) -> String {
     let revision = chosen.revision.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! One life of the cluster in the change log: from which backup the log leads to a revision.
+//! Selects the backup from which the change log of one incarnation reaches a revision.
 
 use crate::error::RestoreError;
 use crate::source::Source;
@@ -6,16 +6,16 @@ use change_log::{Database, History, known_to};
 use jiff::Timestamp;
 use std::path::PathBuf;
 
-/// A backup from which a later moment can be restored.
+/// A backup that can be rolled forward.
 #[derive(Debug, Clone)]
 pub(super) struct Base {
     pub(super) path: PathBuf,
     pub(super) revision: i64,
-    /// When its snapshot was taken. `None` for a snapshot without a record.
+    /// The time of the snapshot, or `None` if it has no metadata.
     pub(super) at: Option<Timestamp>,
 }
 
-/// Whether the log of a life of the cluster continues a backup.
+/// Returns whether `history` continues the data in `base`.
 fn is_continued(history: &History<'_>, base: &Base) -> Result<bool, RestoreError> {
     let source = Source::open(&base.path)?;
     let data = source.data();
@@ -26,7 +26,7 @@ fn is_continued(history: &History<'_>, base: &Base) -> Result<bool, RestoreError
         .map_err(|error| damaged(&error))
 }
 
-/// The newest backup from which the log leads to a revision.
+/// Returns the newest backup that `history` can roll forward to `revision`.
 pub(super) fn leading_base<'b>(
     history: &History<'_>,
     bases: impl Iterator<Item = &'b Base>,
@@ -38,7 +38,7 @@ pub(super) fn leading_base<'b>(
     };
     let mut bases: Vec<_> = bases.filter(leads).collect();
     bases.sort_by_key(|base| std::cmp::Reverse((base.revision, base.at)));
-    // One that is damaged is left out: an older one leads there, too.
+    // Skip corrupt backups, because an older one can reach the revision too.
     bases
         .into_iter()
         .find(|base| matches!(is_continued(history, base), Ok(true)))

@@ -1,10 +1,10 @@
-//! What a person should know about a moment before it is restored.
+//! Describes a recovery point to the user before it is restored.
 
 use crate::restore_point::{FoundPoint, Lost};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-/// A time in UTC, and in the zone of the person if that is another one.
+/// Formats a time in UTC, and also in `zone` if its offset differs.
 #[must_use]
 pub fn in_both_zones(at: Timestamp, zone: &TimeZone) -> String {
     const FORMAT: &str = "%Y-%m-%d %H:%M:%S";
@@ -21,7 +21,7 @@ pub fn in_both_zones(at: Timestamp, zone: &TimeZone) -> String {
 }
 
 impl FoundPoint {
-    /// Rows for the moment, and for what is lost.
+    /// Returns the plan rows for the recovery point, its warnings and the data loss.
     #[must_use]
     pub fn rows(&self, zone: &TimeZone) -> Vec<[String; 2]> {
         let at = self.at.map(|at| format!(" at {}", in_both_zones(at, zone)));

@@ -1,4 +1,4 @@
-//! Finds what a moment is restored from: the newest backup before it, and the change log.
+//! Resolves a time or revision to the backup and the change log range that restore it.
 
 use super::nearest::{nearest_text, text_of};
 use crate::database_facts::read_facts;
@@ -17,15 +17,12 @@ use repository::timeline::exact_time::ALL;
 use repository::timeline::{Moment, Timeline, Unrecorded};
 use std::path::Path;
 
-/// All moments that can be restored out of a repository, in their order.
-///
-/// # Errors
-/// The repository or its change log cannot be read.
+/// Returns all restorable ranges of a repository, oldest first.
 pub fn reach(repository: &Repository, entries: &[Entry]) -> Result<Vec<Span>, RestoreError> {
     Ok(spans(&Timeline::of(repository, entries)?))
 }
 
-/// A backup or a snapshot that a person named.
+/// Opens a backup or snapshot that the user specified.
 fn named(path: &Path) -> Result<Base, RestoreError> {
     let source = Source::open(path)?;
     Ok(Base {
@@ -35,7 +32,7 @@ fn named(path: &Path) -> Result<Base, RestoreError> {
     })
 }
 
-/// The moment of a backup itself.
+/// Returns the recovery point of the backup itself.
 fn at_backup(base: &Base) -> FoundPoint {
     FoundPoint {
         backup: base.path.clone(),
@@ -49,7 +46,7 @@ fn at_backup(base: &Base) -> FoundPoint {
     }
 }
 
-/// A revision that a later snapshot has, because etcd had not compacted it yet.
+/// Looks for `revision` in the uncompacted history of a later snapshot.
 fn in_history(root: &Path, backup: &Path, revision: i64) -> Option<FoundPoint> {
     let earlier = earlier_revisions(&Source::open(backup).ok()?).ok()?;
     earlier.contains(&revision).then(|| FoundPoint {
@@ -68,7 +65,7 @@ fn in_history(root: &Path, backup: &Path, revision: i64) -> Option<FoundPoint> {
     })
 }
 
-/// Names the oldest revision in a snapshot's own history, if the wanted one is before it.
+/// Returns a hint with the snapshot's oldest revision if the requested one was compacted.
 fn compacted_text(backup: &Path, wanted: Wanted) -> Option<String> {
     let earlier = earlier_revisions(&Source::open(backup).ok()?).ok()?;
     let is_before = matches!(wanted, Wanted::Revision(revision) if revision < earlier.start);
@@ -81,7 +78,8 @@ fn compacted_text(backup: &Path, wanted: Wanted) -> Option<String> {
     })
 }
 
-/// What to do if no log leads on from a copy that came back. Its moment is not the only one: its place has other copies.
+/// Returns a hint for a downloaded off-site backup that no change log continues. Its destination
+/// may hold backups from other times.
 fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
     let has_log = spans.iter().any(|span| span.to.revision > base.revision);
     let record = Source::open(&base.path).ok()?.record?;
@@ -96,20 +94,19 @@ fn of_copy_alone(base: &Base, spans: &[Span]) -> Option<String> {
     })
 }
 
-/// What leads to a moment, and the CRC of the record of its revision, if the log has it.
+/// A recovery point, and the CRC of its revision's record if the change log has one.
 struct Found {
     point: FoundPoint,
     record: Option<u32>,
 }
 
-/// Everything from which a moment can be restored.
 struct Finding<'f> {
     root: &'f Path,
     timeline: Timeline,
-    /// The one that a person named.
+    /// The backup that the user specified.
     named: Option<Base>,
     running: Option<usize>,
-    /// The first part of the log that cannot be read.
+    /// The first error from reading the change log.
     damage: Option<ChangeLogError>,
 }
 
@@ -128,7 +125,6 @@ impl Finding<'_> {
         bases.collect()
     }
 
-    /// The moments that can be restored.
     fn spans(&self) -> Vec<Span> {
         match &self.named {
             None => spans(&self.timeline),
@@ -136,7 +132,6 @@ impl Finding<'_> {
         }
     }
 
-    /// What a moment is restored from.
     fn find(&mut self, moment: &Moment) -> Result<Option<Found>, RestoreError> {
         let bases = self.bases_of(moment.life);
         let mut record = None;
@@ -151,7 +146,8 @@ impl Finding<'_> {
                 return Ok(Some(Found { point, record }));
             }
         }
-        // The backup itself has this moment, and needs no log. A named one is of the life that its data shows.
+        // A backup at exactly this revision needs no change log. A user-specified backup belongs to
+        // the incarnation that its data indicates.
         let exact = bases.iter().rfind(|base| base.revision == moment.revision);
         let is_of_life = |base: &&Base| {
             let mut backups = self.timeline.backups().iter();
@@ -193,11 +189,12 @@ impl Finding<'_> {
         }
     }
 
-    /// A revision can be in several lives, if etcd was restored without a higher one. The log of the newer one can have the history from before that, too.
+    /// Resolves a revision. After a restore without a revision bump, it can occur in several
+    /// incarnations, and the newer one's change log can also contain the earlier history.
     fn find_revision(&mut self, revision: i64) -> Result<Option<FoundPoint>, RestoreError> {
         let mut found: Vec<(Moment, Found)> = Vec::new();
         let mut of_running = None;
-        // Earlier histories that are known to have had this revision, or to have gone past it.
+        // Earlier incarnations that are known to have had this revision, or to have passed it.
         let (mut lost, mut passed) = (None, None);
         for (life, known) in self.timeline.lives() {
             let at = self.timeline.at_revision(life, revision)?;
@@ -232,7 +229,7 @@ impl Finding<'_> {
             let other = lost.or(passed);
             return Ok(point.map(|point| FoundPoint { other, ..point }));
         };
-        // The running cluster had this revision, too, and cannot be brought back to it.
+        // The running cluster also had this revision, but cannot be restored to it.
         let other = of_running.filter(|running| running.life != moment.life && found.is_empty());
         let newer = found.first().map(|(newer, _)| newer.at);
         match newer.or(other.map(|other| other.at)) {
@@ -249,8 +246,8 @@ impl Finding<'_> {
     }
 }
 
-/// If the wanted point is beyond the end of the log, asks a running server to write the changes that it
-/// still has in memory. Returns whether the server has confirmed that the log has all changes up to there.
+/// Asks a running server to flush its buffered changes if `wanted` is past the end of the change
+/// log. Returns whether the server confirmed that the log is complete up to that point.
 fn request_newest_changes(repository: &Repository, wanted: Wanted) -> bool {
     let log = ChangeLog::of(repository);
     let last = log.stored().ok().and_then(|all| Some(all.last()?.name));
@@ -261,11 +258,11 @@ fn request_newest_changes(repository: &Repository, wanted: Wanted) -> bool {
     is_beyond_log && log.read_now(repository, ANSWER_WITHIN) == Newest::Known
 }
 
-/// Finds what a moment is restored from. `root` is the repository with the change log. The backup is the one that a person named, or the best one that can be
-/// of the cluster.
+/// Resolves `wanted` using the change log in the repository `root`. Starts from `backup` if given,
+/// and otherwise from the best backup that passes `can_be_of_cluster`.
 ///
 /// # Errors
-/// The moment cannot be restored. The error names the nearest ones that can.
+/// If the point is not restorable, the error names the nearest points that are.
 pub fn find_point(
     root: &Path,
     backup: Option<&Path>,
@@ -296,7 +293,7 @@ pub fn find_point(
         });
     }
     let timeline = Timeline::of(&repository, &entries)?;
-    // As on a new machine.
+    // The repository has no history, as on a new machine.
     let alone = named.as_ref().filter(|_| timeline.lives().is_empty());
     if let Some(named) = alone.filter(|named| wanted == Wanted::Revision(named.revision)) {
         return Ok(at_backup(named));

@@ -1,4 +1,5 @@
-//! Whether several members that begin together build the same data. Each takes the changes since the backup from the change log of its own node.
+//! Hashes the replayed changes, to check that members restored together get identical data. Each
+//! member reads the changes from its own node's change log.
 
 use crate::error::RestoreError;
 use crate::restore_point::RestorePoint;
@@ -9,7 +10,7 @@ use repository::timeline::TimelineError;
 use ring::digest::{Context, SHA256};
 use std::ops::ControlFlow;
 
-/// The SHA-256 of what the changes lead to: the last state of each key that changed between the revision of the backup and the moment.
+/// Returns the SHA-256 of the final state of each key that changed between `after` and `point`.
 pub(crate) fn digest_of_changes(
     point: &RestorePoint,
     after: i64,

@@ -1,4 +1,7 @@
-//! Point-in-time recovery: moves a backup to another revision.
+//! Implements point-in-time recovery, which moves a backup to another revision.
+//!
+//! `find` resolves a time or revision to a backup, and `roll_forward` or `roll_back` rewrites the
+//! database. `recovery_window` lists the restorable ranges.
 
 mod base_backup;
 pub(crate) mod describe;

@@ -1,4 +1,4 @@
-//! What a person reads when a moment cannot be restored: the nearest ones that can.
+//! Suggests the nearest recovery points when the requested one is not restorable.
 
 use crate::point_in_time::recovery_window::Span;
 use crate::restore_point::Wanted;
@@ -6,7 +6,7 @@ use change_log::Mark;
 use jiff::Timestamp;
 use text::shell::ShellCommand;
 
-/// The nearest moments before and after the wanted one, as flags to type.
+/// Formats the nearest recovery points before and after `wanted` as command-line flags.
 pub(super) fn nearest_text(spans: &[Span], wanted: Wanted) -> String {
     let [before, after] = nearest(spans, wanted);
     text_of_nearest(before, after)

@@ -1,18 +1,19 @@
-//! Which moments can be restored: that of each proven backup, and every one after it up to where the change log continues it.
+//! Computes the recovery window: each verified backup, plus the range that the change log covers
+//! without a gap after it.
 
 use crate::point_in_time::base_backup::Base;
 use change_log::{Mark, SegmentName, known_to};
 use jiff::Timestamp;
 use repository::timeline::Timeline;
 
-/// Moments that can be restored, without a gap between them.
+/// A contiguous range of recovery points.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
     pub from: Mark,
     pub to: Mark,
 }
 
-/// All moments that can be restored, in their order.
+/// Returns all restorable ranges, oldest first.
 pub(super) fn spans(timeline: &Timeline) -> Vec<Span> {
     let mut lives = timeline.lives();
     lives.reverse();
@@ -28,7 +29,7 @@ pub(super) fn spans(timeline: &Timeline) -> Vec<Span> {
     lives.into_iter().flat_map(of_life).collect()
 }
 
-/// The parts of the change log of a life, without the segments that a restore could not read.
+/// Returns an incarnation's change log histories, without the unreadable segments.
 fn intact(timeline: &Timeline, life: usize) -> Vec<Vec<SegmentName>> {
     let mut logged = timeline.logged(life);
     for names in &mut logged {
@@ -37,7 +38,7 @@ fn intact(timeline: &Timeline, life: usize) -> Vec<Vec<SegmentName>> {
     logged
 }
 
-/// The same from a single backup or snapshot, of which only the revision is known.
+/// Returns the range reachable from one backup or snapshot, of which only the revision is known.
 pub(super) fn spans_from(timeline: &Timeline, base: &Base) -> Vec<Span> {
     let mark = Mark {
         revision: base.revision,
@@ -52,7 +53,7 @@ pub(super) fn spans_from(timeline: &Timeline, base: &Base) -> Vec<Span> {
     })]
 }
 
-/// The same for the backups of one life, and its parts of the log.
+/// Returns the merged ranges for the backups and change log histories of one incarnation.
 fn spans_of(mut backups: Vec<Mark>, logged: &[Vec<SegmentName>]) -> Vec<Span> {
     backups.sort();
     let mut merged: Vec<Span> = Vec::new();
@@ -68,7 +69,7 @@ fn spans_of(mut backups: Vec<Mark>, logged: &[Vec<SegmentName>]) -> Vec<Span> {
         });
         let to = reached.max().unwrap_or(from);
         match merged.last_mut() {
-            // Where nothing has changed, a later backup shows the same state.
+            // If etcd was idle, a later backup has the same state.
             Some(last) if from.revision <= last.to.revision => {
                 let is_same = from.revision == last.to.revision;
                 let later = [to, from].into_iter().filter(|_| is_same);
@@ -116,7 +117,7 @@ mod tests {
         let names = [segment(100, 200), segment(200, 300), segment(350, 400)];
         assert_eq!(reached(&[150], &names), [(150, 300)]);
         assert_eq!(reached(&[150, 290], &names), [(150, 300)]);
-        // Between the last segment before a gap and the first one after it, only the backup itself.
+        // Inside a gap, only the backup itself is restorable.
         assert_eq!(
             reached(&[150, 320, 360], &names),
             [(150, 300), (320, 320), (360, 400)]

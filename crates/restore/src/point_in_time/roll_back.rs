@@ -1,4 +1,4 @@
-//! Takes a database back to an earlier revision that etcd had not compacted yet.
+//! Rolls a database back to an earlier revision that etcd had not compacted yet.
 
 use crate::database::write;
 use crate::error::RestoreError;
@@ -11,7 +11,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 
-/// The revisions before its own that a snapshot still has.
+/// Returns the uncompacted revisions that precede the snapshot's current one.
 pub(super) fn earlier_revisions(source: &Source) -> Result<Range<i64>, RestoreError> {
     let damaged = |error: change_log::EdgeError| RestoreError::damaged(&source.path, error);
     let data = source.data();
@@ -19,7 +19,8 @@ pub(super) fn earlier_revisions(source: &Source) -> Result<Range<i64>, RestoreEr
     Ok(database.compacted().main().max(1)..database.revision().map_err(damaged)?)
 }
 
-/// Removes the changes after a revision. `data` is the database in `file`. Returns its new length.
+/// Removes the changes after `revision` from `data`, the database in `file`. Returns its new
+/// length.
 pub(super) fn remove_changes(
     revision: i64,
     data: &dyn ReadAt,

@@ -1,4 +1,4 @@
-//! Brings a database that was put in its place to a later moment, with the changes of the change log.
+//! Rolls a copied database forward by applying the change log.
 
 use crate::database::write;
 use crate::error::RestoreError;
@@ -23,11 +23,12 @@ use std::fs::File;
 use std::path::Path;
 use text::escape::counted;
 
-/// Of a lease that had ended when the log was read the next time, some minutes later. So its keys would not have stayed much longer: mostly they are the
-/// addresses of API servers, which live 15 s and are renewed every 10 s, with a new lease each time. A key without its lease would stay for ever.
+/// The TTL for a lease that expired before its TTL could be recorded, at most minutes later. Such
+/// leases are short-lived: most hold API server addresses, with a 15 s TTL and a new lease every 10
+/// s. Without a lease, their keys would never expire.
 const ENDED_LEASE_TTL_S: i64 = 60;
 
-/// A database at a later moment, and its length in bytes.
+/// A database that has been moved to the recovery point.
 pub(crate) struct Later {
     file: LocalFile,
     bytes: u64,
@@ -39,7 +40,8 @@ impl Later {
     }
 }
 
-/// Brings the proven data of a source to the moment that is restored, and checks all of it. `None` if that is the moment of the source.
+/// Moves the verified copy of `source` to its recovery point and checks the entire result. Returns
+/// `None` if the source has no separate recovery point.
 pub(crate) fn later(
     source: &Source,
     copied: &LocalFile,
@@ -82,7 +84,7 @@ fn of_log(point: &RestorePoint, error: ChangesError) -> RestoreError {
     }
 }
 
-/// The changes that lead from a database to a point in time, and the history that they come from.
+/// Returns the changes that take `database` to `point`, and the history that they come from.
 fn changes_to(
     point: &RestorePoint,
     database: &Database<'_>,
@@ -100,7 +102,7 @@ fn changes_to(
     if names.is_empty() {
         return Err(failed(&"the change log no longer exists"));
     }
-    // This segment only confirms that the log continues the database, which the next one can do too.
+    // A segment that ends at `start` only confirms continuity, which the next one can do too.
     names.retain(|name| name.to != start || log.verify(name).is_ok());
     let (history, problems) = log.history_of(names.into_iter());
     monitor.step("changes", 0);
@@ -108,18 +110,15 @@ fn changes_to(
     let mut progress = |bytes| monitor.advance(bytes);
     let changes = history.changes(database, point.revision, &scratch, &mut progress);
     let changes = changes.map_err(|error| match (problems.first(), error) {
-        // What is missing was there.
+        // An unreadable segment explains the missing changes.
         (Some(problem), ChangesError::Missing { .. }) => failed(problem),
         (_, error) => of_log(point, error),
     })?;
     Ok((history, changes))
 }
 
-/// Reads all changes as a restore does, without writing a database. Returns how the restored state
-/// can differ from the cluster at that point in time, or nothing if the source is not rolled forward.
-///
-/// # Errors
-/// The change log does not lead there.
+/// Reads all changes as a restore would, without writing a database. Returns the ways in which the
+/// restored state can differ from the cluster at the recovery point, if the source has one.
 pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, RestoreError> {
     let Some(point) = &source.point else {
         return Ok(Vec::new());
@@ -172,7 +171,7 @@ pub fn caveats(source: &Source, monitor: &dyn Monitor) -> Result<Vec<String>, Re
     Ok(caveats)
 }
 
-/// Adds the changes up to a moment to a database. `data` is the database in `file`. Returns its new length.
+/// Applies the changes up to `point` to `data`, the database in `file`. Returns its new length.
 fn add_changes(
     point: &RestorePoint,
     data: &dyn ReadAt,

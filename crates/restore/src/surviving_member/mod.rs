@@ -1,4 +1,4 @@
-//! The data that a member has left on its disk: its database, and the tail of its WAL.
+//! Recovers the data on a member's disk: its database and the unapplied tail of its WAL.
 
 #[cfg(test)]
 mod tests;
@@ -19,11 +19,10 @@ use text::escape::size;
 /// Space for the WAL segments of the replay and of the member, which have 64 MB each.
 const RESERVE_BYTES: u64 = 384 << 20;
 
-/// Provides the node's etcd binary, and says why it cannot. It is only called if there is something
-/// to replay.
+/// Returns the path of the node's etcd binary. Called only if there is something to replay.
 pub type EtcdBinary<'e> = &'e dyn Fn() -> Result<PathBuf, String>;
 
-/// A member whose database a restore accepts.
+/// A member whose database has passed the checks of a restore.
 pub struct Survivor {
     source: Source,
     wal_dir: PathBuf,
@@ -37,19 +36,16 @@ pub struct Survivor {
 pub struct Survived {
     pub db: PathBuf,
     pub revision: i64,
-    /// Entries of the WAL that were not in the database.
+    /// The number of WAL entries that were not yet in the database.
     pub replayed_entries: u64,
-    /// Those of them that are not known to be committed.
+    /// The number of replayed entries that are not known to be committed.
     pub maybe_unconfirmed_entries: u64,
     /// Why later entries may be missing. `None` if the WAL is intact.
     pub wal_problem: Option<String>,
 }
 
 impl Survivor {
-    /// Checks every page and record of the member's database. The WAL may be damaged or missing.
-    ///
-    /// # Errors
-    /// A restore would refuse the database.
+    /// Checks every page and record of the member's database. The WAL may be corrupt or missing.
     pub fn open(
         data_dir: &Path,
         wal_dir: Option<&Path>,
@@ -76,11 +72,8 @@ impl Survivor {
         &self.source.path
     }
 
-    /// Replays the readable part of the WAL, without changing the member's files. `scratch` must not
-    /// exist, and is only created if there is something to replay.
-    ///
-    /// # Errors
-    /// There is no WAL, or etcd does not replay it.
+    /// Replays the readable part of the WAL without changing the member's files. `scratch` must not
+    /// exist, and is created only if there is something to replay.
     pub fn collect(
         &self,
         scratch: &Path,
@@ -122,8 +115,8 @@ impl Survivor {
     }
 }
 
-/// The last term in a WAL, and the highest revision to which it can take a database that has this
-/// revision and has applied this index. A request creates at most one revision.
+/// Returns the last term in the WAL, and an upper bound on the revision after replaying the entries
+/// past `applied`. Each request creates at most one revision.
 pub(super) fn wal_reach(wal_dir: &Path, (revision, applied): (i64, u64)) -> Option<(u64, i64)> {
     let log = LogFiles::open(wal_dir).ok()?;
     let segments = log.segments();

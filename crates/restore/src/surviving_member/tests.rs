@@ -1,4 +1,4 @@
-//! What a member has that lost its quorum, also what is only in its log.
+//! Tests recovery from the disk of a member that lost quorum, including writes only in its WAL.
 
 use crate::diff::compare::{ChangedKey, Difference};
 use crate::error::RestoreError;
@@ -11,9 +11,10 @@ use tempfile::TempDir;
 use test_support::etcd_binaries::{Binaries, Version, require};
 use test_support::etcd_server::{Options, Server};
 
-/// Three members of which one stopped early, one crashed after it had confirmed everything, and the last one crashed with it.
+/// Starts three members, crashes one, writes keys, then crashes the rest. Returns one of the last
+/// two members and the acknowledged keys.
 fn survivor(binaries: &Binaries) -> (Server, Vec<Vec<u8>>) {
-    // What is confirmed stays in the log, also on a machine that takes its time: the database is written much later.
+    // Delay backend commits, so that the writes exist only in the WAL even on a slow machine.
     let options = Options {
         flags: vec![
             "--backend-batch-interval=1h".into(),
@@ -25,7 +26,7 @@ fn survivor(binaries: &Binaries) -> (Server, Vec<Vec<u8>>) {
     members.pop().unwrap().crash();
     let mut survivor = members.pop().unwrap();
     let mut other = members.pop().unwrap();
-    // It may have been the leader.
+    // Retry, because the crashed member may have been the leader.
     while !survivor
         .etcdctl(&["put", "key-1", "first"])
         .status
@@ -86,7 +87,7 @@ fn all_that_was_confirmed_is_collected_from_the_disk_of_one_member(
         survived.replayed_entries > 0,
         "the crash left nothing to replay"
     );
-    // As the log is replayed here, for a comparison.
+    // Compare with the diff's independent replay of the WAL.
     let (changed, unchanged) = changes(&data_dir(&server), &survived.db);
     assert!(changed.is_empty(), "{changed:?}");
     let mut keys = confirmed;
@@ -148,13 +149,13 @@ fn a_log_that_cannot_be_replayed_is_refused_with_what_etcd_says() {
     let crashing = scratch.path().join("crashing");
     let script = "#!/bin/sh\necho 'panic: the cause' >&2; seq 100 >&2; exit 2\n";
     std::fs::write(scratch.path().join("script"), script).unwrap();
-    // A copy by another process, because a forked child can inherit a descriptor that is open for writing.
+    // Copy in another process, because a forked child can inherit a writable descriptor.
     let mut install = std::process::Command::new("install");
     let installed = install.arg(scratch.path().join("script")).arg(&crashing);
     assert!(installed.status().unwrap().success());
     let error = collect(&data_dir(&server), &crashing, &scratch.path().join("one")).unwrap_err();
     assert!(error.to_string().ends_with("panic: the cause"), "{error}");
-    // A flipped byte in the middle of the log.
+    // Flip a bit in the middle of the WAL.
     let wal = data_dir(&server).join("member/wal");
     let segment = std::fs::read_dir(wal)
         .unwrap()
