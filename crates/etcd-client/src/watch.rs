@@ -1,10 +1,10 @@
-//! A watch on all keys of a member, and the lookups that complete its events.
+//! Watches all keys of a member, and looks up the data that its events lack.
 //!
-//! The watch sets neither `prev_kv` nor `fragment`, because both make a large deletion expensive for
-//! etcd (`server/etcdserver/api/v3rpc/watch.go`). With `prev_kv`, `sendLoop` loads every deleted value
-//! into memory before it sends anything. With `fragment`, `sendFragments` recomputes the size of the
-//! fragment after each event, which takes quadratic time. Instead, a response that is too large ends
-//! the watch, and previous records are read one at a time.
+//! The watch sets neither `prev_kv` nor `fragment`, because both make a large deletion expensive
+//! for etcd (`server/etcdserver/api/v3rpc/watch.go`). With `prev_kv`, `sendLoop` loads every
+//! deleted value into memory before it sends anything. With `fragment`, `sendFragments` recomputes
+//! the size of the fragment after each event, which takes quadratic time. Instead, a response that
+//! is too large ends the watch, and previous records are read one at a time.
 
 use super::api::event::EventType;
 use super::api::kv_client::KvClient;
@@ -19,10 +19,10 @@ use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request};
 
-/// Leaves room for any value that the API server stores, and for about 80,000 deletions.
+/// Fits any value that the API server stores, or about 80,000 deletions.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
-/// Why a watch has ended.
+/// The reason that a watch ended.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchError {
@@ -118,7 +118,7 @@ impl MemberClient {
         };
         let (sender, requests) = mpsc::channel(1);
         let request_union = Some(RequestUnion::CreateRequest(create));
-        // The channel is new, so it has room.
+        // The channel is new, so it has capacity.
         let _ = sender.try_send(api::WatchRequest { request_union });
         let mut request = Request::new(ReceiverStream::new(requests));
         self.authorize(&mut request);
@@ -148,8 +148,8 @@ impl MemberClient {
         })
     }
 
-    /// The record that a key had at a revision, as etcd stored it. Returns `None` if the key did not
-    /// exist or the revision has been compacted.
+    /// Returns a key's record at a revision, as etcd stored it, or `None` if the key did not exist
+    /// or the revision has been compacted.
     pub async fn record_at(
         &self,
         key: &[u8],
@@ -172,8 +172,8 @@ impl MemberClient {
         }
     }
 
-    /// The TTL that a lease was granted with, in seconds, or `None` if the lease no longer exists. Only
-    /// the leader knows it, so this fails without a quorum.
+    /// Returns a lease's granted TTL in seconds, or `None` if the lease no longer exists. Only the
+    /// leader knows it, so this fails without a quorum.
     pub async fn lease_ttl(&self, id: i64) -> Result<Option<i64>, MemberError> {
         let request = self.without_deadline(api::LeaseTimeToLiveRequest { id });
         let mut client = LeaseClient::new(self.channel.clone());
@@ -183,8 +183,8 @@ impl MemberClient {
         Ok(Some(response.into_inner().granted_ttl).filter(|ttl_s| *ttl_s > 0))
     }
 
-    /// etcd's alert rules count a request that exceeds its deadline as a failure, but not a
-    /// range request that the client cancels.
+    /// Builds a request without a gRPC deadline. etcd's alert rules count an exceeded deadline as a
+    /// failure, but not a range request that the client cancels.
     fn without_deadline<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         self.authorize(&mut request);

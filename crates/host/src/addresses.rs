@@ -1,9 +1,8 @@
-//! Which addresses are those of this node.
+//! Determines whether an address belongs to this node.
 
 use etcd_client::host_of;
 use std::net::{IpAddr, UdpSocket};
 
-/// Whether an endpoint's address belongs to this node.
 #[must_use]
 pub fn is_here(endpoint: &str) -> bool {
     let host = host_of(endpoint);
@@ -13,8 +12,8 @@ pub fn is_here(endpoint: &str) -> bool {
     }
 }
 
-/// Only own addresses can be bound, except where the kernel allows every address (`ip_nonlocal_bind`, for example beside keepalived).
-/// Own addresses are then those of the kernel's routing table.
+/// Tests the address by binding to it. If the kernel allows binding to any address
+/// (`ip_nonlocal_bind`, as used with keepalived), consults its routing table instead.
 fn is_own_address(address: IpAddr) -> bool {
     let (family, table) = match address {
         IpAddr::V4(_) => ("ipv4", "/proc/net/fib_trie"),
@@ -68,7 +67,7 @@ mod tests {
         let v6 = "fd000000000000000000000000000001 02 40 00 80     eth0\n";
         assert!(is_in_table("fd00::1".parse().unwrap(), v6));
         assert!(!is_in_table("fd00::2".parse().unwrap(), v6));
-        // The kernel's own tables have the form that is read here.
+        // Check that the real kernel table has this format.
         let table = std::fs::read_to_string("/proc/net/fib_trie").unwrap();
         assert!(table.contains("|-- 127.0.0.1") && table.contains("/32 host LOCAL"));
     }

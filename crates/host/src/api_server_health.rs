@@ -1,6 +1,6 @@
-//! Whether the API server of the node serves.
+//! Checks whether the node's API server is ready.
 //!
-//! The request goes over the same channel as those to etcd, so there is no second HTTP client.
+//! The request uses the etcd client's channel type, which avoids a second HTTP client.
 
 use etcd_client::Connection;
 use etcd_client::MemberError;
@@ -9,7 +9,7 @@ use std::future::poll_fn;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
-/// Asks an API server whether it is ready. `Ok(None)` if it is; otherwise the status of its answer.
+/// Queries `/readyz`. Returns `None` if the API server is ready, and otherwise the HTTP status.
 pub async fn readiness(connection: &Connection) -> Result<Option<u16>, MemberError> {
     let asked = async {
         let (url, mut channel) = open(connection).await?;

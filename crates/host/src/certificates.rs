@@ -1,4 +1,4 @@
-//! Whether clients will accept the certificate of a server on this node.
+//! Checks whether clients will accept the certificate of a server on this node.
 
 use etcd_client::Trust;
 use etcd_client::tls::pem_file::read_certificates;
@@ -9,16 +9,15 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use std::path::Path;
 use std::time::Duration;
 
-/// What is wrong with a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CertificateProblem {
     /// No client accepts it.
     Refused(String),
-    /// It cannot be checked, or clients with other authorities may accept it.
+    /// It cannot be checked, or clients with other CAs may accept it.
     Unknown(String),
 }
 
-/// Checks the certificate of a server that clients reach at `host`, at a time in seconds since 1970. `None` if it is good.
+/// Checks a server certificate for `host` at a Unix time. Returns `None` if it is valid.
 #[must_use]
 pub fn problem_of(
     certificate: &OwnCertificate,
@@ -68,7 +67,7 @@ pub fn problem_of(
     }
 }
 
-/// Whether the first certificate in a file has expired. `false` if that cannot be determined.
+/// Returns whether the first certificate in a file is known to have expired.
 #[must_use]
 pub fn has_expired(file: &str, now_seconds: u64) -> bool {
     let expired = || {

@@ -1,5 +1,5 @@
-//! The archive of a node's control-plane files: manifests, certificates, keys, encryption configuration.
-//! A snapshot alone is not enough to restore a cluster.
+//! Writes and reads the archive of a node's manifests, certificates, keys and encryption
+//! configuration. A snapshot alone is not enough to restore a cluster.
 
 use disk::regular_file::{LocalFile, read_small};
 use flate2::Compression;
@@ -15,9 +15,8 @@ use std::path::{Component, Path, PathBuf};
 const MAX_FILE_BYTES: u64 = 8 << 20;
 const MAX_TOTAL_BYTES: u64 = 128 << 20;
 const MAX_ENTRIES: u64 = 100_000;
-/// How many missing files are listed.
 const NAMED: usize = 20;
-/// A directory directly below an archived one that is left out: kubeadm keeps copies of etcd's data in it.
+/// Skipped directly below an archived directory, because kubeadm keeps copies of etcd's data there.
 const LEFT_OUT: &str = "tmp";
 
 /// The result of writing an archive.
@@ -47,10 +46,10 @@ impl Archived {
     }
 }
 
-/// Writes a gzipped tar of `dirs`, which are below `root`, sorted by name. Paths are relative to `root`; owners, modes and
-/// links are kept. Files that cannot be read or are too large are left out and reported as missing.
+/// Writes a gzipped tar of `dirs`, sorted by name, with paths relative to `root`. Owners, modes and
+/// symlinks are preserved. Unreadable and oversized files are skipped and reported as missing.
 ///
-/// `go_on` is called before each entry. If it returns an error, the archive ends there and stays readable.
+/// `go_on` is called before each entry. If it fails, the archive ends there but remains readable.
 pub fn archive(
     root: &Path,
     dirs: &[PathBuf],
@@ -61,7 +60,7 @@ pub fn archive(
     let mut tar = tar::Builder::new(GzEncoder::new(out, Compression::default()));
     tar.mode(tar::HeaderMode::Complete);
     tar.follow_symlinks(false);
-    // What is still to be added, the next one last.
+    // A stack of the paths still to add.
     let mut waiting: Vec<PathBuf> = dirs.iter().rev().cloned().collect();
     while let Some(path) = waiting.pop() {
         let allowed = go_on().and_then(|()| {
@@ -134,7 +133,7 @@ pub fn archive(
     Ok(archived)
 }
 
-/// Reads some files of an archive, by their paths in it. Files that are larger than an archive has them are left out.
+/// Reads the files whose paths match `is_wanted`. Oversized files are skipped.
 pub fn read_archive(
     archive: &Path,
     is_wanted: &dyn Fn(&str) -> bool,
@@ -142,7 +141,7 @@ pub fn read_archive(
     select_from_archive(archive, is_wanted, &|_| true)
 }
 
-/// Reads the files of an archive that contain a text.
+/// Reads the files that contain `text`.
 pub fn search_archive(archive: &Path, text: &str) -> io::Result<BTreeMap<String, Vec<u8>>> {
     let contains = |content: &[u8]| {
         content
@@ -159,7 +158,7 @@ fn select_from_archive(
 ) -> io::Result<BTreeMap<String, Vec<u8>>> {
     let file = LocalFile::open(archive).map_err(io::Error::other)?;
     let bytes = io::BufReader::new(file.into_file());
-    // A small file can unpack to any size.
+    // Guard against decompression bombs.
     let unpacked = GzDecoder::new(bytes).take(MAX_TOTAL_BYTES + MAX_ENTRIES * 1024);
     let mut found = BTreeMap::new();
     for entry in tar::Archive::new(unpacked).entries()? {
@@ -176,7 +175,7 @@ fn select_from_archive(
     Ok(found)
 }
 
-/// The target of a link, without following other links. An absolute target is below `root`, as on the node.
+/// Resolves a symlink target lexically. Absolute targets are relative to `root`, as on the node.
 fn place_of(root: &Path, link: &Path, target: &Path) -> PathBuf {
     let mut place = match target.strip_prefix("/") {
         Ok(_) => root.to_path_buf(),
@@ -200,7 +199,7 @@ fn header_of(metadata: &Metadata) -> tar::Header {
     header
 }
 
-/// The value. If a file was removed or cannot be read, notes this in `archived` and returns `None`.
+/// Returns the value, or records in `archived` that the file was removed or is unreadable.
 fn noted<T>(path: &Path, result: io::Result<T>, archived: &mut Archived) -> Option<T> {
     match result {
         Ok(value) => Some(value),
@@ -211,7 +210,7 @@ fn noted<T>(path: &Path, result: io::Result<T>, archived: &mut Archived) -> Opti
                     "{} was removed while the archive was being written",
                     path.display()
                 )),
-                // A few files may be replaced at any time. More than that means that a directory was removed.
+                // A few files may be replaced at any time, but more suggest a removed directory.
                 count if count == NAMED + 1 => {
                     archived.add_missing(
                         path,

@@ -1,4 +1,4 @@
-//! The files of a node, whose root directory can be mounted elsewhere.
+//! Accesses the files of a node whose root directory may be mounted elsewhere.
 
 use disk::regular_file::{read_small, text_of};
 use platform::NodeFiles;
@@ -15,14 +15,14 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 pub struct HostRoot<'r>(pub &'r Path);
 
 impl HostRoot<'_> {
-    /// Where a path of the node is seen here. Symbolic links stay as they are.
+    /// Maps a host path to this process's view, without resolving symlinks.
     #[must_use]
     pub fn path(&self, path: &str) -> PathBuf {
         self.0.join(path.trim_start_matches('/'))
     }
 
-    /// Resolves a path of the node. Absolute symbolic links are relative to the node's root directory. Returns the path
-    /// unchanged if it does not exist.
+    /// Maps a host path and resolves its symlinks within the node's root directory. A path that
+    /// does not exist is only mapped.
     #[must_use]
     pub fn target(&self, path: &str) -> PathBuf {
         let plain = self.path(path);
@@ -39,8 +39,8 @@ impl HostRoot<'_> {
         resolved().unwrap_or(plain)
     }
 
-    /// Whether another file has taken the place of one that a pod mounts by itself. The pod still sees the earlier one, which has no name any
-    /// more.
+    /// Returns whether an individually mounted file was replaced on the host. The pod then still
+    /// sees the old, unlinked file.
     #[must_use]
     pub fn is_replaced(&self, path: &str) -> bool {
         std::fs::metadata(self.target(path)).is_ok_and(|file| file.nlink() == 0)
@@ -60,7 +60,7 @@ impl HostRoot<'_> {
 impl NodeFiles for HostRoot<'_> {
     fn read(&self, path: &str) -> io::Result<Option<String>> {
         match read_small(&self.target(path), MAX_FILE_BYTES) {
-            // Also with a comment in Latin-1: systemd reads such files.
+            // Tolerate invalid UTF-8, such as a Latin-1 comment, as systemd does.
             Ok(bytes) => Ok(Some(text_of(bytes))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),

@@ -1,31 +1,30 @@
-//! Other etcds of a node, each with a part of the objects of Kubernetes: the API server stores events elsewhere
-//! (`--etcd-servers-overrides`), as kOps and kubespray set it up.
+//! Finds the additional etcd clusters in which the API server stores some resources
+//! (`--etcd-servers-overrides`), as kOps and kubespray configure for events.
 //!
-//! All of them are backed up. To leave one out by mistake is worse than a backup too many.
+//! All of them are backed up, because missing one is worse than an unnecessary backup.
 
 use serde::Serialize;
 
-/// Another etcd than the one that has all other objects.
+/// An etcd cluster other than the API server's main one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct OtherEtcd {
-    /// Its name, from what it stores: `events`. Letters, digits and dashes.
+    /// Derived from the stored resource, such as `events`. Only letters, digits and dashes.
     pub name: String,
-    /// Where its members listen. The member of this node is one of them, if the node has one.
+    /// The endpoints of all members, including this node's if it has one.
     pub endpoints: Vec<String>,
-    /// The certificate authority of the members. `None` without TLS.
+    /// The members' CA certificate, or `None` without TLS.
     pub cacert: Option<String>,
-    /// A client certificate. `None` if the files of the node name none.
+    /// A client certificate, if the node's files name one.
     pub cert: Option<String>,
-    /// The private key of `cert`.
     pub key: Option<String>,
-    /// The file that says so.
+    /// The file that configures this cluster.
     pub found_in: String,
 }
 
-/// The etcds in the value of `--etcd-servers-overrides`: `GROUP/RESOURCE#SERVER;SERVER,…`. Resources with the same servers are in one etcd,
-/// with the name of the first. What cannot be read is returned as the second value.
+/// Parses `--etcd-servers-overrides` (`GROUP/RESOURCE#SERVER;SERVER,…`) into clusters and problems.
+/// Resources with the same servers form one cluster, named after the first.
 pub(super) fn overrides(value: &str, main: &[String]) -> (Vec<(String, Vec<String>)>, Vec<String>) {
-    /// There are a few resources. A longer list is not what anyone wrote by hand.
+    /// Far more than any handwritten list has.
     const MOST: usize = 64;
     let mut etcds: Vec<(String, Vec<String>)> = Vec::new();
     let mut problems = Vec::new();
@@ -60,7 +59,6 @@ pub(super) fn overrides(value: &str, main: &[String]) -> (Vec<(String, Vec<Strin
     (etcds, problems)
 }
 
-/// The URLs of servers, in a list with this separator.
 pub(super) fn servers_of(list: &str, separator: char) -> Vec<String> {
     let servers = list.split(separator).map(str::trim);
     let is_url = |server: &&str| server.starts_with("http://") || server.starts_with("https://");
@@ -79,7 +77,8 @@ fn same(one: &[String], other: &[String]) -> bool {
     sorted(one) == sorted(other)
 }
 
-/// The name of an etcd, as the name of a directory: `/events` is `events`, `apps/deployments` is `apps-deployments`.
+/// Converts a resource to a directory name: `/events` becomes `events`, and `apps/deployments`
+/// becomes `apps-deployments`.
 fn name_of(resource: &str) -> Option<String> {
     const MAX_CHARS: usize = 63;
     let name = resource.trim_start_matches('/').replace(['/', '.'], "-");

@@ -1,8 +1,8 @@
-//! The files that the API server of a node reads, from its flags: a restore on a new machine needs them, too.
+//! Finds the files that the API server's flags refer to, which a restore on a new machine needs.
 //!
-//! Every flag with a path counts, except a few: a list of the flags that name files would be wrong with the next version of Kubernetes. A
-//! file that is not visible here is reported as missing, because the API server runs with it. For files that packages bring, this is only a
-//! warning, so that a certificate bundle causes no alert.
+//! Any flag whose value is a path counts, with a few exceptions, because a list of file flags would
+//! go stale with each Kubernetes release. A file that is not visible here is reported as missing.
+//! For operating system files that is only a warning, so a CA bundle raises no alert.
 
 use super::node_files::{NodeFiles, not_yaml, parent, plain};
 use super::static_pod::StaticPod;
@@ -14,7 +14,7 @@ use serde::Deserialize;
 const CONTAINER: &str = "kube-apiserver";
 const ENCRYPTION: &str = "encryption-provider-config";
 const ADMISSION: &str = "admission-control-config-file";
-/// Flags with a value that begins with a slash, and that is not a file which the API server reads.
+/// Flags whose values start with a slash but are not input files.
 const OTHER_FLAGS: [&str; 7] = [
     "audit-log-path",
     "authorization-always-allow-paths",
@@ -24,7 +24,7 @@ const OTHER_FLAGS: [&str; 7] = [
     "log-dir",
     "log-file",
 ];
-/// Directories that packages of the operating system fill.
+/// Directories that operating system packages populate.
 const OF_THE_SYSTEM: [&str; 5] = [
     "/etc/ssl/certs",
     "/etc/pki",
@@ -33,17 +33,16 @@ const OF_THE_SYSTEM: [&str; 5] = [
     "/usr/local/share/ca-certificates",
 ];
 
-/// A file that a flag of the API server refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ReferredFile {
-    /// On the node.
+    /// The path on the node.
     pub(super) path: String,
     /// The flag, without dashes.
     pub(super) flag: String,
 }
 
 impl ReferredFile {
-    /// Whether the operating system brings it, so that a new machine has it.
+    /// Returns whether the operating system provides the file, so that a new machine has it too.
     pub(super) fn is_of_the_system(&self) -> bool {
         OF_THE_SYSTEM.iter().any(|dir| {
             let rest = self.path.strip_prefix(dir);
@@ -52,18 +51,15 @@ impl ReferredFile {
     }
 }
 
-/// What is known of the API server of a node.
+/// The configuration of a node's API server.
 #[derive(Debug, Default)]
 pub(super) struct ApiServer {
-    /// The files that its flags refer to.
     pub(super) files: Vec<ReferredFile>,
-    /// The file that says how it encrypts.
+    /// The path of the encryption configuration.
     pub(super) encryption: Option<String>,
-    /// Where it stores some resources, if not where it stores all others.
     pub(super) etcds: Vec<OtherEtcd>,
-    /// Its version, if the tag of its image says it.
+    /// Taken from the image tag.
     pub(super) version: Option<String>,
-    /// What could not be found out.
     pub(super) problems: Vec<String>,
 }
 
@@ -73,7 +69,7 @@ fn is_version(tag: &&str) -> bool {
 }
 
 impl ApiServer {
-    /// Reads the manifest of its static pod, if there is one.
+    /// Reads the static pod manifest, if it exists.
     pub(super) fn in_pod(files: &dyn NodeFiles, manifest: &str) -> Self {
         let text = match files.read(manifest) {
             Ok(Some(text)) => text,
@@ -98,7 +94,7 @@ impl ApiServer {
         }
     }
 
-    /// From its flags, as words of a command line in a file.
+    /// Reads the command line `words`, which came from the file `found_in`.
     pub(super) fn with_flags(
         found_in: &str,
         words: &[String],
@@ -111,7 +107,7 @@ impl ApiServer {
             if OTHER_FLAGS.contains(&flag.as_str()) {
                 continue;
             }
-            // A certificate, its key, and names after a colon.
+            // The value can have the form `CERT,KEY:NAMES`.
             let paths = value.split(':').next().unwrap_or_default().split(',');
             for path in paths.filter(|path| path.starts_with('/')) {
                 let inside = plain(path);
@@ -119,7 +115,7 @@ impl ApiServer {
                 if flag == ENCRYPTION {
                     server.encryption = Some(path.clone());
                 }
-                // The last one counts.
+                // The last occurrence wins.
                 if flag == ADMISSION {
                     admission = Some(inside);
                 }
@@ -137,7 +133,6 @@ impl ApiServer {
         server
     }
 
-    /// Where it stores some resources, by its flags.
     fn add_etcds(&mut self, found_in: &str, flags: &Settings, on_node: &dyn Fn(&str) -> String) {
         let value = |name: &str| flags.get(name).map_or("", String::as_str);
         let main = servers_of(value("etcd-servers"), ',');
@@ -157,7 +152,8 @@ impl ApiServer {
         self.problems.extend(problems);
     }
 
-    /// The files that the configuration of admission plugins refers to. Its own path is that in the pod.
+    /// Adds the files that the admission configuration refers to. `config` is a path inside the
+    /// pod.
     fn add_plugins(
         &mut self,
         config: &str,
@@ -175,7 +171,7 @@ impl ApiServer {
         }
         let text = match files.read(&on_node(config)) {
             Ok(Some(text)) => text,
-            // That it is missing is reported with its flag.
+            // The missing file is reported through its flag.
             Ok(None) => return,
             Err(error) => return self.problems.push(format!("{config}: {error}")),
         };

@@ -1,8 +1,8 @@
-//! An etcd that this process finds only by the flags of the API server: kubespray's, and others that run as a service of the node, seen from
-//! a pod. Also nodes whose API server uses the etcd of other nodes.
+//! Locates etcd from the API server's flags alone. A pod needs this when etcd runs as a host
+//! service, as with kubespray.
 //!
-//! Not every control-plane node of kubespray has an etcd. So a pod finds that out itself, by the flags of the API server and the addresses of
-//! its node.
+//! Not every control-plane node has an etcd member, so the flags are compared with the node's
+//! addresses.
 
 use super::api_server::ApiServer;
 use super::kubeadm::{API_SERVER_MANIFEST, KUBELET};
@@ -12,11 +12,10 @@ use crate::additional_etcds::servers_of;
 use crate::located_etcd::{FoundEtcd, FoundMember, Platform, PlatformError, read};
 
 const CONFIG_DIR: &str = "/etc/kubernetes";
-/// Where kubespray has etcd's certificates.
 pub(super) const KUBESPRAY_CERTIFICATES: &str = "/etc/ssl/etcd/";
 const DATA_DIR: &str = "/var/lib/etcd";
 
-/// `is_here` says whether the address in a URL is one of this node.
+/// Locates the local member. `is_here` returns whether a URL's address belongs to this node.
 pub(super) fn find(
     files: &dyn NodeFiles,
     is_here: &dyn Fn(&str) -> bool,

@@ -1,7 +1,8 @@
-//! The control plane of a node: what starts each of its parts, and what its own etcd is.
+//! Reads a node's control plane: what starts each component, and how its etcd member is configured.
 //!
-//! A part is a static pod, or a service of systemd. The kubelet runs what is in every file of its folder whose name does not begin with a
-//! dot (kubernetes/kubernetes: `pkg/kubelet/config/file.go`), so all of them are read. A service is found by the name of its unit.
+//! A component is a static pod or a systemd service. All manifests except dotfiles are read, as the
+//! kubelet does (kubernetes/kubernetes: `pkg/kubelet/config/file.go`). Services are found by unit
+//! name.
 
 use super::microshift;
 use super::node_files::NodeFiles;
@@ -13,22 +14,21 @@ use crate::located_etcd::{Platform, PlatformError, read};
 use crate::platforms::RestoredBy;
 use serde::{Deserialize, Serialize};
 
-/// The folder of the manifests, where kubeadm has it.
+/// kubeadm's static pod manifest directory.
 pub const MANIFESTS: &str = "/etc/kubernetes/manifests";
 
-/// A part of the control plane that is stopped during a restore.
+/// A control-plane component that is stopped during a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Component {
     Etcd,
-    /// The API server.
     KubeApiserver,
     KubeControllerManager,
     KubeScheduler,
 }
 
 impl Component {
-    /// All of them, in the order in which they start.
+    /// All components, in startup order.
     pub const ALL: [Component; 4] = [
         Component::Etcd,
         Component::KubeApiserver,
@@ -36,7 +36,7 @@ impl Component {
         Component::KubeScheduler,
     ];
 
-    /// The name of its container, and of its unit.
+    /// Returns the name of the component's container and systemd unit.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -48,88 +48,79 @@ impl Component {
     }
 }
 
-/// What starts a part of the control plane.
+/// The mechanism that starts a component.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StartedBy {
-    /// The kubelet, because of the manifest with this name in its folder.
+    /// The kubelet, from the manifest with this file name.
     #[serde(rename = "file")]
     Manifest(String),
-    /// systemd, as the service with this name, without `.service`.
+    /// systemd, from the unit with this name, without `.service`.
     #[serde(rename = "unit")]
     Unit(String),
 }
 
-/// A part of the control plane of a node.
+/// A component as it is configured on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// What it runs.
     pub component: Component,
     pub started_by: StartedBy,
-    /// Its command line.
     pub command: Vec<String>,
-    /// The image of its container.
     pub image: Option<String>,
     pub image_tag: Option<String>,
 }
 
-/// The control plane of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlPlane {
-    /// What is there, in the order in which it starts.
+    /// The components that are present, in startup order.
     pub parts: Vec<Part>,
-    /// The node's own member of etcd.
     pub member: OwnMember,
-    /// The API server on this node, if there is one.
     pub api_server: Option<OwnApiServer>,
 }
 
-/// The node's own member, as its manifest or its service has it. All paths are on the node.
+/// The node's etcd member, as configured in its manifest or service. Paths are host paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnMember {
     pub name: String,
-    /// The URLs for other members, with commas between them.
+    /// Comma-separated.
     pub peer_urls: String,
     pub data_dir: String,
-    /// The directory of the log, if it is not in the data directory.
+    /// Set only if the WAL is not at its default location in the data directory.
     pub wal_dir: Option<String>,
-    /// The version of etcd, if the tag of the image says it.
+    /// Taken from the image tag.
     pub version: Option<EtcdVersion>,
-    /// The members with which it was started first, as the flag has them.
+    /// The raw flag value.
     pub initial_cluster: Option<String>,
-    /// The quota of its database, as the flag has it.
+    /// The raw flag value.
     pub quota_backend_bytes: Option<String>,
-    /// Its certificate for clients, and the authority that signed it.
+    /// The certificate presented to clients.
     pub certificate: Option<OwnCertificate>,
-    /// Its certificate for other members, and the authority that signed it.
     pub peer_certificate: Option<OwnCertificate>,
 }
 
-/// The API server of a node. All paths are on the node.
+/// The node's API server. Paths are host paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnApiServer {
     pub url: String,
-    /// Its own certificate, and the authority of the cluster.
+    /// The serving certificate, with the cluster CA.
     pub certificate: Option<OwnCertificate>,
-    /// The authority of the cluster.
+    /// The cluster CA.
     pub ca_file: Option<String>,
-    /// A certificate of a client, and its key: that for kubelets. Its user can see whether the API server is ready.
+    /// The kubelet client certificate and key, whose user may check the API server's readiness.
     pub client: Option<(String, String)>,
-    /// The key by which it checks tokens of service accounts.
     pub service_account_key_file: Option<String>,
-    /// How all its keys in etcd begin.
     pub etcd_prefix: String,
 }
 
-/// A certificate of a server, on the node.
+/// The host paths of a server certificate and its CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnCertificate {
     pub file: String,
-    /// The authority that signed it.
     pub ca_file: String,
 }
 
 impl ControlPlane {
-    /// That of a node of this platform. `None` if it has no etcd, or if tools of the platform restore it.
+    /// Reads the control plane. Returns `None` if the node has no etcd, or if the platform's own
+    /// tools restore it.
     pub fn of(platform: Platform, files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
         match platform.restored_by() {
             Some(RestoredBy::Parts) => ControlPlane::read(files),
@@ -138,7 +129,7 @@ impl ControlPlane {
         }
     }
 
-    /// Reads the manifests and the services of a node. `None` if it has no etcd.
+    /// Reads the node's manifests and services. Returns `None` if it has no etcd.
     pub fn read(files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
         let (mut parts, mut member, mut api_server) = (Vec::new(), None, None);
         for file in files.names(MANIFESTS) {
@@ -151,7 +142,7 @@ impl ControlPlane {
                 continue;
             };
             for component in Component::ALL {
-                // What is no such pod is none of ours, as for the kubelet.
+                // Skip files that do not define this component's pod.
                 let Ok(pod) = StaticPod::read(&text, component.name()) else {
                     continue;
                 };
@@ -183,7 +174,7 @@ impl ControlPlane {
         }
         for component in Component::ALL {
             let has_manifest = parts.iter().any(|part| part.component == component);
-            // A package can bring a unit that nobody uses.
+            // A package can install a unit that is never used.
             if has_manifest && !is_enabled(files, component.name()) {
                 continue;
             }
@@ -200,7 +191,7 @@ impl ControlPlane {
                     let found = found
                         .ok_or_else(|| incomplete("etcd's --data-dir flag is not set".into()))?;
                     let dirs = [Some(&found.data_dir), found.wal_dir.as_ref()];
-                    // What systemd makes of such a path is not known here.
+                    // systemd's expansion of such a path cannot be reproduced here.
                     let unclear =
                         |dir: &&&String| !dir.starts_with('/') || dir.contains(['%', '$']);
                     if let Some(dir) = dirs.iter().flatten().find(unclear) {
@@ -237,7 +228,7 @@ impl ControlPlane {
         }))
     }
 
-    /// That of `MicroShift`, which is one service. `None` if it has no etcd.
+    /// Reads `MicroShift`'s control plane, which is a single service. Returns `None` without etcd.
     fn of_microshift(files: &dyn NodeFiles) -> Result<Option<Self>, PlatformError> {
         let Some(etcd) = microshift::etcd(files)? else {
             return Ok(None);
@@ -245,7 +236,7 @@ impl ControlPlane {
         let part = Part {
             component: Component::Etcd,
             started_by: StartedBy::Unit(etcd.unit.into()),
-            // Its process is not etcd itself.
+            // The service's process is not etcd itself.
             command: Vec::new(),
             image: None,
             image_tag: None,
@@ -257,7 +248,6 @@ impl ControlPlane {
         }))
     }
 
-    /// The part that runs a component.
     #[must_use]
     pub fn part(&self, component: Component) -> Option<&Part> {
         let mut all = self.parts.iter();
@@ -266,7 +256,7 @@ impl ControlPlane {
 }
 
 impl StartedBy {
-    /// For messages.
+    /// Returns the manifest path or unit name, for messages.
     #[must_use]
     pub fn name(&self) -> String {
         match self {
@@ -276,14 +266,14 @@ impl StartedBy {
     }
 }
 
-/// Whether systemd starts this service with the machine.
+/// Returns whether systemd starts the service at boot.
 fn is_enabled(files: &dyn NodeFiles, unit: &str) -> bool {
     files.exists(&format!(
         "/etc/systemd/system/multi-user.target.wants/{unit}.service"
     ))
 }
 
-/// Whether none of the parts runs the component that is also in this file.
+/// Fails if `parts` already has the component that `path` defines.
 fn is_new(parts: &[Part], component: Component, path: &str) -> Result<(), String> {
     let Some(twice) = parts.iter().find(|part| part.component == component) else {
         return Ok(());
@@ -311,14 +301,15 @@ impl OwnMember {
             wal_dir: None,
             version: None,
             initial_cluster: None,
-            // Nobody can change it (openshift/microshift: `pkg/config/config.go`).
+            // Not configurable (openshift/microshift: `pkg/config/config.go`).
             quota_backend_bytes: Some("8589934592".into()),
             certificate: None,
             peer_certificate: None,
         }
     }
 
-    /// With etcd's own defaults. `None` without a data directory: the default one depends on where etcd is started.
+    /// Applies etcd's defaults. Returns `None` without `data-dir`, whose default depends on the
+    /// working directory.
     fn of_settings(settings: &Settings, on_node: &dyn Fn(&str) -> String) -> Option<Self> {
         let path = |name: &str| settings.get(name).map(|path| on_node(path));
         let or = |name: &str, default: &str| {
@@ -363,7 +354,7 @@ impl OwnApiServer {
             let value = settings.get(name);
             value.map_or_else(|| default.to_string(), Clone::clone)
         };
-        // Its certificate is for the address that it tells others.
+        // The certificate is issued for the advertised address.
         let bound = settings.get("bind-address");
         let bound = bound.filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
         let advertised = settings.get("advertise-address");
@@ -375,7 +366,7 @@ impl OwnApiServer {
         let ca_file = path("client-ca-file");
         OwnApiServer {
             url: format!("https://{host}:{}", or("secure-port", "6443")),
-            // At an address that it does not tell others, its certificate need not be valid.
+            // The certificate need not be valid for an address that is not advertised.
             certificate: path("tls-cert-file")
                 .zip(ca_file.clone())
                 .filter(|_| advertised.is_some())
@@ -388,13 +379,12 @@ impl OwnApiServer {
     }
 }
 
-/// The version in a tag such as `3.6.6-0`.
+/// Parses a tag such as `3.6.6-0`.
 fn version_of_tag(tag: &str) -> Option<EtcdVersion> {
     let version = tag.split_once('-').map_or(tag, |(version, _)| version);
     version.parse().ok()
 }
 
-/// The tag of a component's image in its manifest.
 #[must_use]
 pub fn image_tag(manifest: &str, component: Component) -> Option<String> {
     let pod = StaticPod::read(manifest, component.name()).ok()?;

@@ -1,8 +1,7 @@
-//! systemd's environment files, read as systemd reads them (`systemd.exec(5)`, `EnvironmentFile=`): quotes,
-//! escapes and continued lines, and no other syntax of a shell. A comment always ends with its line, as in
-//! systemd 254 and later.
+//! Parses environment files as systemd does (`systemd.exec(5)`, `EnvironmentFile=`): quotes,
+//! escapes and line continuations, but no other shell syntax. A comment always ends with its line,
+//! as in systemd 254 and later.
 
-/// The state of the parser before a character.
 enum State {
     BeforeKey,
     Comment,
@@ -23,13 +22,13 @@ fn is_line_end(c: char) -> bool {
     matches!(c, '\n' | '\r')
 }
 
-/// The assignments of a file, in order. Other lines are ignored, as in systemd.
+/// Returns the assignments in order. Other lines are ignored, as in systemd.
 #[must_use]
 pub fn parse(text: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut key = String::new();
     let mut value = String::new();
-    // Where the spaces at the end of the value begin.
+    // The offset of the value's trailing whitespace.
     let mut trailing: Option<usize> = None;
     let mut state = State::BeforeKey;
     for c in text.chars() {
@@ -135,7 +134,7 @@ mod tests {
         all.pop().map(|(_, value)| value)
     }
 
-    /// The values are those that systemd 252 and 257 themselves have given for these files.
+    /// The expected values were recorded from systemd 252 and 257.
     #[test]
     fn files_are_read_as_systemd_reads_them() {
         for (text, value) in [

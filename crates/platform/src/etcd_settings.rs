@@ -1,15 +1,14 @@
-//! etcd's own settings, by the names of its flags, from the same sources as in etcd itself: its command line, its
-//! environment, its configuration file.
+//! Reads etcd's settings from its command line, environment or configuration file.
 
 use super::node_files::not_yaml;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// Settings by the names of their flags.
+/// Settings, keyed by flag name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Settings(BTreeMap<String, String>);
 
-/// The flags in a command line, in their order, with their values: `--name=value` or `--name value`.
+/// Returns the `--name=value` and `--name value` pairs of a command line, in order.
 pub(super) fn flags(words: &[String]) -> Vec<(String, String)> {
     let mut flags = Vec::new();
     let mut words = words.iter().peekable();
@@ -31,7 +30,7 @@ pub(super) fn flags(words: &[String]) -> Vec<(String, String)> {
     flags
 }
 
-/// The parts of etcd's configuration file that are used. In etcd this is `embed.Config`.
+/// The subset of etcd's `embed.Config` that is needed here.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct ConfigFile {
@@ -61,12 +60,11 @@ struct Security {
 }
 
 impl Settings {
-    /// From a command line: `--name=value` or `--name value`.
     pub(super) fn from_words(words: &[String]) -> Self {
         Settings(flags(words).into_iter().collect()).without_empty()
     }
 
-    /// From an environment: `ETCD_SOME_NAME` is the flag `--some-name`.
+    /// Maps `ETCD_SOME_NAME` to the flag `--some-name`.
     pub(super) fn from_environment(variables: &[(String, String)]) -> Self {
         let settings = variables.iter().filter_map(|(name, value)| {
             let name = name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
@@ -75,7 +73,6 @@ impl Settings {
         Settings(settings.collect()).without_empty()
     }
 
-    /// From a configuration file.
     pub(super) fn from_config_file(text: &str) -> Result<Self, String> {
         let config: ConfigFile = serde_saphyr::from_str(text).map_err(|error| not_yaml(&error))?;
         let mut settings = BTreeMap::new();
@@ -117,13 +114,12 @@ impl Settings {
         Ok(Settings(settings).without_empty())
     }
 
-    /// Removes empty values: they count as not set.
+    /// Removes empty values, which count as unset.
     fn without_empty(mut self) -> Self {
         self.0.retain(|_, value| !value.is_empty());
         self
     }
 
-    /// The settings except these.
     pub(super) fn without(mut self, names: &[&str]) -> Self {
         self.0.retain(|name, _| !names.contains(&name.as_str()));
         self
@@ -141,7 +137,7 @@ impl Settings {
         self
     }
 
-    /// Where the member listens to this node's own clients.
+    /// Returns the client URL to use from this node.
     pub(super) fn endpoint(&self) -> Option<String> {
         let urls = self
             .get("listen-client-urls")
@@ -149,8 +145,8 @@ impl Settings {
         local_url(urls)
     }
 
-    /// Where the member serves metrics, if its client port does not: with `listen-client-http-urls`
-    /// that port serves only gRPC (etcd-io/etcd: `server/embed/serve.go`).
+    /// Returns the metrics URLs if the client port serves only gRPC, as it does with
+    /// `listen-client-http-urls` (etcd-io/etcd: `server/embed/serve.go`).
     pub(super) fn metrics_urls(&self) -> Vec<String> {
         let Some(http) = self.get("listen-client-http-urls") else {
             return Vec::new();
@@ -163,7 +159,7 @@ impl Settings {
     }
 }
 
-/// The URL on loopback, or otherwise the first URL.
+/// Returns the loopback URL, or else the first one.
 pub(super) fn local_url(urls: &str) -> Option<String> {
     let urls: Vec<_> = urls
         .split(',')

@@ -1,5 +1,5 @@
-//! Which versions of etcd can start from a database (etcd-io/etcd: `server/storage/schema/schema.go`,
-//! `server/etcdserver/version/downgrade.go`).
+//! Determines which etcd versions can start from a database (etcd-io/etcd:
+//! `server/storage/schema/schema.go`, `server/etcdserver/version/downgrade.go`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,14 +11,13 @@ pub struct EtcdVersion {
     minor: u32,
 }
 
-/// The oldest version for which a data directory is made.
+/// The oldest version for which a data directory can be created.
 const OLDEST: EtcdVersion = EtcdVersion { major: 3, minor: 4 };
-/// The last version that reads the snapshot of raft, or writes one.
+/// The last version that reads or writes Raft snapshot files.
 const LAST_WITH_SNAPSHOT: EtcdVersion = EtcdVersion { major: 3, minor: 7 };
-/// The newest version that was tried.
+/// The newest tested version.
 const NEWEST: EtcdVersion = EtcdVersion { major: 3, minor: 8 };
 
-/// Why a version can't start from a database.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum VersionProblem {
@@ -51,7 +50,7 @@ impl fmt::Display for EtcdVersion {
 impl FromStr for EtcdVersion {
     type Err = VersionProblem;
 
-    /// Reads `3.6`, and also `3.6.5` and `v3.6.5`.
+    /// Parses `3.6`, `3.6.5` or `v3.6.5`.
     fn from_str(text: &str) -> Result<Self, VersionProblem> {
         let mut parts = text
             .trim_start_matches('v')
@@ -69,22 +68,20 @@ impl FromStr for EtcdVersion {
 }
 
 impl EtcdVersion {
-    /// Whether this version reads or writes raft's snapshot in a file of its own.
+    /// Returns whether this version reads or writes Raft snapshot files.
     #[must_use]
     pub fn has_snapshot_file(self) -> bool {
         self <= LAST_WITH_SNAPSHOT
     }
 
-    /// The oldest version that starts from a database with these versions in it: the storage version, which etcd has from 3.6 on,
-    /// and the version of the cluster, which it has from 3.5 on.
-    ///
-    /// # Errors
-    /// A version that this program does not know.
+    /// Returns the oldest version that can start from a database with this storage version (since
+    /// etcd 3.6) and cluster version (since 3.5). Fails on unknown versions.
     pub fn of_data(
         storage_version: Option<&str>,
         cluster_version: Option<&str>,
     ) -> Result<Self, VersionProblem> {
-        // A new cluster has this version until all its members have started (etcd: `api/version/version.go`, `MinClusterVersion`).
+        // A new cluster has this version until all members have started (etcd:
+        // `api/version/version.go`, `MinClusterVersion`).
         let cluster_version = cluster_version.filter(|version| *version != "3.0.0");
         let mut oldest = OLDEST;
         for text in [storage_version, cluster_version].into_iter().flatten() {
@@ -96,10 +93,8 @@ impl EtcdVersion {
         Ok(oldest)
     }
 
-    /// The version for which a data directory is made.
-    ///
-    /// # Errors
-    /// The version that was asked for does not start from the data.
+    /// Returns the version to restore for: `wanted`, or else `self`, the oldest that the data
+    /// allows. Fails if `wanted` is older.
     pub fn for_data(self, wanted: Option<EtcdVersion>) -> Result<EtcdVersion, VersionProblem> {
         match wanted {
             Some(wanted) if wanted < self => Err(VersionProblem::TooOld {

@@ -1,9 +1,9 @@
-//! What a pod sees of a node: one entry for each way in which platforms lay out their files.
+//! Lists the host paths that a pod mounts for each platform's file layout.
 
 use std::fmt;
 
-/// Where a node has the files of etcd. A pod mounts only the files that it needs. It does not start if one of them is missing, so each
-/// layout has its own pods.
+/// The locations of etcd's files on a node. A pod mounts only what it needs and does not start if a
+/// path is missing, so each layout has its own pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeLayout {
     /// kubeadm, and others that run etcd as a static pod.
@@ -26,36 +26,33 @@ pub enum NodeLayout {
     Talos,
 }
 
-/// Whose files etcd's are. Root without capabilities cannot read what only another user can read.
+/// The owner of etcd's files. Root without capabilities cannot read another user's private files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owner {
-    /// Root's.
     Root,
-    /// Those of a user of etcd.
+    /// A dedicated etcd user.
     Other,
-    /// Root's by default. The cluster can be set up so that they are those of a user of etcd.
+    /// Root by default, but configurable to be a dedicated etcd user.
     ByConfiguration,
 }
 
-/// A directory or file of the node that a pod mounts.
+/// A host directory or file that a pod mounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mount {
     pub path: &'static str,
-    /// The type of the hostPath volume. The pod does not start if the path has another type. Empty if it need not exist.
+    /// The hostPath type, which must match for the pod to start. Empty if the path need not exist.
     pub kind: &'static str,
-    /// Whether others mount and unmount filesystems in it. They must not stay mounted here.
+    /// Whether the host mounts and unmounts filesystems below the path, which the pod must not pin.
     pub has_mounts: bool,
 }
 
-/// Everything that differs between layouts.
 struct Entry {
     layout: NodeLayout,
     name: &'static str,
     mounts: &'static [Mount],
     owner: Owner,
-    /// Where the owner is not root: for whom it is written down.
+    /// Describes, for messages, the setups in which root does not own the files.
     read_capability_for: &'static str,
-    /// The type of the hostPath volume of the backups.
     backups_kind: &'static str,
 }
 
@@ -66,7 +63,8 @@ const fn directory(path: &'static str) -> Mount {
     }
 }
 
-/// A container runtime creates a directory if there is none, so this is only for what every such node has, or may get later.
+/// Use only for paths that every such node has or may get later, because the container runtime
+/// creates a directory if the path is missing.
 const fn optional(path: &'static str) -> Mount {
     Mount {
         path,
@@ -75,12 +73,12 @@ const fn optional(path: &'static str) -> Mount {
     }
 }
 
-/// Its files can't be mounted one by one: without them, a container runtime would create directories in their places.
+/// Mounted as a whole, because the container runtime would create directories for missing files.
 const KUBELET: Mount = Mount {
     has_mounts: true,
     ..optional("/var/lib/kubelet")
 };
-/// For the file of the database. Another directory, or none, is no reason that the pod does not start.
+/// Provides the database file. The pod must start even if the data directory is elsewhere.
 const DATA: Mount = optional("/var/lib/etcd");
 const KUBERNETES: Mount = directory("/etc/kubernetes");
 const CREATED: &str = "DirectoryOrCreate";
@@ -111,8 +109,8 @@ const ENTRIES: [Entry; 9] = [
             KUBERNETES,
             KUBELET,
             DATA,
-            // Only nodes of the group `etcd` have it. Others get an empty one, which says nothing. Otherwise, a container runtime would create a
-            // directory in its place, and kubespray could not write it later.
+            // Only nodes in the `etcd` group have this file. Others get an empty one, because a
+            // directory created in its place would stop kubespray from writing it later.
             Mount {
                 kind: "FileOrCreate",
                 ..optional("/etc/etcd.env")
@@ -126,7 +124,7 @@ const ENTRIES: [Entry; 9] = [
     Entry {
         layout: NodeLayout::Rancher,
         name: "rancher",
-        // With `data-dir`, the second one does not exist, and the server reports what to do.
+        // With `data-dir` set, the second path does not exist, and the server explains what to do.
         mounts: &[directory("/etc/rancher"), optional("/var/lib/rancher")],
         owner: Owner::ByConfiguration,
         read_capability_for: "RKE2 with a hardening profile",
@@ -162,7 +160,7 @@ const ENTRIES: [Entry; 9] = [
     Entry {
         layout: NodeLayout::K0s,
         name: "k0s",
-        // The kubelet of k0s has its directory in it, too.
+        // This also contains the directory of k0s's kubelet.
         mounts: &[Mount {
             has_mounts: true,
             ..directory("/var/lib/k0s")
@@ -174,8 +172,8 @@ const ENTRIES: [Entry; 9] = [
     Entry {
         layout: NodeLayout::Talos,
         name: "talos",
-        // The kubelet runs in a container that sees neither of them (siderolabs/talos: `services/kubelet.go`), so it can check no type.
-        // Every control-plane node has them.
+        // The kubelet's container sees neither path (siderolabs/talos: `services/kubelet.go`), so
+        // it cannot check their types. Every control-plane node has both.
         mounts: &[optional("/system/secrets/etcd"), DATA],
         owner: Owner::Other,
         read_capability_for: "Talos",
@@ -190,18 +188,17 @@ impl NodeLayout {
         all.find(|entry| entry.layout == self).unwrap_or(FIRST)
     }
 
-    /// All layouts, in the order in which messages list them.
+    /// Returns all layouts, in the order in which messages list them.
     pub fn all() -> impl Iterator<Item = NodeLayout> {
         ENTRIES.iter().map(|entry| entry.layout)
     }
 
-    /// Its name in flags and labels.
+    /// Returns the name used in flags and labels.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.entry().name
     }
 
-    /// Parses the name of a layout, as it is in flags and labels.
     pub fn parse(name: &str) -> Result<Self, String> {
         let found = Self::all().find(|layout| layout.name() == name);
         found.ok_or_else(|| {
@@ -211,25 +208,25 @@ impl NodeLayout {
         })
     }
 
-    /// The directories and files of the node that a pod mounts read-only.
+    /// Returns the host paths that a pod mounts read-only.
     #[must_use]
     pub fn mounts(self) -> &'static [Mount] {
         self.entry().mounts
     }
 
-    /// Whose files etcd's are.
     #[must_use]
     pub fn owner(self) -> Owner {
         self.entry().owner
     }
 
-    /// The type of the hostPath volume of the backups.
+    /// Returns the hostPath type of the backup volume.
     #[must_use]
     pub fn backups_kind(self) -> &'static str {
         self.entry().backups_kind
     }
 
-    /// Where pods can have the capability to read files of other users, for people.
+    /// Lists, for messages, the setups in which pods may have the capability to read other users'
+    /// files.
     #[must_use]
     pub fn read_capability_for() -> String {
         let all = ENTRIES.iter().map(|entry| entry.read_capability_for);

@@ -1,5 +1,5 @@
-//! What the files of a node must say before an empty member of etcd starts: all members, and a cluster that exists. With what they say
-//! after an installation, an empty member would begin a cluster of its own.
+//! Edits a node's etcd configuration so that an empty member joins the existing cluster. With the
+//! settings from its installation, it would bootstrap a new cluster.
 
 use super::control_plane::Component;
 use super::node_files::NodeFiles;
@@ -12,18 +12,17 @@ const CLUSTER: &str = "initial-cluster";
 const STATE: &str = "initial-cluster-state";
 const EXISTING: &str = "existing";
 
-/// A file of the node, and its new text.
+/// A file on the node, with its new content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangedFile {
     pub path: String,
-    /// What it must say.
     pub text: String,
 }
 
-/// The manifest of etcd, changed so that it joins a cluster.
+/// Rewrites etcd's static pod manifest to join `initial_cluster`.
 pub fn manifest_that_joins(manifest: &str, initial_cluster: &str) -> Result<String, String> {
     let joined = with_lines(manifest, "- --", "=", initial_cluster);
-    // Whatever form the text had: only the result counts.
+    // The edit is textual, so validate the parsed result.
     let words =
         |text: &str| Ok::<_, String>(StaticPod::read(text, Component::Etcd.name())?.words());
     let (before, after) = (words(manifest)?, words(&joined)?);
@@ -37,8 +36,8 @@ pub fn manifest_that_joins(manifest: &str, initial_cluster: &str) -> Result<Stri
     }
 }
 
-/// The file that says which members the service of etcd begins with, changed so that it joins a cluster: an environment file, the
-/// configuration file, or the unit.
+/// Rewrites the environment file, configuration file or unit that sets the etcd service's initial
+/// cluster, so that it joins `initial_cluster`.
 pub fn service_that_joins(
     files: &dyn NodeFiles,
     initial_cluster: &str,
@@ -52,7 +51,7 @@ pub fn service_that_joins(
         ),
     };
     let service = Service::of_unit(files, unit)?.ok_or_else(none)?;
-    // The last one wins.
+    // Later files override earlier ones.
     for path in service.found_in.iter().rev() {
         let Some(text) = read(files, path)? else {
             continue;
@@ -73,7 +72,8 @@ pub fn service_that_joins(
     Err(none())
 }
 
-/// The text, changed as each of the forms that a setting has. What is not of this form stays as it is.
+/// Returns one edited version of `text` per supported syntax. Lines that do not match are
+/// unchanged.
 fn forms(text: &str, initial_cluster: &str) -> [String; 4] {
     [
         // An environment file, such as kubespray's.
@@ -86,7 +86,8 @@ fn forms(text: &str, initial_cluster: &str) -> [String; 4] {
     ]
 }
 
-/// Sets both settings in lines of the form `PREFIX NAME SEPARATOR VALUE`. The second one is added after the first one if it is missing.
+/// Sets both settings in lines of the form `PREFIX NAME SEPARATOR VALUE`, adding the cluster state
+/// if it is missing.
 fn with_lines(text: &str, prefix: &str, separator: &str, initial_cluster: &str) -> String {
     let spelled = |name: &str| match prefix {
         "ETCD_" => name.to_uppercase().replace('-', "_"),
@@ -116,7 +117,7 @@ fn with_lines(text: &str, prefix: &str, separator: &str, initial_cluster: &str) 
             let name = name.map_or("", String::as_str);
             format!("{indent}{name}{}", value.unwrap_or(&""))
         };
-        // One that ends a command stays at its end.
+        // A line that ends the command must remain last.
         match (place, has_state) {
             (0, false) if goes_on.is_empty() && prefix == "--" => {
                 changed += &format!("{} \\\n{}\n", set(1), set(0));
@@ -128,7 +129,7 @@ fn with_lines(text: &str, prefix: &str, separator: &str, initial_cluster: &str) 
     changed
 }
 
-/// The words of a command line without both settings and their values.
+/// Removes both settings and their values from a command line.
 fn without_cluster(words: &[String]) -> Vec<&String> {
     let mut others = Vec::new();
     let mut words = words.iter();
@@ -145,7 +146,7 @@ fn without_cluster(words: &[String]) -> Vec<&String> {
     others
 }
 
-/// Whether two services differ only in both settings: a line may have more on it than one of them.
+/// Checks that only the two settings changed, since an edited line may have contained others.
 fn is_otherwise_same(one: &Service, other: &Service) -> bool {
     let settings = |service: &Service| service.settings.clone().without(&[CLUSTER, STATE]);
     let variables = |service: &Service| {
@@ -165,7 +166,7 @@ fn joins(settings: &Settings, initial_cluster: &str) -> bool {
     has(CLUSTER, initial_cluster) && has(STATE, EXISTING)
 }
 
-/// The files of a node, one of them with another text.
+/// A node's files, with the content of one replaced.
 struct WithChange<'f> {
     files: &'f dyn NodeFiles,
     path: &'f str,
@@ -229,7 +230,7 @@ mod tests {
         assert!(joined.contains(&format!(
             "    - --initial-cluster={all}\n    - --initial-cluster-state=existing\n"
         )));
-        // Again, and with other members.
+        // Edit the result again, with different members.
         let again = manifest_that_joins(&joined, "node1=https://10.0.0.1:2380").unwrap();
         assert_eq!(again.matches("--initial-cluster-state=existing").count(), 1);
         assert!(!again.contains("node2"));
@@ -314,7 +315,7 @@ mod tests {
             ),
         ];
         assert!(changed(&quoted).is_err());
-        // Nothing that only looks like it.
+        // A flag in the middle of a line is not edited.
         let one_line = "[Service]\nExecStart=/usr/bin/etcd --initial-cluster m1=https://10.0.0.1:2380 --name m1\n";
         let error = changed(&[(UNIT, one_line)]).unwrap_err().to_string();
         assert!(

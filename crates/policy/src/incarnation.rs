@@ -1,56 +1,59 @@
-//! Which backups are of the same life of a cluster.
+//! Groups backups by cluster incarnation.
 //!
-//! A life is one history of changes. It ends when etcd begins again, with nothing or with older data: its backups then have something that the running
-//! cluster does not have. The cluster id does not show this. etcd makes it from the addresses of the first members and a token, and kubeadm sets no
-//! token. So the numbers in the records are compared, and if they fit together, the data is, too.
+//! An incarnation is one continuous history of changes. It ends when etcd is reset or restored, so
+//! its backups contain data that the running cluster lacks. The cluster ID does not reveal this:
+//! etcd derives it from the initial members' addresses and a token, and kubeadm sets no token.
+//! Instead, the backups' metadata is compared and, if that is consistent, their data.
 //!
-//! In doubt, two backups are of different lives. That costs the space of a few backups. The other mistake costs the only backup of a lost cluster.
+//! When in doubt, two backups are assigned to different incarnations. That costs the space of a few
+//! backups, whereas the opposite mistake can cost the only backup of a lost cluster.
 
 use crate::retention::rules::{Candidate, RecordedLife};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// etcd can write the index of an entry a moment before the revision that it makes (`server/etcdserver/server.go`, `getTxPostLockInsideApplyHook`).
+/// etcd can persist an entry's index just before the revision that it creates
+/// (`server/etcdserver/server.go`, `getTxPostLockInsideApplyHook`).
 const SLACK: i128 = 1;
 
-/// So many lives are told apart. All before them count as one, so that this takes a limited time.
+/// Bounds the running time: all older incarnations are treated as one.
 const MOST: usize = 16;
 
-/// What the data of two backups shows, up to the lower revision of both.
+/// The result of comparing the data of two backups, up to the lower of their revisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Past {
     Same,
     Different,
-    /// Nothing that old is left to compare.
+    /// No history that old remains to be compared.
     Gone,
-    /// One of them cannot be read now.
+    /// One of the backups is currently unreadable.
     Unreadable,
 }
 
-/// One life, as far as its backups were looked at. The newest one comes first.
+/// An incarnation, built up from its backups, newest first.
 struct Life<'c> {
-    /// The newest backup, proven if there is one.
+    /// The newest backup, preferring verified ones.
     newest: &'c Candidate,
-    /// How the records name it.
+    /// The names that backup metadata gives this incarnation.
     recorded: BTreeSet<&'c RecordedLife>,
-    /// The lowest revision of each member. It never falls in one life.
+    /// The lowest revision seen per member. Revisions never decrease within an incarnation.
     lowest: BTreeMap<&'c str, i64>,
 }
 
 impl<'c> Life<'c> {
     fn add(&mut self, older: &'c Candidate) {
         self.recorded.extend(&older.recorded_life);
-        // The revision can be too low if records are missing.
+        // An unverified backup may lack records, so its revision may be too low.
         if !older.verified {
             return;
         }
         self.lowest.insert(&older.member_id, older.revision);
-        // A proven one can be compared better.
+        // A verified backup is a better basis for comparison.
         if !self.newest.verified {
             self.newest = older;
         }
     }
 
-    /// Whether the records say that an older backup is of this life. `None` if they do not say it.
+    /// Returns whether metadata assigns `older` to this incarnation, or `None` if it does not say.
     fn has_recorded(&self, older: &Candidate) -> Option<bool> {
         let own = older.recorded_life.as_ref()?;
         let is_same_node = |one: &&RecordedLife| one.node == own.node;
@@ -63,12 +66,13 @@ impl<'c> Life<'c> {
     }
 }
 
-/// Sets the life of each backup: 0 is the running one, which has the newest proven backup, 1 is the one before it, and so on. A backup of an
-/// empty etcd gets the life of the next newer one. One that cannot be compared has none: it would be a life of its own otherwise, and take the place of
-/// a lost cluster.
+/// Numbers the incarnation of each backup: 0 is the current one, which has the newest verified
+/// backup, 1 is the previous one, and so on. A backup of an empty etcd joins the next newer backup.
+/// A backup that cannot be compared gets no number, because as an incarnation of its own it could
+/// displace a lost cluster.
 ///
-/// The records say it, because it was decided when each backup was made. `compare` looks at the data of two backups whose records do not. It is only asked
-/// if their numbers fit together.
+/// The incarnation recorded when a backup was taken has priority. Otherwise `compare` inspects the
+/// data of two backups, provided that their metadata is consistent.
 pub fn set_lives(candidates: &mut [Candidate], compare: &dyn Fn(&Candidate, &Candidate) -> Past) {
     let mut newest_first: Vec<_> = (0..).zip(candidates.iter()).collect();
     newest_first.sort_by(|(_, one), (_, other)| other.order().cmp(&one.order()));
@@ -77,7 +81,7 @@ pub fn set_lives(candidates: &mut [Candidate], compare: &dyn Fn(&Candidate, &Can
     let mut last = 0;
     let mut has_proven = false;
     for (place, candidate) in newest_first {
-        // What is newer than all proven ones says nothing about them.
+        // Backups newer than all verified ones say nothing about those.
         has_proven |= candidate.verified;
         if candidate.is_empty() || !has_proven {
             found.insert(place, Some(last));
@@ -116,8 +120,11 @@ pub fn set_lives(candidates: &mut [Candidate], compare: &dyn Fn(&Candidate, &Can
     }
 }
 
-/// How the record of a new backup names its life: as the newest backup does that has the same past, or else by its own name. `None` if that is unknown now.
-/// An older one does not count: what began again from it has the same past, too.
+/// Returns the incarnation name for a new backup's metadata: that of a backup with the same
+/// history, or else the backup's own name. Returns `None` if it cannot be determined yet.
+///
+/// Only each incarnation's newest backup is compared, because a cluster that was restored from an
+/// older one shares its history too.
 #[must_use]
 pub fn recorded_name(
     new: &Candidate,
@@ -168,9 +175,10 @@ fn is_one_life(
     match compare(newer, older) {
         Past::Same => true,
         Past::Different => false,
-        // An etcd that has just begun looks like a member that is behind. One that has passed the old revision has not as many keys.
+        // A freshly reset etcd looks like a lagging member. If it has passed the old revision, it
+        // still has far fewer keys.
         Past::Gone => newer.revision >= older.revision && newer.keys >= older.keys / 2,
-        // A damaged one stays unreadable, and all that are older than it would be unknown.
+        // A corrupt backup stays unreadable, which would leave all older ones unassigned.
         Past::Unreadable if !newer.verified => false,
         Past::Unreadable => {
             *is_unknown = true;
@@ -179,17 +187,18 @@ fn is_one_life(
     }
 }
 
-/// Whether both can be states of one raft log. All members apply the same entries in the same order, and an entry makes at most one revision. After a
-/// restore, the index begins again, and the revision does not.
+/// Returns whether both backups can be states of the same Raft log. All members apply the same
+/// entries in order, and an entry creates at most one revision. A restore resets the index, but not
+/// the revision.
 fn fits_one_log(one: &Candidate, other: &Candidate) -> bool {
     let (Some(index), Some(other_index)) = (one.consistent_index, other.consistent_index) else {
         return true;
     };
     let entries = i128::from(index) - i128::from(other_index);
     let revisions = i128::from(one.revision) - i128::from(other.revision);
-    // From the earlier state to the later one.
+    // Count from the earlier state to the later one.
     let revisions = if entries < 0 { -revisions } else { revisions };
-    // Of the same entry, either can be the earlier state.
+    // At the same index, either state can be the earlier one.
     let least = if entries == 0 { -SLACK } else { 0 };
     (least..=entries.abs() + SLACK).contains(&revisions)
 }

@@ -4,7 +4,7 @@
 //! - [`metadata`], [`failure_reason`]: what is recorded about a backup or a failed run.
 //! - [`schedule`]: when backups and uploads are due, and when they are stale.
 //! - [`retention`], [`scrub`]: which backups to retain, and which one to scrub next.
-//! - [`incarnation`]: groups backups by cluster history.
+//! - [`incarnation`]: groups backups by the span between two resets or restores of etcd.
 //! - [`selection`], [`point_in_time`]: choose the backup to restore, and parse times.
 //! - [`quota`]: how full etcd is.
 

@@ -1,7 +1,7 @@
-//! The record that is written beside each backup, `backup.json`.
+//! Defines `backup.json`, the metadata that is stored with each backup.
 //!
-//! Readers ignore fields they do not know, and a field that came later is optional, so that every version
-//! reads the records of every other.
+//! Readers ignore unknown fields and new fields are optional, so every version can read the
+//! metadata of every other.
 
 use jiff::Timestamp;
 use kubernetes_objects::encryption::EncryptedResources;
@@ -10,23 +10,23 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use text::hex::hex;
 
-/// The version of the record format that this program writes.
+/// The metadata format version that etcd-lifeboat writes.
 pub const VERSION: u32 = 2;
 
-/// The first version whose records have a SHA-256 of themselves.
+/// The first format version in which metadata includes its own SHA-256.
 const FIRST_WITH_DIGEST: u32 = 2;
-/// The start of the last line of a record, before the 64 hex digits.
+/// Precedes the 64 hex digits of the checksum, in the last field of the file.
 const DIGEST_KEY: &str = "\"record_sha256\": \"";
 const DIGEST_DIGITS: usize = 64;
 
-/// The origin of backups that were requested by hand.
+/// The origin of manually requested backups.
 pub const ON_DEMAND: &str = "on-demand";
 
-/// What a record says of data in the API v2 of etcd. Other versions compare this stored text, so it
-/// must not change; display it with [`Record::omissions`].
+/// The stored note about etcd v2 API data. Other versions compare this text, so it must not change;
+/// display it with [`Record::omissions`].
 pub const V2_DATA: &str = "etcd has data in its old API v2. No snapshot contains it, and etcd 3.6 does not start with it. If a program still needs it, let that program keep it elsewhere. Else delete it";
 
-/// The display text for an entry of [`Record::not_backed_up`].
+/// Returns the display text for an entry of [`Record::not_backed_up`].
 fn not_backed_up_text(stored: &str) -> &str {
     match stored {
         V2_DATA => {
@@ -38,7 +38,7 @@ fn not_backed_up_text(stored: &str) -> &str {
     }
 }
 
-/// Whether this can be an origin: what Kubernetes takes as the name of a `Backup`, which is a DNS name in lower case.
+/// Returns whether `name` is a valid name for a `Backup` resource, that is, a lowercase DNS name.
 #[must_use]
 pub fn is_origin(name: &str) -> bool {
     const MAX_BYTES: usize = 253;
@@ -53,113 +53,107 @@ pub fn is_origin(name: &str) -> bool {
     name.len() <= MAX_BYTES && name.split('.').all(is_label)
 }
 
-/// The record of a backup.
+/// The metadata of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// The record's own version.
+    /// The format version.
     pub version: u32,
-    /// Counts the backups of a repository. It defines their order, independent of the clock.
+    /// Orders the backups of a repository, independently of the clock.
     pub sequence: u64,
-    /// Who requested it: the name of a `Backup`, or `on-demand`. Of history, that name with `-history`.
+    /// The requester: the name of a `Backup`, or `on-demand`. Tiered retention appends `-history`.
     pub origin: String,
-    /// The origin whose history it is, if retention has left it to history.
+    /// The initial origin, if the backup has moved to tiered retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_of: Option<String>,
-    /// What started it: `schedule`, `catch-up` or `command`.
     pub trigger: Trigger,
-    /// When it was started.
     pub started_at: Timestamp,
-    /// When it was verified and complete.
+    /// When the backup was complete and verified.
     pub finished_at: Timestamp,
-    /// The node it was taken on.
     pub node: String,
-    /// The platform of that node, such as `kubeadm`.
+    /// The node's platform, such as `kubeadm`.
     pub platform: String,
-    /// The name of the etcd, such as `events`, if it is not the one with all objects of Kubernetes.
+    /// The name of an additional etcd, such as `events`. Absent for the main one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<String>,
-    /// What is not backed up on the node, and why: other etcds, data in the API v2 of etcd.
+    /// What is not backed up on the node, and why: other etcd clusters, or v2 API data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_backed_up: Vec<String>,
-    /// The member it was taken from.
     pub member: MemberRecord,
-    /// The cluster of Kubernetes, as its data names it. Missing in older records, without Kubernetes, and if its namespaces are encrypted.
+    /// The Kubernetes cluster's identity. Absent in older metadata, without Kubernetes, and if
+    /// namespaces are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterRecord>,
-    /// The life of the cluster: the name of the first backup of it on this node. A life ends when etcd begins again with nothing, or with older
-    /// data. Missing in older records, and in a backup of an empty etcd.
+    /// The cluster incarnation, named after its first backup on this node. Absent in older metadata
+    /// and for an empty etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<String>,
-    /// All members of the cluster, as that member knew them.
+    /// All cluster members, as known to `member`.
     pub members: Vec<ClusterMember>,
-    /// Whether the backup has all changes that were acknowledged before the run. This is unknown without a quorum.
+    /// Whether the backup is known to contain every change acknowledged before the run. This
+    /// requires a quorum.
     pub linearized: bool,
-    /// The content of the snapshot.
     pub snapshot: SnapshotRecord,
-    /// How full etcd was. Missing in older records.
+    /// Absent in older metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<SpaceRecord>,
-    /// SHA-256 of each file of the backup except the record, as hex digits.
+    /// The hex SHA-256 of each file in the backup, except the metadata.
     pub sha256: BTreeMap<String, String>,
-    /// Size of the files of the backup except the record, in bytes.
+    /// The total size of the backup's files, except the metadata.
     pub written_bytes: u64,
-    /// How the snapshot was made: `stream` or `file`.
     pub source: SnapshotSource,
-    /// Why this source was used.
     pub source_reason: String,
-    /// The backup with which the snapshot shares the pages that did not change. Missing if it shares none.
+    /// The backup with which the snapshot shares its unchanged pages, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shares_pages_with: Option<String>,
-    /// How much of the snapshot was written for this backup, in bytes. The rest is shared. Missing if it shares nothing.
+    /// The part of the snapshot that is not shared. Absent if nothing is shared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_bytes: Option<u64>,
-    /// The random ID of the repository in which the backup was made. Missing in older records.
+    /// The random ID of the repository in which the backup was taken. Absent in older metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository_id: Option<String>,
-    /// Whether it is a copy that came back. Then it is elsewhere, too, and can be of another cluster.
+    /// Whether the backup was downloaded. If so, it also exists off-site, and may belong to another
+    /// cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_brought: bool,
-    /// Of a copy that came back: the highest revision of the copies of its cluster, if a restore had raised that far above its own.
+    /// For a downloaded backup, the highest revision among its cluster's off-site backups, if a
+    /// restore had bumped that far above this backup's revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_revision: Option<i64>,
-    /// Which levels were verified, in order.
+    /// The verification levels that passed, in order.
     pub verified: Vec<Level>,
-    /// Which records are missing from the snapshot. Its content is not verified then, and the backup does not count.
+    /// The records missing from the snapshot. If set, the backup does not count as verified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incomplete: Option<String>,
     /// Why a restore would refuse the snapshot, although it is intact. `verified` then lacks
     /// `content`, so that earlier versions do not count the backup either.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_restorable: Option<String>,
-    /// What the disk has damaged since the backup was made. It has no verified levels then.
+    /// Disk corruption found after the backup was taken. If set, `verified` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
-    /// How the snapshot was read back from the disk: `direct`, around the page cache, or `uncached`, after it was dropped
-    /// from there. Missing in older records.
+    /// Absent in older metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_back: Option<ReadBack>,
-    /// The control-plane files that are missing from the archive, and why. The archive is complete if this is empty.
+    /// The control-plane files missing from the archive, with the reasons.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub archive_missing: Vec<String>,
-    /// How the API server encrypts what it stores, so which keys a restored cluster needs.
+    /// The API server's encryption at rest, which determines the keys that a restore needs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub encryption: Vec<EncryptedResources>,
-    /// When this member was last asked for its HashKV, at most once a day, because the member does not write meanwhile.
-    /// Each record repeats it from the record before, so that it is not lost when retention removes a backup.
+    /// When the member was last asked for its HashKV, which blocks its writes and so happens at
+    /// most daily. Copied from the previous backup, so that it survives retention.
     #[serde(default)]
     pub compared_at: Option<Timestamp>,
-    /// How long each step took, in milliseconds.
+    /// The duration of each step.
     pub took_ms: BTreeMap<String, u64>,
-    /// Warnings of the run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// SHA-256 of the text of this record with zeros in the place of these 64 hex digits. [`Record::to_json`] sets it; from version 2
-    /// on every record has it.
+    /// The SHA-256 of this file with these 64 hex digits zeroed. Set by [`Record::to_json`], and
+    /// required since version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record_sha256: Option<String>,
 }
 
-/// Why a text is not a record.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordError {
@@ -175,12 +169,12 @@ pub enum RecordError {
 }
 
 impl Record {
-    /// What the backup does not contain, worded for display.
+    /// Returns what the backup does not contain, worded for display.
     pub fn omissions(&self) -> impl Iterator<Item = &str> {
         self.not_backed_up.iter().map(|one| not_backed_up_text(one))
     }
 
-    /// What was written to the disk for this backup, in bytes: without the pages that it shares with another one.
+    /// Returns the bytes written for this backup, excluding shared pages.
     #[must_use]
     pub fn written_on_disk_bytes(&self) -> u64 {
         let snapshot_bytes = self.snapshot.file_bytes().unwrap_or_default();
@@ -192,13 +186,13 @@ impl Record {
         }
     }
 
-    /// Why the backup does not count as verified.
+    /// Returns why the backup does not count as verified.
     #[must_use]
     pub fn problem(&self) -> Option<&str> {
         self.damage.as_deref().or(self.flaw())
     }
 
-    /// What was already wrong with the snapshot when etcd sent it.
+    /// Returns what was already wrong with the snapshot when etcd sent it.
     #[must_use]
     pub fn flaw(&self) -> Option<&str> {
         self.incomplete
@@ -206,7 +200,7 @@ impl Record {
             .or(self.not_restorable.as_deref())
     }
 
-    /// The text of the record, with its own SHA-256.
+    /// Serializes the metadata, including its checksum.
     pub fn to_json(&self) -> Result<Vec<u8>, serde_json::Error> {
         let record = Record {
             record_sha256: Some("0".repeat(DIGEST_DIGITS)),
@@ -217,7 +211,7 @@ impl Record {
         Ok(with_digest(&text).into_bytes())
     }
 
-    /// Reads the text of a record, and compares it with its own SHA-256.
+    /// Parses the metadata and verifies its checksum.
     pub fn from_json(json: &[u8]) -> Result<Record, RecordError> {
         let record: Record = serde_json::from_slice(json)?;
         match &record.record_sha256 {
@@ -245,7 +239,7 @@ impl Record {
     }
 }
 
-/// Puts the right SHA-256 into the text of a record, which has any 64 characters in its place.
+/// Replaces the 64-character checksum in serialized metadata with the correct one.
 #[must_use]
 pub fn with_digest(text: &str) -> String {
     match digest_of(text) {
@@ -260,7 +254,7 @@ pub fn with_digest(text: &str) -> String {
     }
 }
 
-/// The SHA-256 of a text with zeros in the place of its last digest, and that place.
+/// Returns the SHA-256 of `text` with its last checksum zeroed, and that checksum's offset.
 fn digest_of(text: &str) -> Option<(String, usize)> {
     let place = text.rfind(DIGEST_KEY)? + DIGEST_KEY.len();
     let rest = text.get(place + DIGEST_DIGITS..)?;
@@ -274,46 +268,41 @@ fn digest_of(text: &str) -> Option<(String, usize)> {
 /// The member that a backup was taken from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberRecord {
-    /// Its id, as hex digits.
+    /// In hexadecimal.
     pub id: String,
-    /// Its name in the list of members. Empty if it is not in the list.
+    /// Empty if the member is not in the member list.
     pub name: String,
-    /// Its cluster's id, as hex digits.
+    /// In hexadecimal.
     pub cluster_id: String,
-    /// The etcd version it runs.
     pub etcd_version: String,
     pub leader: bool,
 }
 
-/// What the namespace `kube-system` says about its cluster. It survives restores, and copies of the cluster have it, too.
+/// A cluster's identity, from its `kube-system` namespace. Restores and clones preserve it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterRecord {
     pub uid: String,
-    /// When the cluster was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMember {
-    /// Its id, as hex digits.
+    /// In hexadecimal.
     pub id: String,
-    /// Its name. Empty if the member has never started.
+    /// Empty if the member has never started.
     pub name: String,
-    /// The URLs that other members use to reach it.
     pub peer_urls: Vec<String>,
-    /// Whether it has no vote yet.
     pub learner: bool,
 }
 
-/// The content of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRecord {
     /// The revision of the last record.
     pub revision: i64,
     /// The revision up to which history is compacted, or -1.
     pub compact_revision: i64,
-    /// The raft index of the last entry that the snapshot reflects. Missing if the snapshot has none.
+    /// The Raft index of the last applied entry, if the snapshot has one.
     pub consistent_index: Option<u64>,
     /// Number of keys with a value at the newest revision.
     pub total_keys: u64,
@@ -323,23 +312,24 @@ pub struct SnapshotRecord {
     pub hash: String,
     /// High-water mark × page size, in bytes.
     pub size_bytes: u64,
-    /// Length of the file, in bytes. Missing in a snapshot that ends with a SHA-256 of the data.
+    /// The file length. Absent if the snapshot ends with a SHA-256 trailer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_bytes: Option<u64>,
-    /// The storage version, from etcd 3.6 on.
+    /// Present since etcd 3.6.
     pub storage_version: Option<String>,
 }
 
 impl SnapshotRecord {
-    /// The newest revision that the member is known to have reached. If the last change was a deletion, etcd before 3.5.16 removes its
-    /// record with a compaction, so the revision of the last record falls. An etcd without any record is at revision 1
-    /// (`server/storage/mvcc/kvstore.go`, `NewStore`).
+    /// Returns the highest revision that the member is known to have reached.
+    ///
+    /// Before etcd 3.5.16, compaction removes a final tombstone, which lowers the last record's
+    /// revision. An empty etcd is at revision 1 (`server/storage/mvcc/kvstore.go`, `NewStore`).
     #[must_use]
     pub fn reached_revision(&self) -> i64 {
         self.revision.max(self.compact_revision).max(1)
     }
 
-    /// The length of the file; `None` if no file has the recorded length.
+    /// Returns the file length, or `None` if the recorded size is impossibly large.
     #[must_use]
     pub fn file_bytes(&self) -> Option<u64> {
         const TRAILER_BYTES: u64 = 32;
@@ -350,35 +340,35 @@ impl SnapshotRecord {
     }
 }
 
-/// How full etcd was.
+/// etcd's quota usage at the time of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpaceRecord {
-    /// Whether etcd refused every write, because a member had reached its quota (alarm `NOSPACE`).
+    /// Whether etcd was rejecting writes because of a `NOSPACE` alarm.
     pub full: bool,
-    /// The size that the database would have after a defragmentation, in bytes.
+    /// The size that the database would have after defragmentation.
     pub defragmented_bytes: u64,
-    /// The smallest quota that members have named, in bytes; 2^64 - 1 if they have none. Missing if no member has named one.
+    /// The smallest quota that any member reported; `u64::MAX` means unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
-    /// How many members have not named their quota. It could be smaller.
+    /// The number of members that did not report their quota, which could be smaller.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub unknown_quotas: u64,
-    /// When etcd will be full, if it grows enough to know it.
+    /// Absent unless the database grows enough for a forecast.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forecast: Option<ForecastRecord>,
 }
 
-/// When etcd will be full, if it goes on growing as in the last days.
+/// A projection of when etcd will reach its quota at its recent growth rate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForecastRecord {
     pub full_at: Timestamp,
-    /// What has grown most, as `etcd-lifeboat top` names it.
+    /// The fastest-growing resource, as `etcd-lifeboat top` names it.
     pub resource: String,
-    /// How many of these objects there are.
+    /// The number of objects of that resource.
     pub objects: u64,
-    /// By how much they grow a day, in bytes.
+    /// The growth rate of that resource.
     pub bytes_per_day: u64,
-    /// The program that writes them. Missing if it is unknown.
+    /// The client that writes these objects, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writer: Option<String>,
 }
@@ -388,20 +378,20 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// A word in a record. Words of later versions are kept as they are.
+/// Defines a string enum that preserves unknown values from later versions.
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal,)* }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum $name {
             $($(#[$variant_doc])* #[serde(rename = $word)] $variant,)*
-            /// A word of a later version.
+            /// A value from a later version.
             #[serde(untagged)]
             Other(String),
         }
 
         impl $name {
-            /// The word in records, and in everything that is printed.
+            /// Returns the value as it is stored and displayed.
             #[must_use]
             pub fn name(&self) -> &str {
                 match self {
@@ -414,25 +404,23 @@ macro_rules! words {
 }
 
 words! {
-    /// What started a run.
+    /// The event that started a backup run.
     Trigger {
-        /// It was due.
         Schedule = "schedule",
-        /// It was due while the server was stopped.
+        /// The run was due while the server was stopped.
         CatchUp = "catch-up",
-        /// A command requested it.
         Command = "command",
-        /// An annotation of its `Backup` requested it.
+        /// An annotation on the `Backup` requested the run.
         Request = "request",
     }
 }
 
 words! {
-    /// Where a snapshot comes from.
+    /// The way in which a snapshot was obtained.
     SnapshotSource {
-        /// The snapshot stream of the member.
+        /// The member's snapshot stream.
         Stream = "stream",
-        /// The file of the member's database.
+        /// The member's database file.
         File = "file",
     }
 }
@@ -452,16 +440,15 @@ words! {
 }
 
 words! {
-    /// How a file was read back from the disk.
+    /// The way in which a file was read back from the disk.
     ReadBack {
-        /// Around the page cache.
+        /// Bypassing the page cache.
         Direct = "direct",
-        /// Through the page cache, after the file was removed from it.
+        /// Through the page cache, after evicting the file from it.
         Uncached = "uncached",
     }
 }
 
-/// The names of levels in one line, with `separator` between them.
 #[must_use]
 pub fn names_of(levels: &[Level], separator: &str) -> String {
     let names: Vec<_> = levels.iter().map(Level::name).collect();

@@ -1,4 +1,4 @@
-//! Times in the past, as people write them.
+//! Parses absolute and relative times entered by the user.
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
@@ -6,7 +6,6 @@ use jiff::{Span, Timestamp, Zoned};
 
 const BACKUP_NAME: &str = "%Y-%m-%d_%H%M%S";
 
-/// The text is not a time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a valid time; use a format such as 1h (one hour ago), yesterday, \
@@ -14,11 +13,8 @@ const BACKUP_NAME: &str = "%Y-%m-%d_%H%M%S";
 )]
 pub struct NotATime(String);
 
-/// Reads a time: `1h` (ago), `yesterday 22:00`, `22:00`, `2026-12-20 22:00` in the zone of `now`, RFC 3339, or the name of a backup. It can also be after `now`: the
-/// clock of this machine can be wrong on the day on which it is needed.
-///
-/// # Errors
-/// It is not a time.
+/// Parses `1h` (ago), `yesterday 22:00`, `22:00`, `2026-12-20 22:00` in the zone of `now`, RFC
+/// 3339, or a backup name. Future times are accepted, because this machine's clock may be wrong.
 pub fn moment(text: &str, now: &Zoned) -> Result<Timestamp, NotATime> {
     let text = text.trim();
     read(text, now).ok_or_else(|| NotATime(text.into()))
@@ -59,7 +55,7 @@ fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
         (Some(day), None) => return at(day, now.time()),
         (None, _) => {}
     }
-    // As our own tables print it.
+    // The format of etcd-lifeboat's own tables.
     if let Some((time, name)) = text.rsplit_once(' ')
         && name.len() >= 3
         && name.bytes().all(|byte| byte.is_ascii_uppercase())
@@ -76,7 +72,7 @@ fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
         if let Ok(time) = text.parse::<DateTime>() {
             return at(time.date(), time.time());
         }
-        // The last time that a clock showed it.
+        // A bare time of day means its most recent occurrence.
         if text.contains(':')
             && let Ok(time) = text.parse::<Time>()
         {

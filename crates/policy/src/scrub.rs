@@ -1,40 +1,41 @@
-//! Which kept backups are read again, because a disk can lose what it has kept.
+//! Chooses which retained backup to scrub, that is, to read again in order to detect disk
+//! corruption.
 //!
-//! One backup a day is enough: with the usual 34, each has its turn about once a month, and reading one also covers all blocks that others
-//! share with it.
+//! One per day is enough: with the usual 34 backups, each is scrubbed about monthly, and that also
+//! covers the blocks that it shares with others.
 
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// One backup a day is read again.
 const EVERY: SignedDuration = SignedDuration::from_hours(24);
 
-/// A backup, as this choice needs it.
 #[derive(Debug, Clone)]
 pub struct KeptBackup {
-    /// Its name in the repository.
     pub name: String,
-    /// When it was proven.
+    /// When the backup was verified.
     pub finished_at: Timestamp,
-    /// Whether it was found damaged. A later backup may have what it lacks.
+    /// Whether the backup is known to be corrupt. A later backup may be able to repair it.
     pub is_damaged: bool,
 }
 
-/// What is read today.
+/// The backups to scrub today.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Due {
-    /// The backup that was read longest ago.
+    /// The least recently read backup.
     pub next: Option<String>,
-    /// All others that are whole, as far as is known. They are read if `next` is found damaged: they can share a block, or their disk fails.
+    /// The other backups that are believed intact. They are scrubbed if `next` is corrupt, because
+    /// they may share the bad block or the disk may be failing.
     pub others: Vec<String>,
-    /// Those that are damaged, the one that was read longest ago first. As soon as one cannot be repaired, the rest waits for another day.
+    /// The corrupt backups, least recently read first. After one failed repair, the rest wait for
+    /// another day.
     pub damaged: Vec<String>,
 }
 
-/// What to read now. Nothing if a backup was read within a day. `read` has when each was last read again.
+/// Returns the backups to scrub now, or none if one was scrubbed within a day. `read` holds the
+/// time of each backup's last scrub.
 #[must_use]
 pub fn due(kept: &[KeptBackup], read: &BTreeMap<String, Timestamp>, now: Timestamp) -> Due {
-    // A clock may have been wrong.
+    // Ignore future timestamps, which come from a wrong clock.
     let known = |at: &Timestamp| *at <= now;
     let is_recent = |at: Timestamp| now.duration_since(at) < EVERY;
     if read.values().copied().filter(known).any(is_recent) {

@@ -1,28 +1,31 @@
-//! Which backup to restore, if no person has named one.
+//! Selects the backup to restore when the user has not named one.
 
 use crate::retention::rules::Candidate;
 use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A life that has lasted so long is the one that people mean.
+/// An incarnation that has lasted this long is assumed to be the intended one.
 const SETTLED: SignedDuration = SignedDuration::from_hours(24);
 
-/// What was lost so long ago can still be missed.
+/// How long a lost cluster is still offered as an alternative.
 const MISSED: SignedDuration = SignedDuration::from_hours(32 * 24);
-/// How many others a person is asked about.
 const MOST_OTHERS: usize = 3;
 
-/// What `latest` means.
+/// The backup that `latest` resolves to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Latest<'c> {
     pub best: &'c Candidate,
-    /// The newest ones of other lives that a person can mean as well, newest first: etcd began again less than a day ago, ran for an hour with a wrong backup, or
-    /// was built again in the last weeks, and has much less data since.
+    /// The newest backups of other incarnations that the user might mean, newest first. They exist
+    /// if etcd was reset or restored less than a day ago, or was rebuilt in recent weeks and has
+    /// had much less data since.
     pub others: Vec<&'c Candidate>,
 }
 
-/// The backup that people mean with `latest`: the newest state of the running life, once it has lived for a day. Before that, it is the one with the most
-/// of the cluster's data. `cluster_uid` returns an id that a cluster keeps as long as its data does. It is only asked if there are several lives of the cluster.
+/// Resolves `latest` to the newest state of the current incarnation once that has lasted a day, and
+/// until then to the backup with the most of the cluster's data.
+///
+/// `cluster_uid` returns an ID that lasts as long as a cluster's data. It is called only if there
+/// are several incarnations.
 pub fn latest(
     candidates: &[Candidate],
     cluster_uid: impl FnMut(&Candidate) -> Option<String>,
@@ -47,7 +50,8 @@ pub fn latest(
     let is_possible = |one: &&Candidate| {
         let is_running = running.is_some_and(|running| running.life == one.life);
         let age = running.map(|running| running.started_at.duration_since(one.started_at));
-        // A cluster that was cleaned up, or restored from before a flood of objects, has fewer keys, too.
+        // A cluster that was cleaned up, or restored to before a flood of objects, also has fewer
+        // keys.
         let uids = one.cluster_uid.as_ref().zip(best.cluster_uid.as_ref());
         let is_lost = uids.map_or(one.revision > began_at, |(one, best)| one != best);
         let is_missed = is_lost && age.is_some_and(|age| age < MISSED) && one.keys / 2 > best.keys;
@@ -68,7 +72,7 @@ pub fn latest(
     Some(Latest { best, others })
 }
 
-/// The lives back to the last one that has lasted for a day. Nobody means what was there before that.
+/// Returns the incarnations back to the last one that lasted a day. Older ones are not plausible.
 fn lives_that_are_meant(candidates: &[Candidate]) -> BTreeSet<Option<usize>> {
     let mut lives: BTreeMap<usize, (u64, SignedDuration)> = BTreeMap::new();
     for one in candidates.iter().filter(|one| !one.is_empty()) {
@@ -92,7 +96,7 @@ fn lives_that_are_meant(candidates: &[Candidate]) -> BTreeSet<Option<usize>> {
     meant
 }
 
-/// A restore can raise the revision, so a life with many more keys is the one with the data, whatever the revisions are.
+/// Prefers an incarnation with far more keys over `best`, because a restore can bump the revision.
 fn with_most_data<'c>(
     best: &'c Candidate,
     candidates: &'c [Candidate],
@@ -107,13 +111,14 @@ fn with_most_data<'c>(
         .unwrap_or(best)
 }
 
-/// Whether the running life has lasted for a day. Then a script gets its data, and not what was there before it.
+/// Returns whether the current incarnation has lasted a day, after which scripts get its data
+/// instead of its predecessor's.
 #[must_use]
 pub fn is_settled(candidates: &[Candidate]) -> bool {
     let Some(newest) = candidates.iter().max_by_key(|one| one.order()) else {
         return false;
     };
-    // An etcd that is empty has not lived yet.
+    // An empty etcd does not count as an incarnation yet.
     if newest.is_empty() {
         return false;
     }
@@ -129,12 +134,12 @@ pub fn is_settled(candidates: &[Candidate]) -> bool {
         .is_some_and(|since| newest.started_at.duration_since(since) >= SETTLED)
 }
 
-/// The proven backup with the most of the cluster's data.
+/// Returns the verified backup with the most of the cluster's data.
 ///
-/// Usually it is the one with the highest revision, whatever the clock said. But the revision of a cluster falls when older data was restored without
-/// raising it. Then the newest backup from after that restore is the right one, although backups from before have higher revisions. The revision also
-/// falls when etcd began again with nothing, and then it is the other way round. Both are told apart by an id that a cluster keeps
-/// as long as its data does.
+/// That is usually the one with the highest revision, regardless of the clock. However, restoring
+/// older data without a revision bump lowers the revision, and then the newest backup after the
+/// restore is the right one. Resetting etcd also lowers it, but then the earlier backup is right.
+/// `cluster_uid` distinguishes the two cases.
 fn best<'c>(
     candidates: &'c [Candidate],
     meant: &BTreeSet<Option<usize>>,
@@ -150,7 +155,8 @@ fn best<'c>(
     }
     let highest = *newest.values().max_by_key(|one| by_revision(one))?;
     let mut others: Vec<_> = newest.into_values().collect();
-    // A clock may have been wrong, and sequence numbers of different nodes cannot be compared. So a later one must be later by both.
+    // Clocks can be wrong, and sequence numbers of different nodes are not comparable, so require a
+    // backup to be later by both.
     others.sort_by_key(|one| std::cmp::Reverse(one.started_at));
     others.retain(|one| one.started_at > highest.started_at && one.order() > highest.order());
     if others.is_empty() {
@@ -164,7 +170,7 @@ fn best<'c>(
     Some(same.unwrap_or(highest))
 }
 
-/// Says why a backup is the best one, and what is wrong with the one that was made last, if that is another.
+/// Explains why `best` was selected, and why the most recent backup was not, if it is another one.
 #[must_use]
 pub fn explained(best: &Candidate, candidates: &[Candidate]) -> String {
     let last = candidates.iter().max_by_key(|one| one.order());
@@ -212,7 +218,7 @@ mod tests {
     use crate::incarnation::{Past, set_lives};
     use jiff::Timestamp;
 
-    /// Of one member: name, cluster and revision.
+    /// Builds one member's backups from their names, cluster IDs and revisions.
     fn candidates(all: &[(&str, &str, i64)]) -> Vec<Candidate> {
         let candidates = (0..)
             .zip(all)
@@ -246,7 +252,7 @@ mod tests {
         best(all, &lives_that_are_meant(all), uid)
     }
 
-    /// The first letter of a name is the uid of its cluster. `x` has none.
+    /// Uses the first letter of each name as its cluster UID; `x` means none.
     fn best_of(all: &[(&str, &str, i64)]) -> String {
         let uid = |one: &Candidate| Some(one.name[..1].to_string()).filter(|uid| uid != "x");
         let candidates = candidates(all);
@@ -269,7 +275,7 @@ mod tests {
             ("a3", "c", 950_000),
         ];
         assert_eq!(best_of(&restored), "a3");
-        // With other ids, as most restores give them.
+        // Most restores also change the cluster ID.
         let restored = [
             ("a1", "c", 1_000_000),
             ("a2", "d", 900_000),
@@ -289,14 +295,14 @@ mod tests {
     fn an_etcd_that_began_again_with_nothing_is_never_the_best() {
         let emptied = [("a1", "c", 1_000_000), ("b2", "c", 500), ("b3", "c", 600)];
         assert_eq!(best_of(&emptied), "a1");
-        // Restored in between, and emptied then.
+        // Restored first, and then reset.
         let both = [
             ("a1", "c", 1_000_000),
             ("a2", "d", 900_000),
             ("b3", "d", 500),
         ];
         assert_eq!(best_of(&both), "a2");
-        // Without Kubernetes nothing tells them apart.
+        // Without Kubernetes, a reset and a restore are indistinguishable.
         let unknown = [("x1", "c", 1_000_000), ("x2", "c", 900_000)];
         assert_eq!(best_of(&unknown), "x1");
     }
@@ -328,7 +334,8 @@ mod tests {
 
     #[test]
     fn a_cluster_that_has_lived_for_a_day_is_the_latest_one_whatever_was_restored_before() {
-        // A wrong backup was restored with much higher revisions, and the old data directory came back. Nothing but the time tells what is meant.
+        // The wrong backup was restored with a revision bump, and then the old data directory was
+        // reinstated. Only the time shows which is intended.
         let mut all = candidates(&[
             ("x1", "c", 100),
             ("x2", "d", 1_000_000_100),
@@ -357,7 +364,7 @@ mod tests {
             names.map(|one| one.name.clone()).collect::<Vec<_>>()
         };
         assert_eq!(of(&all), ["a1", "b3"]);
-        // After a day, what runs is the cluster for a script.
+        // After a day, scripts get the current cluster.
         all[2].started_at = Timestamp::from_second(100_000).unwrap();
         assert_eq!(of(&all), ["b3", "a1"]);
         all[2].keys = 60;
@@ -381,7 +388,7 @@ mod tests {
         };
         assert_eq!([others(2000, None), others(500, Some("a"))], [0, 0]);
         assert_eq!(others(500, None), 1);
-        // It began below the lost one, and has passed it.
+        // The new cluster started below the lost one's revision and has passed it.
         let mut all = candidates(&[("a1", "c", 1000), ("a2", "c", 5), ("a3", "c", 2000)]);
         (all[0].keys, all[2].keys) = (100, 10);
         all[2].started_at = Timestamp::from_second(100_000).unwrap();
@@ -392,7 +399,7 @@ mod tests {
     fn of_a_lost_cluster_the_member_that_had_most_is_offered() {
         let lost = [("a1", "c", 1000), ("a2", "c", 700)];
         let mut all = candidates(&[lost[0], lost[1], ("b3", "d", 5), ("b4", "d", 6)]);
-        // It was cut off, and made the last backup.
+        // This member was partitioned, and took the last backup.
         (all[1].life, all[0].keys, all[1].keys) = (all[0].life, 100, 100);
         all[3].started_at = Timestamp::from_second(100_000).unwrap();
         assert_eq!(latest(&all, |_| None).unwrap().others[0].name, "a1");

@@ -4,8 +4,7 @@
 //! - [`verify`]: verifies plain and compressed snapshots, and scrubs and repairs retained backups.
 //! - [`prune`]: applies retention.
 //! - [`change_log`], [`logbook`]: the change log and the logbook on disk.
-//! - [`timeline`]: assigns backups and segments to cluster histories, and resolves times to
-//!   revisions.
+//! - [`timeline`]: assigns backups and segments to incarnations, and resolves times to revisions.
 //! - [`transfer`]: sends a backup to another machine or a volume.
 
 pub mod change_log;

@@ -1,8 +1,8 @@
-//! Text that is safe to print, because anyone can choose names in files and in a cluster.
+//! Escapes untrusted text, such as names from files or from a cluster, for display in a terminal.
 
 use serde::Serialize;
 
-/// Escapes control characters, because anyone can choose names in files and in a cluster. Line feeds stay.
+/// Escapes control characters and bidirectional overrides, except line feeds.
 #[must_use]
 pub fn printable(text: &str) -> String {
     let is_plain = |char: char| char == '\n' || !(char.is_control() || reorders(char));
@@ -17,7 +17,7 @@ pub fn printable(text: &str) -> String {
     plain
 }
 
-/// JSON for people and scripts, on several lines.
+/// Serializes a value as indented JSON that is safe to print.
 pub fn json(value: &impl Serialize) -> serde_json::Result<String> {
     Ok(escaped(&serde_json::to_string_pretty(value)?) + "\n")
 }
@@ -26,7 +26,7 @@ pub fn json_line(value: &impl Serialize) -> serde_json::Result<String> {
     Ok(escaped(&serde_json::to_string(value)?))
 }
 
-/// JSON escapes only the first control characters. Here all are, because people look at it in terminals, too.
+/// Escapes the characters that JSON allows but a terminal would interpret.
 fn escaped(json: &str) -> String {
     let mut plain = String::with_capacity(json.len());
     for char in json.chars() {
@@ -39,7 +39,7 @@ fn escaped(json: &str) -> String {
     plain
 }
 
-/// Whether a character changes the direction of the text or ends a line in some terminals.
+/// Returns whether a character changes the text direction or ends a line in some terminals.
 fn reorders(char: char) -> bool {
     matches!(char, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -50,7 +50,7 @@ pub fn one_line(text: &str) -> String {
     printable(text).replace('\n', "\\n")
 }
 
-/// A count with its noun, such as `1 key` or `2 keys`. The noun must have a regular plural.
+/// Formats a count with its noun, such as `1 key` or `2 keys`. The plural must be regular.
 pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
     match count.to_string().as_str() {
         "1" => format!("1 {noun}"),
@@ -58,7 +58,7 @@ pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
     }
 }
 
-/// A size with a suitable unit, such as MiB.
+/// Formats bytes with a suitable binary unit, such as MiB.
 #[must_use]
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];

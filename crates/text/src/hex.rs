@@ -1,8 +1,7 @@
-//! Bytes as text.
+//! Encodes bytes as lowercase hexadecimal.
 
 use std::fmt::Write;
 
-/// Two lower-case hex digits for each byte.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut digits, byte| {

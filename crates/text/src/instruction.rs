@@ -1,16 +1,15 @@
-//! Numbered steps that are printed for an administrator to follow.
+//! Formats numbered steps for an administrator to follow.
 
 /// A step, with commands that can be copied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instruction {
     /// What to do, and where.
     pub text: String,
-    /// What to run there, one after another. Empty if there is nothing to run.
+    /// The commands to run, in order. May be empty.
     pub commands: Vec<String>,
 }
 
 impl Instruction {
-    /// A step with commands.
     #[must_use]
     pub fn new(text: &str, commands: &[&str]) -> Self {
         Instruction {
@@ -20,7 +19,7 @@ impl Instruction {
     }
 }
 
-/// The steps with numbers. Each command has a line of its own, so that it can be copied.
+/// Numbers the steps. Each command is on its own line, so that it can be copied.
 #[must_use]
 pub fn numbered(steps: &[Instruction]) -> Vec<String> {
     let mut lines = Vec::new();

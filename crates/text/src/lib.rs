@@ -1,4 +1,8 @@
-//! Formatting of text that is safe to print or to paste into a shell.
+//! Formats text that is safe to print or to paste into a shell.
+//!
+//! - [`escape`]: escapes untrusted text for a terminal.
+//! - [`shell`], [`instruction`]: command lines and numbered steps for an administrator.
+//! - [`causes`], [`mod@hex`], [`size`]: error chains, hexadecimal and byte counts.
 
 pub mod causes;
 pub mod escape;

@@ -1,4 +1,4 @@
-//! Sizes in messages.
+//! Formats sizes for messages.
 
 /// Formats bytes as MiB.
 pub fn mib(bytes: u64) -> String {

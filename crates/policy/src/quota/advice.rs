@@ -1,6 +1,6 @@
-//! What a person can delete, by what fills etcd. The sources are reports of full clusters.
+//! Suggests how to clean up the resources that fill etcd, based on reports from full clusters.
 
-/// The begin of a resource, as `GROUP/PLURAL`, and what to do about it.
+/// Maps a resource (`GROUP/PLURAL`) or a whole group (`GROUP/`) to advice.
 const ADVICE: [(&str, &str); 19] = [
     ("wgpolicyk8s.io/", KYVERNO),
     ("reports.kyverno.io/", KYVERNO),
@@ -56,7 +56,7 @@ const EVENTS: &str =
     "delete these Events (they expire anyway); lower the API server's --event-ttl to retain fewer";
 const LATER: &str = "cannot be deleted while etcd is full";
 
-/// What to do about objects that fill etcd, if it is known.
+/// Returns cleanup advice for a resource that has filled etcd, if there is any.
 #[must_use]
 pub fn advice(resource: &str) -> Option<&'static str> {
     let mut all = ADVICE.iter();
@@ -67,7 +67,7 @@ pub fn advice(resource: &str) -> Option<&'static str> {
     found.map(|(_, advice)| *advice)
 }
 
-/// What to do about objects that will fill etcd.
+/// Returns advice for a resource that is projected to fill etcd.
 pub(super) fn remedy(resource: &str) -> &'static str {
     let known = advice(resource).filter(|advice| *advice != LATER);
     known.unwrap_or(

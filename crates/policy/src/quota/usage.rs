@@ -1,4 +1,4 @@
-//! What a person reads of the space in etcd, by the record of a backup.
+//! Describes the quota usage in a backup's metadata for the user.
 
 use super::advice::remedy;
 use super::thresholds::is_nearly_full;
@@ -6,7 +6,7 @@ use crate::metadata::{ForecastRecord, SpaceRecord};
 use jiff::Timestamp;
 use text::escape::{one_line, size};
 
-/// What to do, if etcd is full or will be. `None` if there is nothing to do.
+/// Returns a warning if etcd is full, nearly full or projected to fill up.
 #[must_use]
 pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Option<String> {
     let space = space?;
@@ -32,7 +32,6 @@ pub fn warning(bytes: u64, space: Option<&SpaceRecord>, now: Timestamp) -> Optio
     }
 }
 
-/// Who fills etcd, until when, and what helps.
 fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
     let within = match days_until(forecast.full_at, now) {
         0 => "within a day".into(),
@@ -59,13 +58,13 @@ fn foretold(forecast: &ForecastRecord, now: Timestamp) -> String {
     )
 }
 
-/// The whole days until then.
+/// Returns the number of whole days until `at`.
 #[must_use]
 pub fn days_until(at: Timestamp, now: Timestamp) -> u64 {
     u64::try_from(at.duration_since(now).as_hours() / 24).unwrap_or_default()
 }
 
-/// How full the database is, as a sentence without its end.
+/// Describes the database size and quota in a sentence without a final period.
 #[must_use]
 pub fn fullness(bytes: u64, space: Option<&SpaceRecord>) -> String {
     let quota = space.and_then(|space| space.quota_bytes);

@@ -1,109 +1,108 @@
-//! Which backups are kept: the newest ones of each origin, and the last one of each of the last lives of the cluster.
+//! Retains the newest backups of each origin, and the last backup of each recent incarnation.
 //!
-//! After a cluster was lost, its newest backup may be all that is left of it, whatever runs in its place. So it stays when newer ones take the places
-//! of all others. [`crate::incarnation`] says which life a backup is of.
+//! The last backup of a lost cluster may be all that remains of it, so backups of its replacement
+//! must not displace it. [`crate::incarnation`] assigns backups to incarnations.
 
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 use text::escape::counted;
 
-/// With a limit of the size, not more than this many are kept: where they share nearly everything, there would be thousands.
+/// Caps size-based retention, which would keep thousands of backups that share most of their pages.
 pub const MAX_BY_SIZE: u64 = 200;
 
-/// The lives before the running one whose newest backup stays.
+/// The number of previous incarnations whose last backup is retained.
 const FORMER_LIVES: usize = 2;
 
-/// So long after its end, the newest backup of any life stays. Those who look for the right backup can restore several, and each begins a life.
+/// Every incarnation's last backup is retained this long. A user searching for the right backup may
+/// restore several, and each restore starts an incarnation.
 const DAYS_OF_ALL: u64 = 7;
 
-/// So long after its end, the newest backup of a former life stays in any case, also off the node: 13 months.
+/// How long a previous incarnation's last backup is retained, also off-site: 13 months.
 pub const DAYS_OF_FORMER: u64 = 396;
 
-/// So many backups must say that it is so long ago. A clock can be wrong for a while.
+/// The number of backups that must agree on an expiry, because a clock can be wrong for a while.
 const WITNESSES: usize = 12;
-/// Where fewer are kept, at least so many must have been made since: one an hour.
+/// With fewer retained backups than that, this many must have been taken since: one per hour.
 const MADE_SINCE: u64 = DAYS_OF_FORMER * 24;
 
-/// So long after its end, the last backup of a life does not make space for others. Those who have just lost their cluster need it most.
+/// For this long, a just-lost cluster's last backup is protected even when disk space is short.
 const DAYS_NEEDED_MOST: u64 = 1;
 
-/// The backups of a day, by the default schedule.
+/// With the default schedule.
 const BACKUPS_A_DAY: u64 = 288;
 
-/// How many backups are kept.
+/// The limit on how many backups are retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
     /// Keep this many of the newest backups.
     Number(u64),
-    /// Keep the newest backups that fit in this many bytes of the disk, and always the newest one.
+    /// Keep the newest backups that fit in this many bytes, and at least one.
     SizeBytes(u64),
     /// Keep all.
     None,
 }
 
-/// A life of a cluster, as the records of one node name it.
+/// A cluster incarnation, as named in one node's backup metadata.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordedLife {
     pub node: String,
-    /// The first backup of it there.
+    /// The incarnation's first backup on that node.
     pub first: String,
-    /// When that one was started.
+    /// When that backup started.
     pub since: Timestamp,
 }
 
-/// What retention knows about a backup.
+/// The properties of a backup that retention and restore selection use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its name in the repository.
     pub name: String,
-    /// Its position in the order of backups.
     pub sequence: u64,
-    /// Who requested it: the name of a `Backup`, or `on-demand`.
+    /// The requester: the name of a `Backup`, or `on-demand`.
     pub origin: String,
-    /// The origin whose history it is, if it is kept as that. Then only history decides how long it stays, and a lack of space.
+    /// The initial origin, if the backup has moved to tiered retention. Only the tiers or a lack of
+    /// space can then remove it.
     pub history_of: Option<String>,
-    /// When it was started.
     pub started_at: Timestamp,
-    /// The id of its cluster, as hex digits.
+    /// In hexadecimal.
     pub cluster_id: String,
-    /// The id of its member, as hex digits.
+    /// In hexadecimal.
     pub member_id: String,
-    /// The newest revision that it shows.
+    /// The highest revision reached.
     pub revision: i64,
-    /// The uid of its cluster of Kubernetes, if the record has it.
+    /// The UID of the Kubernetes cluster, if recorded.
     pub cluster_uid: Option<String>,
-    /// The life of the cluster, as its record names it.
     pub recorded_life: Option<RecordedLife>,
-    /// The number of its keys.
     pub keys: u64,
-    /// The raft index of the last entry in it, if it is known.
+    /// The Raft index of the last applied entry, if known.
     pub consistent_index: Option<u64>,
-    /// The life of the cluster that it is of, as [`crate::incarnation::set_lives`] counts them: 0 is the running one. `None` if it is unknown.
+    /// The incarnation number from [`crate::incarnation::set_lives`], if known; 0 is the current
+    /// one.
     pub life: Option<usize>,
-    /// Whether its content was proven.
+    /// Whether the content was verified.
     pub verified: bool,
-    /// Whether the backup is held: then it is never removed automatically, and it does not count for retention.
+    /// A held backup is never removed automatically, and does not count toward retention.
     pub held: bool,
-    /// Its size on the disk, in bytes.
     pub disk_bytes: u64,
 }
 
 impl Candidate {
-    /// Whether nothing was ever written to this etcd. Each life of a cluster can begin like this.
+    /// Returns whether nothing was ever written to this etcd. Any incarnation can start that way.
     pub(crate) fn is_empty(&self) -> bool {
         self.revision <= 1
     }
 
-    /// A greater value is newer. Two backups can have the same sequence, if a record has the largest possible one. Then
-    /// the names decide: a new backup gets a later name than all before.
+    /// Returns a sort key that is greater for newer backups. Sequence numbers tie once they
+    /// saturate; the name then decides, because a new backup always gets a later one.
     #[must_use]
     pub fn order(&self) -> (u64, &str) {
         (self.sequence, &self.name)
     }
 }
 
-/// The newest proven backup with data of the running life, and of the lives before it. Where a life has no proven one, its newest damaged one: most of it can
-/// usually be restored. These and those of an unknown life take no place of others. Held ones stay anyway. [`crate::incarnation`] limits how many lives there are.
+/// Returns the newest verified, non-empty backup of the current and the retained previous
+/// incarnations. An incarnation without one keeps its newest corrupt backup, which is usually
+/// mostly restorable. Corrupt backups and those of unknown incarnation displace no others, and held
+/// ones are ignored. [`crate::incarnation`] limits the number of incarnations.
 pub(crate) fn last_of_lives(candidates: &[Candidate]) -> Vec<&Candidate> {
     let counts = |one: &&Candidate| !one.held && !one.is_empty();
     let mut last: BTreeMap<usize, &Candidate> = BTreeMap::new();
@@ -122,7 +121,8 @@ pub(crate) fn last_of_lives(candidates: &[Candidate]) -> Vec<&Candidate> {
     let has_just_ended =
         |one: &Candidate| newest.is_some_and(|newest| has_just_ended(one, newest, DAYS_OF_ALL));
     let (proven, damaged): (Vec<_>, Vec<_>) = last.into_values().partition(|one| one.verified);
-    // Those who try to build a cluster again may need several attempts, and each begins a life.
+    // Also keep the one with the most keys: each attempt to rebuild a cluster starts an
+    // incarnation.
     let former = proven.iter().skip(1);
     let most = former.max_by_key(|one| (one.keys, one.order())).copied();
     let stays = |place: usize, one: &Candidate| {
@@ -132,7 +132,7 @@ pub(crate) fn last_of_lives(candidates: &[Candidate]) -> Vec<&Candidate> {
     let proven = proven.into_iter().enumerate();
     let proven = proven.filter(|(place, one)| stays(*place, one) || has_just_ended(one));
     let proven = proven.map(|(_, one)| one);
-    // A bad disk can damage many.
+    // Cap the corrupt backups, because a bad disk can produce many.
     let (unknown, unknown_damaged): (Vec<_>, Vec<_>) =
         unknown.into_iter().partition(|one| one.verified);
     let mut damaged = [damaged, unknown_damaged].concat();
@@ -141,7 +141,8 @@ pub(crate) fn last_of_lives(candidates: &[Candidate]) -> Vec<&Candidate> {
     proven.chain(damaged).chain(unknown).collect()
 }
 
-/// Of each former life that keeps a backup, the one before that. A disk can damage the last one, and nobody makes another.
+/// Returns the second-to-last backup of each retained previous incarnation. The last one can become
+/// corrupt, and cannot be taken again.
 fn spare<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<&'c Candidate> {
     let newest = candidates.iter().filter(|one| one.verified);
     let running = newest.max_by_key(|one| one.order()).map(|one| one.life);
@@ -156,7 +157,8 @@ fn spare<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<&'c Can
     before.collect()
 }
 
-/// The names of the last proven backups of the former lives that stay on the node, newest first. Here, it does not matter whether a person holds them.
+/// Returns the names of the last verified backups of the retained previous incarnations, newest
+/// first, regardless of holds.
 #[must_use]
 pub fn last_of_former_lives(candidates: &[Candidate]) -> Vec<String> {
     let mut all = candidates.to_vec();
@@ -167,7 +169,7 @@ pub fn last_of_former_lives(candidates: &[Candidate]) -> Vec<String> {
     let Some(running) = proven.max_by_key(|one| one.order()) else {
         return Vec::new();
     };
-    // What was there before an empty etcd counts as its life.
+    // An empty etcd shares the incarnation of the data that preceded it.
     let is_former =
         |one: &&Candidate| one.life.is_some() && (running.is_empty() || one.life != running.life);
     let mut last = last_of_lives(&all);
@@ -176,7 +178,8 @@ pub fn last_of_former_lives(candidates: &[Candidate]) -> Vec<String> {
     last.into_iter().map(|one| one.name.clone()).collect()
 }
 
-/// Whether a life ended more than 13 months ago. It ended at the latest when the next one began, whatever the clock was at its last backup.
+/// Returns whether an incarnation ended more than 13 months ago. The start of the next one also
+/// counts as its end, in case the clock was wrong at its last backup.
 fn is_long_ago(last: &Candidate, candidates: &[Candidate]) -> bool {
     let later = candidates.iter().filter(|one| one.order() > last.order());
     let mut later: Vec<_> = later.filter(|one| one.life != last.life).collect();
@@ -187,7 +190,7 @@ fn is_long_ago(last: &Candidate, candidates: &[Candidate]) -> bool {
     });
     let ended = next.map_or(last.started_at, |next| next.max(last.started_at));
     let newest = later.first().copied();
-    // Others can be from any time.
+    // Held and tiered backups, and those of other origins, can be arbitrarily old.
     let is_usual = |one: &&Candidate| {
         !one.held
             && one.history_of.is_none()
@@ -202,10 +205,11 @@ fn is_long_ago(last: &Candidate, candidates: &[Candidate]) -> bool {
     (later.len() >= WITNESSES || made >= MADE_SINCE) && witnesses.all(is_old)
 }
 
-/// Whether a life has ended within the last days. The newest backup shows the present.
+/// Returns whether an incarnation ended within `days` before the newest backup.
 ///
-/// A cluster can be rebuilt long after its last backup, the first backups after that are soon removed, and a clock can be wrong. So the number of backups
-/// since then counts, too. With a schedule that is less frequent than the default, it is a longer time.
+/// The number of backups since then counts too, because a cluster can be rebuilt long after its
+/// last backup, the first backups after that are soon removed, and clocks can be wrong. A less
+/// frequent schedule than the default therefore extends the period.
 fn has_just_ended(last: &Candidate, newest: &Candidate, days: u64) -> bool {
     let age = newest.started_at.duration_since(last.started_at).abs();
     age.as_hours().unsigned_abs() < days * 24
@@ -215,21 +219,22 @@ fn has_just_ended(last: &Candidate, newest: &Candidate, days: u64) -> bool {
 /// A backup to remove, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
-    /// Name of the backup in the repository.
     pub name: String,
-    /// Why it is removed, as a text for people.
+    /// Worded for display.
     pub reason: String,
-    /// The disk space that its removal frees, in bytes.
+    /// The disk space that the removal frees.
     pub disk_bytes: u64,
-    /// Whether it was kept as history.
+    /// Whether the backup was under tiered retention.
     pub is_history: bool,
 }
 
-/// The backups of `origin`, or of all origins, that a policy removes, oldest first.
+/// Returns the backups of `origin`, or of all origins, that `policy` removes, oldest first.
 ///
-/// Only verified backups count. The newest verified backup of an origin is never removed, and neither is that of one of the last lives of the cluster. A
-/// backup that is not verified is removed if all kept backups are newer. `used_by` returns the disk space that these backups use together: they can share
-/// it. It is asked for the newest one of an origin, then for the two newest, and so on.
+/// Only verified backups count. The newest one of each origin and of each recent incarnation is
+/// never removed. An unverified backup is removed once all retained backups are newer.
+///
+/// `used_by` returns the combined disk usage of backups, which may share space. It is called with
+/// an origin's newest backup, then the two newest, and so on.
 #[must_use]
 pub fn removals(
     candidates: &[Candidate],
@@ -289,10 +294,7 @@ pub fn removals(
     removed.into_iter().map(|(_, removal)| removal).collect()
 }
 
-/// All backups of the former cluster that one of them names, except held ones.
-///
-/// # Errors
-/// Why nothing is forgotten.
+/// Returns all backups of the previous cluster that `name` belongs to, except held ones.
 pub fn forgotten(candidates: &[Candidate], name: &str) -> Result<Vec<Removal>, NotForgotten> {
     let named = candidates.iter().find(|one| one.name == name);
     let named = named.ok_or(NotForgotten::Unknown)?;
@@ -314,7 +316,7 @@ pub fn forgotten(candidates: &[Candidate], name: &str) -> Result<Vec<Removal>, N
     Ok(of_life.map(|one| removal(one, reason())).collect())
 }
 
-/// Why no former cluster is forgotten.
+/// The reason that `--forget` was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotForgotten {
     #[error(
@@ -345,12 +347,12 @@ pub(crate) fn removal(candidate: &Candidate, reason: String) -> Removal {
     }
 }
 
-/// The backups to remove to free `shortage_bytes`, and not more than necessary: unverified ones first, then history, then the oldest ones, and at last those that are the newest
-/// of a former life of the cluster. Never removes a held backup, the newest one with data of the running life, or the two newest ones if that helps. `freed_by` returns
-/// what removing these backups together frees: backups can share space.
+/// Selects just enough backups to free `shortage_bytes`: unverified ones first, then tiered ones,
+/// then the oldest, and finally the last backups of previous incarnations.
 ///
-/// # Errors
-/// All that can be removed would not free enough. Returns how many bytes they would free together.
+/// Never selects a held backup or the current incarnation's newest non-empty one, and keeps the two
+/// newest if possible. `freed_by` returns the space freed by removing backups together, since they
+/// may share space. If not enough can be freed, the error is the most that could be.
 pub fn removals_for_space(
     candidates: &[Candidate],
     shortage_bytes: u64,
@@ -386,13 +388,14 @@ pub fn removals_for_space(
     Err(most_bytes)
 }
 
-/// What stays although space is short: the best choice first. The others are for a disk on which the last backups of lost clusters leave no space for a new
-/// one: the running cluster then has one proven backup until the new one is made, and at last, the lost clusters have none.
+/// Returns alternative sets of backups to protect when space is short, best first. The fallbacks
+/// apply when lost clusters' backups leave no space for a new one: the current cluster then keeps a
+/// single verified backup, and as a last resort the lost clusters keep none.
 fn protected<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<Vec<&'c Candidate>> {
     const USUALLY_KEPT: usize = 2;
     let proven = candidates.iter().filter(|one| one.verified && !one.held);
     let Some(newest) = proven.clone().max_by_key(|one| one.order()) else {
-        // The newest damaged one may be all that is left.
+        // The newest corrupt backup may be all that remains.
         let newest = candidates.iter().max_by_key(|candidate| candidate.order());
         return vec![newest.into_iter().collect()];
     };
@@ -404,7 +407,7 @@ fn protected<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<Vec
     let has_just_ended = |one: &&Candidate| has_just_ended(one, newest, DAYS_NEEDED_MOST);
     let mut just_lost: Vec<_> = former.filter(has_just_ended).collect();
     just_lost.sort_by(|one, other| other.order().cmp(&one.order()));
-    // While the running etcd is empty, this is what was there before.
+    // While the current etcd is empty, this is the data that preceded it.
     let with_data = last.first().copied().unwrap_or(newest);
     let mut choices = vec![[&running[..], &just_lost, &[with_data]].concat()];
     if just_lost.is_empty() && running.contains(&with_data) {
@@ -419,7 +422,7 @@ fn protected<'c>(candidates: &'c [Candidate], last: &[&'c Candidate]) -> Vec<Vec
     choices
 }
 
-/// As many of them as are necessary, in this order. If all of them do not free enough, the error is how much they free.
+/// Returns the shortest prefix of `removable` that frees enough, or else the total that it frees.
 fn first_that_free(
     removable: &[&Candidate],
     shortage_bytes: u64,

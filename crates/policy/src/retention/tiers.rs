@@ -1,12 +1,14 @@
-//! History: backups that stay longer than the newest ones, one an hour and one a day.
+//! Implements tiered retention, which keeps one backup per hour and one per day.
 //!
-//! No backup is made for it, and none is copied: when retention would remove the first backup of an hour or of a day, history takes it
-//! over. Its record then says so, and it is of an origin of its own, so that an earlier version of this program leaves it alone.
+//! No extra backup is taken or copied. When retention would remove the first backup of an hour or
+//! day, that backup is promoted instead. Its metadata gets a separate origin, so that earlier
+//! versions of etcd-lifeboat leave it alone.
 //!
-//! Hours and days are those in UTC at which the backups began. They are counted in the order in which the backups were made, so a clock
-//! that was wrong for a while takes the places of as many old hours as it showed, and not of all.
+//! Periods are UTC hours and days, by start time. They are counted in backup order, so a clock that
+//! was temporarily wrong displaces only as many periods as it showed.
 //!
-//! History counts across all lives of a cluster, so that it has a limit. The newest backup of each of the last lives stays anyway.
+//! The limits apply across all incarnations, which bounds the total. The last backup of each recent
+//! incarnation is retained regardless.
 
 use crate::retention::rules::{Candidate, Policy, Removal, last_of_lives, removal};
 use jiff::Timestamp;
@@ -15,20 +17,17 @@ use std::collections::{BTreeMap, BTreeSet};
 const SECONDS_PER_HOUR: i64 = 3600;
 const SECONDS_PER_DAY: i64 = 24 * SECONDS_PER_HOUR;
 
-/// More hours or days are not kept.
+/// The maximum number of hours or days in a tier.
 pub const MAX_PERIODS: u64 = 100;
 
-/// How much history is kept.
+/// The numbers of most recent hours and days whose first backup is retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tiers {
-    /// The number of the newest hours of which the first backup is kept.
     pub hourly: u64,
-    /// The number of the newest days of which the first backup is kept.
     pub daily: u64,
 }
 
 impl Tiers {
-    /// An hour of each of the newest 24, and a day of the newest 7.
     pub const DEFAULT: Tiers = Tiers {
         hourly: 24,
         daily: 7,
@@ -40,40 +39,37 @@ impl Tiers {
     };
 }
 
-/// Whether history is kept.
+/// The user's settings for tiered retention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum History {
-    /// What is there stays, and nothing is added.
+    /// Existing tiered backups are retained, and none are added.
     #[default]
     Unchanged,
-    /// So much of it. What is not set has its default.
+    /// Unset tiers use their defaults.
     Kept {
-        /// The number of hours.
         hourly: Option<u64>,
-        /// The number of days.
         daily: Option<u64>,
     },
 }
 
 impl History {
-    /// Nobody has set anything.
     pub const DEFAULT: History = History::Kept {
         hourly: None,
         daily: None,
     };
 
-    /// What is done with history. `None` if what is there stays and nothing is added.
+    /// Resolves the settings to rules. Returns `None` if tiered backups are to be left unchanged.
     ///
-    /// The default is what costs little, if the newest backups are kept by their number, and much of the disk is free. Where backups share pages,
-    /// these are hours and days. Elsewhere they are only days, and only as many as have room: the change log leads from each day to the next, so
-    /// every hour can still be restored.
+    /// The default applies only with count-based retention and ample free space. It keeps hourly
+    /// and daily backups if backups share pages. Otherwise it keeps only as many daily ones as fit;
+    /// the change log connects them, so every hour remains restorable.
     #[must_use]
     pub fn rules(self, policy: Policy, cost: Cost, has_space: bool) -> Option<Rules> {
         let History::Kept { hourly, daily } = self else {
             return None;
         };
         let shares_pages = cost == Cost::SharedPages;
-        // All backups are kept, and so is all history.
+        // Unlimited retention also keeps all tiered backups.
         if policy == Policy::None {
             return None;
         }
@@ -109,35 +105,34 @@ impl History {
     }
 }
 
-/// What a backup of the history costs on the disk.
+/// The disk cost of one tiered backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cost {
-    /// Only what has changed.
+    /// Only its changed pages.
     SharedPages,
-    /// Its whole size. So many have room in the part of the disk that history can use.
+    /// Its full size. `fitting` backups fit in the share of the disk that the tiers may use.
     WholeBackups { fitting: u64 },
 }
 
-/// What is done with history.
+/// The effective rules for tiered retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {
-    /// How much is kept.
+    /// The tiers to retain.
     pub tiers: Tiers,
-    /// How much of it is taken over from the newest backups. What is there can be more: a run that needs its space removes it.
+    /// The tiers into which backups are promoted. Existing backups may exceed these, until a backup
+    /// run needs their space.
     pub added: Tiers,
 }
 
-/// Which backups are kept: the newest ones, and history.
+/// The complete retention settings: a limit for recent backups, and the tiers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keep {
-    /// The newest ones.
     pub policy: Policy,
-    /// The history beside them.
     pub history: History,
 }
 
 impl Keep {
-    /// Only the newest ones.
+    /// Applies `policy` and leaves tiered backups unchanged.
     #[must_use]
     pub fn newest(policy: Policy) -> Self {
         Keep {
@@ -152,16 +147,15 @@ pub fn history_origin(origin: &str) -> String {
     format!("{origin}-history")
 }
 
-/// What retention removes, and what history takes over instead.
+/// The backups to remove, and those to promote to tiered retention instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// The backups to remove.
     pub removals: Vec<Removal>,
-    /// The names of the backups that become history.
+    /// The names of the backups to promote.
     pub taken_over: Vec<String>,
 }
 
-/// Decides what becomes of the backups that retention would remove, and which history is too old.
+/// Decides which of `removals` to promote instead, and which tiered backups have expired.
 #[must_use]
 pub fn decide(
     candidates: &[Candidate],
@@ -193,7 +187,7 @@ pub fn decide(
     };
     let old = old.into_iter().map(|old| removal(old, reason.clone()));
     decision.removals.extend(old);
-    // Newer ones take the places of those that are still added. The others only become older.
+    // Tiers that still receive backups displace their old ones. The others expire by age.
     let is_leaving = |one: &&Candidate| {
         !added.contains(one.name.as_str()) && is_past(one, candidates, rules.tiers)
     };
@@ -209,7 +203,7 @@ pub fn decide(
     decision
 }
 
-/// Whether a backup is from before all hours and days that are kept. Where no history is added, no newer one takes the place of an old one.
+/// Returns whether a backup is older than all retained hours and days.
 fn is_past(old: &Candidate, candidates: &[Candidate], tiers: Tiers) -> bool {
     let (hourly, daily) = (tiers.hourly as i64, tiers.daily as i64);
     let kept_s = (hourly * SECONDS_PER_HOUR).max(daily * SECONDS_PER_DAY);
@@ -217,8 +211,8 @@ fn is_past(old: &Candidate, candidates: &[Candidate], tiers: Tiers) -> bool {
     newest.is_some_and(|newest| newest.started_at.as_second() - old.started_at.as_second() > kept_s)
 }
 
-/// The first backup of each of the newest hours and days. History that the disk has damaged keeps its place, because a later backup may have
-/// what it lacks. Until then, a whole one stays beside it.
+/// Returns the first backup of each retained hour and day. A corrupt tiered backup keeps its slot,
+/// because a later backup may repair it; meanwhile an intact one is retained too.
 fn wanted<'c>(candidates: &'c [Candidate], origin: &str, tiers: Tiers) -> BTreeSet<&'c str> {
     let is_own = |candidate: &&Candidate| {
         !candidate.held
@@ -235,8 +229,8 @@ fn wanted<'c>(candidates: &'c [Candidate], origin: &str, tiers: Tiers) -> BTreeS
     wanted
 }
 
-/// The first one of each of the newest hours and days, for each life of the cluster in it: the change log leads from the first backup of a life on, and from
-/// none of another life. Several restores in one night take no place of earlier days.
+/// Returns each incarnation's first backup in each retained period, because the change log can only
+/// roll forward within an incarnation. Several restores in one night displace no earlier days.
 fn firsts(mut newest_first: Vec<&Candidate>, tiers: Tiers) -> BTreeSet<&str> {
     newest_first.sort_by(|one, other| other.order().cmp(&one.order()));
     let mut wanted = BTreeSet::new();
@@ -248,10 +242,10 @@ fn firsts(mut newest_first: Vec<&Candidate>, tiers: Tiers) -> BTreeSet<&str> {
         let mut periods = BTreeSet::new();
         let mut firsts: BTreeMap<(usize, i64), &str> = BTreeMap::new();
         for candidate in &newest_first {
-            // One whose data cannot be read now is probably of the running life.
+            // A backup that is currently unreadable probably belongs to the current incarnation.
             let life = candidate.life.unwrap_or_default();
             let own = period(candidate.started_at);
-            // The last one that comes here is the first one of its period.
+            // The last insertion is the period's first backup.
             if periods.contains(&own) || (periods.len() as u64) < number {
                 periods.insert(own);
                 firsts.insert((life, own), &candidate.name);

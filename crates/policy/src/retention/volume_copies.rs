@@ -1,33 +1,32 @@
-//! Copies of a node's backups in a second place, such as a volume: which backups are copied, and which copies make room for them.
+//! Decides which backups to copy to a volume, and which copies to remove to free space there.
 
 use crate::metadata::{Level, Record};
 use crate::retention::rules::{Candidate, Removal, removals_for_space};
 
-/// A backup in one of the two places.
+/// A backup on the node or on the volume. A copy has the name and metadata of its original.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Listed<'l> {
-    /// Its name, which a copy keeps.
     pub name: &'l str,
-    /// Its record, which a copy keeps, too.
     pub record: &'l Record,
 }
 
 impl Listed<'_> {
-    /// A repository that was created again within seconds can have another backup of the same name.
+    /// Also compares checksums, because a quickly recreated repository can reuse a name.
     fn is_copy_of(&self, other: &Listed<'_>) -> bool {
         self.name == other.name && self.record.sha256 == other.record.sha256
     }
 
-    /// History was copied when it was one of the newest.
+    /// Skips tiered backups, which were already copied when they were new.
     fn is_wanted(&self) -> bool {
         self.record.verified.contains(&Level::Content) && self.record.history_of.is_none()
     }
 }
 
-/// The proven backups that came after the newest one that has a copy, oldest first. So a copy that was removed for its age or for space does
-/// not come back.
+/// Returns the verified backups that are newer than the last copied one, oldest first. A copy that
+/// was removed for age or space is therefore not made again.
 ///
-/// `backups` are in the order of the node's repository, newest first. Times say nothing, because the clock of the node may have been wrong.
+/// `backups` must be in repository order, newest first. Timestamps are ignored, because the node's
+/// clock may have been wrong.
 #[must_use]
 pub fn to_copy<'b>(backups: &[Listed<'b>], copies: &[Listed<'_>]) -> Vec<Listed<'b>> {
     let has_copy = |backup: &Listed<'_>| copies.iter().any(|copy| copy.is_copy_of(backup));
@@ -37,8 +36,8 @@ pub fn to_copy<'b>(backups: &[Listed<'b>], copies: &[Listed<'_>]) -> Vec<Listed<
     new
 }
 
-/// The copies to remove so that `needed_bytes` are free: the oldest ones, and not more than necessary. None if they would not free enough: then
-/// a removal would only lose a copy.
+/// Selects just enough of the oldest copies to make `needed_bytes` available. Selects none if that
+/// is impossible, because removing them would gain nothing.
 #[must_use]
 pub fn removals_for_copy(copies: &[Candidate], needed_bytes: u64, free_bytes: u64) -> Vec<Removal> {
     let shortage_bytes = needed_bytes.saturating_sub(free_bytes);
@@ -62,7 +61,7 @@ mod tests {
 
     const RECORD: &[u8] = include_bytes!("../../tests/records/version-1.json");
 
-    /// A proven backup, with data of its own.
+    /// Returns the metadata of a verified backup whose checksum is `data`.
     fn record(data: &str) -> Record {
         let mut record = Record::from_json(RECORD).unwrap();
         record.sha256 = [("snapshot".into(), data.into())].into();
@@ -94,7 +93,7 @@ mod tests {
         ];
         assert_eq!(names(&backups, &[]), ["1", "4", "5"]);
         assert_eq!(names(&backups, &[("1", record("1"))]), ["4", "5"]);
-        // The second place keeps fewer of them.
+        // The volume retains fewer backups than the node.
         assert_eq!(names(&backups, &[("4", record("4"))]), ["5"]);
         assert_eq!(names(&backups, &[("5", record("5"))]), [""; 0]);
     }

@@ -1,8 +1,8 @@
-//! Cron schedules exactly as Kubernetes reads them, which is as robfig/cron v3 does (`parser.go`,
-//! `spec.go`, `constantdelay.go`), including its rules for days and for clock changes.
+//! Parses and evaluates cron schedules exactly as Kubernetes does with robfig/cron v3 (`parser.go`,
+//! `spec.go`, `constantdelay.go`), including its rules for days and clock changes.
 //!
-//! No crate does this. With robfig, `*/2` does not count as a star in the rule on days, `?` and `5/15` are valid, and Go's arithmetic
-//! decides what happens when the clock changes.
+//! No existing crate matches it: `*/2` does not count as a star when matching days, `?` and `5/15`
+//! are valid, and Go's time arithmetic decides what happens at a clock change.
 
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{Offset, TimeZone};
@@ -11,13 +11,13 @@ use std::time::Duration;
 
 /// How far ahead the search for the next due time goes.
 const YEARS_AHEAD: i16 = 5;
-/// In some time zones robfig's search never ends at a clock change. A search through five years needs
+/// In some time zones, robfig's search never terminates at a clock change. A five-year search needs
 /// fewer steps than this.
 const MAX_STEPS: u32 = 100_000;
-/// Marks a field that was written as `*` or `?`, for the rule on days of the month and of the week.
+/// Marks a field that was written as `*` or `?`; see `day_matches`.
 const STAR: u64 = 1 << 63;
 
-/// When a backup is due.
+/// A cron schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Schedule {
     /// At the times that match the five fields.
@@ -26,7 +26,7 @@ pub enum Schedule {
     Every(Duration),
 }
 
-/// The five fields, a bit for each number they name.
+/// The five cron fields, as bit sets of the matching values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fields {
     minute: u64,
@@ -36,7 +36,6 @@ pub struct Fields {
     day_of_week: u64,
 }
 
-/// What is wrong with a schedule, and what to write instead.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("schedule {schedule:?}: {problem}")]
 pub struct ScheduleError {
@@ -85,7 +84,7 @@ const DAY_OF_WEEK: Bounds = Bounds {
 };
 
 impl Schedule {
-    /// Reads a schedule: five fields, a descriptor such as `@hourly`, or `@every 90s`.
+    /// Parses five fields, a descriptor such as `@hourly`, or `@every 90s`.
     pub fn parse(text: &str) -> Result<Self, ScheduleError> {
         let error = |problem: String| ScheduleError {
             schedule: text.into(),
@@ -145,7 +144,7 @@ impl Schedule {
         }))
     }
 
-    /// The first due time after `after`; none if there is none within five years.
+    /// Returns the first due time after `after`, looking up to five years ahead.
     #[must_use]
     pub fn next_after(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match self {
@@ -158,10 +157,10 @@ impl Schedule {
         }
     }
 
-    /// The last due time at or before `at`; none if there was none within five years.
+    /// Returns the last due time at or before `at`, looking up to five years back.
     #[must_use]
     pub fn last_due(&self, at: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-        // Due times can only be searched forwards: go back, twice as far each time, and search from there.
+        // The search only runs forward, so start it from exponentially earlier times.
         let mut back_s = 60;
         const FIVE_YEARS_S: i64 = 5 * 366 * 24 * 3600;
         loop {
@@ -183,13 +182,14 @@ impl Schedule {
         }
     }
 
-    /// When the second run after `since` is due. If the newest backup is from `since`, a run is missed by then.
+    /// Returns the second due time after `since`, by which a backup taken at `since` has missed a
+    /// run.
     #[must_use]
     pub fn second_due_after(&self, since: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         self.next_after(self.next_after(since, zone)?, zone)
     }
 
-    /// Time between the next two due times after `at`.
+    /// Returns the interval between the next two due times after `at`.
     #[must_use]
     pub fn period(&self, at: Timestamp, zone: &TimeZone) -> Option<Duration> {
         let first = self.next_after(at, zone)?;
@@ -200,7 +200,7 @@ impl Schedule {
     }
 }
 
-/// What a valid schedule does that people often do not expect of it. `None` if it does what it looks like.
+/// Returns a warning if a valid schedule probably does not do what its author intended.
 #[must_use]
 pub fn unexpected(schedule: &str) -> Option<String> {
     let fields: Vec<_> = schedule.split_whitespace().collect();
@@ -239,7 +239,7 @@ pub fn unexpected(schedule: &str) -> Option<String> {
     None
 }
 
-/// One field: parts with commas between them.
+/// Parses a comma-separated list of ranges.
 fn bits_of_field(field: &str, bounds: &Bounds) -> Result<u64, String> {
     // Empty parts are skipped, as robfig does.
     field
@@ -248,7 +248,7 @@ fn bits_of_field(field: &str, bounds: &Bounds) -> Result<u64, String> {
         .try_fold(0, |bits, part| Ok(bits | bits_of_range(part, bounds)?))
 }
 
-/// One part: `*`, `5`, `5-9`, each with or without a step.
+/// Parses `*`, `5` or `5-9`, each with an optional step.
 fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, String> {
     let (range, step) = match part.split('/').collect::<Vec<_>>().as_slice() {
         [range] => (*range, None),
@@ -275,7 +275,7 @@ fn bits_of_range(part: &str, bounds: &Bounds) -> Result<u64, String> {
         if single {
             end = bounds.max;
         }
-        // "*/2" does not count as a star in the rule on days.
+        // "*/2" does not count as a star when matching days.
         if step > 1 {
             star = 0;
         }
@@ -320,7 +320,7 @@ fn number(text: &str) -> Result<u32, String> {
         .map_err(|_| format!("{text:?} is not a valid number or name"))
 }
 
-/// A duration as Go writes it: numbers with units, such as `1h30m` or `1.5h`.
+/// Parses a Go duration, such as `1h30m` or `1.5h`.
 fn go_duration(text: &str) -> Option<Duration> {
     let text = text.strip_prefix('+').unwrap_or(text);
     if text == "0" {
@@ -373,8 +373,9 @@ impl Local<'_> {
         Some(offset.to_datetime(Timestamp::from_second(self.second).ok()?))
     }
 
-    /// Sets the time as Go's `time.Date` does: reads `civil` as UTC, takes the zone's offset there for a guess, and uses
-    /// the offset at the guess. This matters when the clock changes: such a time exists twice, or not at all.
+    /// Sets the time as Go's `time.Date` does: reads `civil` as UTC, subtracts the zone's offset
+    /// there to get a guess, and uses the offset at that guess. This resolves times that a clock
+    /// change repeats or skips.
     fn set(&mut self, civil: DateTime) -> Option<()> {
         let as_utc = Offset::UTC.to_timestamp(civil).ok()?.as_second();
         let guess = as_utc - self.offset_s(as_utc)?;
@@ -410,8 +411,8 @@ impl Fields {
                     at.set(now)?;
                     now = at.civil()?;
                 }
-                // As Go adds a month: April 31 is May 1. This happens if the clock changes at midnight
-                // of the first day.
+                // As Go adds a month: April 31 is May 1. This happens if the clock changes at
+                // midnight of the first day.
                 let first =
                     now.date()
                         .first_of_month()
@@ -480,7 +481,7 @@ impl Fields {
         }
     }
 
-    /// If one of the two fields is a star, both must match. Otherwise one is enough.
+    /// Requires both day fields to match if either is a star, and otherwise only one.
     fn day_matches(&self, date: Date) -> bool {
         let month = has(self.day_of_month, date.day());
         let week = has(self.day_of_week, date.weekday().to_sunday_zero_offset());

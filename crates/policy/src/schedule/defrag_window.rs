@@ -1,21 +1,20 @@
-//! The time of day in which members may be defragmented without a person.
+//! Defines the daily maintenance window for automatic defragmentation.
 
 use jiff::civil::Time;
 use std::fmt;
 use std::str::FromStr;
 
 const MINUTES_OF_DAY: u16 = 24 * 60;
-/// Each member has minutes of its own, and all must have some.
+/// Each member is assigned its own minutes, and the window must include some for all.
 const MIN_MINUTES: u16 = 30;
 
-/// A part of each day, such as `22:00-04:00`. Its end does not belong to it.
+/// A daily time range, such as `22:00-04:00`. The end is exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
     from: u16,
     to: u16,
 }
 
-/// The text is no window.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a valid maintenance window; expected start and end times at least 30 \

@@ -1,37 +1,34 @@
-//! Whether backups are stale. Everything that reports it uses this one function: the operator, `kubectl lifeboat status`,
-//! `/readyz` and the metrics of a backup server.
+//! Decides whether backups are stale, for the operator, `kubectl lifeboat status`, `/readyz` and
+//! the backup server's metrics alike.
 
 use crate::schedule::cron::Schedule;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use std::time::Duration;
 
-/// Limits of the time that a due run gets to wait for its turn and to finish. Within them it is one period.
+/// A due run gets one schedule period, clamped to these limits, to wait for its slot and finish.
 const LONGEST_GRACE: Duration = Duration::from_secs(120);
 const SHORTEST_GRACE: Duration = Duration::from_secs(10);
 
-/// Whether backups are stale. `None` as a time means never: the schedule has no more due times in five years.
+/// The freshness of backups. `until` is `None` if the schedule is not due again within five years.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// The newest proven backup is not stale.
+    /// The newest verified backup is recent enough.
     Fresh {
-        /// When it becomes stale.
         until: Option<Timestamp>,
     },
-    /// There is no proven backup yet, and none was missed.
+    /// There is no verified backup yet, but none is overdue.
     Pending {
-        /// When the state becomes `Stale` if there is still no backup.
         until: Option<Timestamp>,
     },
-    /// Two runs were due and had time to finish, and there is no newer proven backup.
+    /// Two runs were due and had time to finish, but there is no newer verified backup.
     Stale {
-        /// When the backups became stale.
         since: Timestamp,
     },
 }
 
-/// Judges at `now` the newest proven backup, which became known at `newest`. Runs count only from `covered_since` on: what was
-/// not scheduled before cannot be missed.
+/// Evaluates freshness at `now`. `newest` is when the newest verified backup became known. Runs
+/// before `covered_since` were not scheduled, so they cannot have been missed.
 #[must_use]
 pub fn judge(
     schedule: &Schedule,
@@ -51,7 +48,7 @@ pub fn judge(
     }
 }
 
-/// When a newest backup of `since` becomes stale: two more were due by then, and had time to finish.
+/// Returns when a backup from `since` becomes stale: after two more due times and a grace period.
 #[must_use]
 pub fn stale_at(schedule: &Schedule, zone: &TimeZone, since: Timestamp) -> Option<Timestamp> {
     let period = schedule.period(since, zone).unwrap_or(LONGEST_GRACE);

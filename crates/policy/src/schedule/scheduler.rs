@@ -1,30 +1,29 @@
-//! Whether a run is due now, on a clock that may be set forwards and back.
+//! Decides whether a backup run is due, on a clock that may jump in either direction.
 //!
-//! A server asks every 10 s, and does not sleep until a run is due. So a clock that is set neither silences a node nor doubles its runs.
+//! The server polls every 10 s instead of sleeping until the next run, so a clock change neither
+//! suspends backups nor duplicates them.
 
 use crate::schedule::cron::Schedule;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use std::time::Duration;
 
-/// The clock is read again after this time, because it may have been set.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 /// Delay before the first retry of a failed run. It doubles with each further retry.
 const FIRST_RETRY: Duration = Duration::from_secs(5);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
 
-/// What to do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// A run, which was due at this time.
+    /// Start the run that was due at this time.
     Run(Timestamp),
     /// Wait this long, and then ask again.
     Wait(Duration),
-    /// Never: the schedule has no due time within five years.
+    /// The schedule has no due time within five years.
     Never,
 }
 
-/// Returns each due time of a schedule once.
+/// Yields each due time of a schedule once.
 pub struct Agenda {
     schedule: Schedule,
     zone: TimeZone,
@@ -32,7 +31,7 @@ pub struct Agenda {
 }
 
 impl Agenda {
-    /// Starts at `now`; the first run is the first one due after it.
+    /// Creates a scheduler whose first run is the first one due after `now`.
     #[must_use]
     pub fn new(schedule: Schedule, zone: TimeZone, now: Timestamp) -> Self {
         let next = schedule.next_after(now, &zone);
@@ -43,13 +42,13 @@ impl Agenda {
         }
     }
 
-    /// The next due time. `None` if the schedule has no due time within five years.
+    /// Returns the next due time, if there is one within five years.
     #[must_use]
     pub fn next_due(&self) -> Option<Timestamp> {
         self.next
     }
 
-    /// Time between the next two due times after `now`. 300 s if the schedule does not have two within five years.
+    /// Returns the interval between the next two due times, or 300 s if there are not two.
     #[must_use]
     pub fn period(&self, now: Timestamp) -> Duration {
         self.schedule
@@ -57,7 +56,7 @@ impl Agenda {
             .unwrap_or(LONGEST_RETRY)
     }
 
-    /// Whether a run was missed since the start of the newest backup.
+    /// Returns whether a run was missed since the newest backup started.
     #[must_use]
     pub fn missed(&self, newest: Option<Timestamp>, now: Timestamp) -> bool {
         match (self.schedule.last_due(now, &self.zone), newest) {
@@ -67,7 +66,8 @@ impl Agenda {
         }
     }
 
-    /// What to do at `now`. Several missed due times, for example after a clock jump, are one run.
+    /// Returns the action for `now`. Several missed due times, as after a clock jump, yield one
+    /// run.
     pub fn ask(&mut self, now: Timestamp) -> Next {
         let Some(next) = self.next else {
             return Next::Never;
@@ -76,7 +76,7 @@ impl Agenda {
             self.next = self.schedule.next_after(now, &self.zone);
             return Next::Run(next);
         }
-        // If the clock was set back, the next due time of the new clock is used.
+        // If the clock was set back, follow the new clock.
         let by_this_clock = self.schedule.next_after(now, &self.zone);
         if by_this_clock < self.next {
             self.next = by_this_clock;
@@ -88,7 +88,7 @@ impl Agenda {
     }
 }
 
-/// The delay before the next retry after this many failures; at most a quarter of the period.
+/// Returns the exponential backoff after `failures` failures, capped at a quarter of the period.
 #[must_use]
 pub fn retry_delay(failures: u32, period: Duration) -> Duration {
     let doubled =

@@ -1,27 +1,24 @@
-//! The order in which the members of a cluster make their backups: one at a time, best effort, without a
-//! coordinator. Each member knows the voters and so its own place in the order.
+//! Staggers backups across members on a best-effort basis, without a coordinator. Each member
+//! derives its own position from the list of voters.
 
 use std::time::Duration;
 
 /// The time for a run with a small database, including its verification and a margin.
 const SHORTEST_SLOT: Duration = Duration::from_secs(3);
-/// The longest turn of one member.
 const LONGEST_SLOT: Duration = Duration::from_secs(60);
 /// The speed of a slow disk.
 const BYTES_PER_S: u64 = 32 << 20;
 
-/// The length of a member's turn, by the size of its database. The size is rounded up to a power of two, because the databases
-/// of the members differ a little and all members should get the same result.
+/// Returns the length of a member's time slot. The database size is rounded up to a power of two,
+/// so that members with slightly different sizes agree.
 #[must_use]
 pub fn slot(db_bytes: u64) -> Duration {
     let rounded = db_bytes.checked_next_power_of_two().unwrap_or(u64::MAX);
     Duration::from_secs(rounded / BYTES_PER_S).clamp(SHORTEST_SLOT, LONGEST_SLOT)
 }
 
-/// How long after the due time a member starts: by rank among the voters' ids, the leader last. `db_bytes` is the size of its
-/// database.
-///
-/// A member that is not a voter, or knows no voters, starts at once.
+/// Returns how long after the due time a member starts. Voters go in ID order, with the leader
+/// last. A member that is not among `voters` starts immediately.
 #[must_use]
 pub fn delay(
     voters: &[u64],

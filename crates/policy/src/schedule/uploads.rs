@@ -1,24 +1,24 @@
-//! When a copy outside of the node is due, and when the copies of a node are stale. Copies have a schedule of their own, which is usually rarer
-//! than that of the backups.
+//! Decides when an upload is due and when off-site backups are stale. Uploads have their own
+//! schedule, usually less frequent than that of backups.
 
 use crate::schedule::cron::Schedule;
 use crate::schedule::freshness;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-/// How long a due copy waits for the backup that is due at the same time.
+/// How long a due upload waits for the backup that is due at the same time.
 const WAITS_FOR_BACKUP: SignedDuration = SignedDuration::from_mins(10);
-/// A time that is further in the future is wrong.
+/// A timestamp further in the future than this is considered wrong.
 const CLOCKS_DIFFER: SignedDuration = SignedDuration::from_hours(1);
 
-/// A schedule in its time zone.
 #[derive(Debug, Clone)]
 pub struct Times {
     pub schedule: Schedule,
     pub zone: TimeZone,
 }
 
-/// Whether the newest proven backup is to be copied now. `newest` and `copied` are when it and the last backup with a copy were started.
+/// Returns whether to upload the newest verified backup now. `newest` and `copied` are the start
+/// times of that backup and of the last uploaded one.
 #[must_use]
 pub fn is_due(
     copies: &Times,
@@ -26,7 +26,7 @@ pub fn is_due(
     copied: Option<Timestamp>,
     now: Timestamp,
 ) -> bool {
-    // After a clock was ahead, copies must go on at once.
+    // Resume uploads immediately if the clock used to be ahead.
     let copied = copied.filter(|copied| copied.duration_since(now) <= CLOCKS_DIFFER);
     let Some(copied) = copied else { return true };
     let Some(due) = copies.schedule.last_due(now, &copies.zone) else {
@@ -37,14 +37,15 @@ pub fn is_due(
             let before = due.checked_sub(SignedDuration::from_secs(1)).ok()?;
             copies.schedule.last_due(before, &copies.zone)
         };
-        // Copies can be due more often than backups are ready at the same time.
+        // Uploads can be due so often that the matching backup is never ready in time.
         let is_late = before(due).and_then(before);
         now.duration_since(due) >= WAITS_FOR_BACKUP || is_late.is_some_and(|late| copied < late)
     };
     copied < due && newest > copied && (newest >= due || has_waited())
 }
 
-/// When copies become stale. `waits_since` is when the oldest backup without a copy was proven that came after the last copy.
+/// Returns when off-site backups become stale. `waits_since` is when the first backup after the
+/// last upload was verified, if there is one.
 #[must_use]
 pub fn stale_at(
     copies: &Times,
@@ -55,7 +56,7 @@ pub fn stale_at(
     let by = |times: &Times, since| freshness::stale_at(&times.schedule, &times.zone, since);
     match waits_since {
         Some(since) => by(copies, since.max(copied_at)),
-        // The next copy needs the next backup first, and backups can be rarer.
+        // The next upload needs a new backup first, and backups may be less frequent.
         None => by(copies, copied_at).max(backups.and_then(|backups| by(backups, copied_at))),
     }
 }
@@ -82,14 +83,14 @@ mod tests {
         };
         assert!(due("02:35:01", None, "02:35:20"));
         assert!(!due("02:40:01", Some("02:35:01"), "02:41:00"));
-        // The backup of three o'clock is being made.
+        // The 03:00 backup is still running.
         assert!(!due("02:55:01", Some("02:35:01"), "03:00:05"));
         assert!(due("03:00:01", Some("02:35:01"), "03:00:20"));
         assert!(!due("03:05:01", Some("03:00:01"), "03:05:20"));
-        // No backup was made since, but there is one without a copy.
+        // No backup was taken since 03:00, but an earlier one has not been uploaded.
         assert!(due("02:55:01", Some("02:35:01"), "03:10:00"));
         assert!(!due("02:55:01", Some("02:55:01"), "09:10:00"));
-        // Those of some hours are missing.
+        // Several hourly uploads were missed.
         assert!(due("05:55:01", Some("02:35:01"), "06:00:05"));
         // The clock was ahead.
         assert!(due("03:05:01", Some("09:00:01"), "03:05:20"));

@@ -13,13 +13,14 @@ impl Writer {
         Ok(self.newest()?.map(|(name, _)| (name.life, name.to)))
     }
 
-    /// A watch cannot fill in places that lag behind the log, so they have to match exactly.
+    /// Opens the key index if it is exactly at `start`, because a watch cannot catch up a lagging
+    /// one.
     fn places_at(&self, start: &Start) -> Option<Places<'static>> {
         self.places(|places| (places.life(), places.up_to()) == (start.life, start.after))
     }
 
-    /// Where a watch can continue the log, and the record that it must replay first. Returns `None` if
-    /// only a snapshot can continue the log.
+    /// Returns where a watch can continue the log and the record that it must replay first, or
+    /// `None` if only a snapshot can continue the log.
     pub fn tail(&self) -> Result<Option<(Start, LastRecord)>, ChangeLogError> {
         let Some((name, head)) = self.newest()? else {
             return Ok(None);
@@ -28,8 +29,8 @@ impl Writer {
         Ok(self.places_at(&start).map(|_| (start, head.last)))
     }
 
-    /// Writes and publishes a batch, provided that the log still ends at `end`. Returns where the next
-    /// batch starts.
+    /// Writes and publishes a batch, provided that the log still ends at `end`. Returns where the
+    /// next batch starts.
     pub fn append(
         &self,
         batch: WatchBatch,

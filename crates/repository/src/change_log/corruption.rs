@@ -1,5 +1,7 @@
-//! Segments that cannot be read. A bad sector costs one segment, and never the log. A disk that only fails for a while costs nothing: a segment is set
-//! aside first, and removed only if it still cannot be read much later.
+//! Quarantines unreadable segments, so that a bad sector costs one segment instead of the log.
+//!
+//! A segment is deleted only if it is still unreadable much later, so transient disk failures lose
+//! nothing.
 
 use super::error::ChangeLogError;
 use super::events::ChangeLogEvent;
@@ -14,15 +16,16 @@ use rustix::io::Errno;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// How many other segments are asked whether the disk can be read at all.
+/// The number of other segments to probe in order to tell whether the disk works at all.
 const ASKED: usize = 3;
-/// A segment that is set aside has this ending, and then the second at which that was.
+/// The suffix of a quarantined segment, followed by the Unix time of its quarantine.
 const ASIDE: &str = ".unreadable-";
-/// Paths of a network disk and controllers come back within minutes.
+/// Network disk paths and controllers recover within minutes.
 const ASIDE_FOR: SignedDuration = SignedDuration::from_hours(1);
 
-/// Whether the disk has lost data, and does not only fail for a while. A bad sector is `EIO` or `ENODATA` (Linux: `block/blk-core.c`,
-/// `blk_errors`). Where checksums differ, btrfs says `EIO`, and ext4 and XFS `EBADMSG` or `EUCLEAN` (`EFSBADCRC` and `EFSCORRUPTED` in their headers).
+/// Returns whether an error indicates lost data. A bad sector is `EIO` or `ENODATA` (Linux:
+/// `block/blk-core.c`, `blk_errors`). A checksum mismatch is `EIO` on btrfs, and `EBADMSG` or
+/// `EUCLEAN` on ext4 and XFS (`EFSBADCRC` and `EFSCORRUPTED` in their headers).
 fn is_bad_sector(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     errno.is_some_and(|errno| {
@@ -30,7 +33,7 @@ fn is_bad_sector(error: &io::Error) -> bool {
     })
 }
 
-/// Segments that cannot be removed or read. All others are tidied nevertheless.
+/// Segments that cannot be removed or read. Maintenance continues without them.
 #[derive(Default)]
 pub(super) struct Stuck {
     pub(super) names: Vec<SegmentName>,
@@ -49,7 +52,6 @@ impl Stuck {
     }
 }
 
-/// A segment that is set aside.
 struct Aside {
     path: PathBuf,
     name: SegmentName,
@@ -68,7 +70,7 @@ impl Aside {
 }
 
 impl Writer {
-    /// Opens a segment. `None` if it cannot be read, and is set aside. Then the log goes on without it.
+    /// Opens a segment. If it is corrupt, quarantines it and returns `None`.
     pub(super) fn open(
         &self,
         name: &SegmentName,
@@ -84,10 +86,8 @@ impl Writer {
         }
     }
 
-    /// Takes a segment out of the log that cannot be read, and reports it.
-    ///
-    /// # Errors
-    /// The fault is not in this segment, or a newer program can read it: then it stays.
+    /// Quarantines a corrupt segment and reports that. Fails without touching it if the fault lies
+    /// elsewhere, or if a newer version of etcd-lifeboat could read it.
     pub(super) fn set_aside(
         &self,
         name: &SegmentName,
@@ -110,7 +110,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether the fault is in this segment, and not in the disk as a whole or in this program.
+    /// Returns whether the fault lies in this segment, not in the whole disk or in etcd-lifeboat.
     fn is_damage(&self, name: &SegmentName, problem: &SegmentError) -> bool {
         match problem {
             SegmentError::Damaged(_) => true,
@@ -119,7 +119,6 @@ impl Writer {
         }
     }
 
-    /// Whether the disk can read other segments. If it can read none, the fault is not in this one.
     fn can_read_others(&self, name: &SegmentName) -> bool {
         let Ok(stored) = self.log.stored() else {
             return false;
@@ -134,12 +133,14 @@ impl Writer {
         others.peek().is_none() || others.any(|one| is_readable(&one.name).is_some())
     }
 
-    /// Reads the segments again that were set aside some time ago. Those that can be read are a part of the log again, and the others are removed.
+    /// Rereads segments whose quarantine has ended, reinstating readable ones and deleting the
+    /// rest.
     pub(super) fn look_at_aside(&self, stuck: &mut Stuck) -> Result<(), ChangeLogError> {
         let dir = self.log.dir();
         let entries = std::fs::read_dir(dir).map_err(ChangeLogError::io("list", dir))?;
         let all = entries.flatten().filter_map(|one| Aside::of(one.path()));
-        // A clock that was set back must not keep one for ever.
+        // Use the absolute value, so that setting the clock back cannot extend a quarantine
+        // forever.
         let is_due = |one: &Aside| self.now.duration_since(one.since).abs() >= ASIDE_FOR;
         for one in all.filter(is_due) {
             if stuck.names.contains(&one.name) {
@@ -177,7 +178,7 @@ impl Writer {
         }
     }
 
-    /// Reads a whole segment from its disk, and not from memory.
+    /// Reads a whole segment, bypassing the page cache.
     fn read_all(&self, path: &Path, name: &SegmentName) -> Result<(), SegmentError> {
         let file = DeviceFile::open(path).map_err(|error| match error {
             OpenError::Open { source, .. } => source,

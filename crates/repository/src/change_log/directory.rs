@@ -1,4 +1,5 @@
-//! The segments on the disk. Their names say what they have, so a look at the directory is enough for most questions.
+//! Lists and opens the segments on disk. Their names describe their contents, so most queries need
+//! only a directory listing.
 
 use super::error::ChangeLogError;
 use super::events::{ChangeLogEvent, Listener};
@@ -22,19 +23,19 @@ pub(super) const RECENT_PLACES: &str = "places.recent";
 #[derive(Debug, Clone)]
 pub struct ChangeLog {
     dir: PathBuf,
-    /// Keys that begin with one of these are not taken into the log. `None`: it goes on as before.
+    /// The key prefixes to exclude from the log. `None` keeps the previous setting.
     pub left_out: Option<Vec<String>>,
     listener: Option<Listener>,
 }
 
-/// From when to when the history of the newest life of the cluster reaches.
+/// The time span that the log covers for the newest incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reach {
     pub since: Timestamp,
     pub until: Timestamp,
-    /// How often changes are missing between.
+    /// The number of gaps within the span.
     pub gaps: u64,
-    /// The disk space of all segments, also of earlier lives.
+    /// The size of all segments, including those of earlier incarnations.
     pub bytes: u64,
 }
 
@@ -48,13 +49,12 @@ impl ChangeLog {
         }
     }
 
-    /// From now on, keys that begin with one of these are left out, also of what is there when it is merged.
+    /// Excludes these key prefixes from new segments, and from existing ones when they are merged.
     #[must_use]
     pub fn without(self, left_out: Option<Vec<String>>) -> Self {
         ChangeLog { left_out, ..self }
     }
 
-    /// Passes what a person should know to `listener`.
     #[must_use]
     pub fn reporting_to(self, listener: Arc<dyn Fn(ChangeLogEvent) + Send + Sync>) -> Self {
         ChangeLog {
@@ -73,7 +73,7 @@ impl ChangeLog {
         &self.dir
     }
 
-    /// Takes the right to change the log, until the file is closed.
+    /// Locks the log for writing until the returned file is closed.
     pub(super) fn lock(&self) -> Result<File, ChangeLogError> {
         let path = self.dir.join(LOCK_FILE);
         let lock = lock_file::lock(&path).map_err(io::Error::other);
@@ -81,10 +81,7 @@ impl ChangeLog {
         lock.ok_or(ChangeLogError::Locked)
     }
 
-    /// All segments, in their order. Without those that another one replaces.
-    ///
-    /// # Errors
-    /// The directory cannot be read. If it does not exist, there are no segments.
+    /// Returns the segments in order, except superseded ones. A missing directory counts as empty.
     pub fn stored(&self) -> Result<Vec<Stored>, ChangeLogError> {
         Ok(without_replaced(self.all()?).0)
     }
@@ -102,7 +99,7 @@ impl ChangeLog {
             let Ok(name) = name.parse::<SegmentName>() else {
                 continue;
             };
-            // It can be removed meanwhile.
+            // The segment may have been removed concurrently.
             if let Ok(metadata) = entry.metadata() {
                 let bytes = metadata.len();
                 all.push(Stored { name, bytes });
@@ -111,10 +108,7 @@ impl ChangeLog {
         Ok(all)
     }
 
-    /// From when to when the history reaches. `None` if there is none.
-    ///
-    /// # Errors
-    /// The directory cannot be read.
+    /// Returns the time span that the log covers, or `None` if it is empty.
     pub fn reach(&self) -> Result<Option<Reach>, ChangeLogError> {
         let stored = self.stored()?;
         let Some(newest) = stored.last().map(|one| one.name) else {
@@ -135,10 +129,6 @@ impl ChangeLog {
         }))
     }
 
-    /// Opens a segment.
-    ///
-    /// # Errors
-    /// It cannot be read, or is damaged.
     pub fn segment(&self, name: &SegmentName) -> Result<Segment<'static>, ChangeLogError> {
         let path = self.dir.join(name.to_string());
         let opened = LocalFile::open(&path).map_err(|error| {
@@ -154,10 +144,7 @@ impl ChangeLog {
         })
     }
 
-    /// Compares all checksums of a segment.
-    ///
-    /// # Errors
-    /// It cannot be read, or is corrupt.
+    /// Verifies all checksums of a segment.
     pub fn verify(&self, name: &SegmentName) -> Result<(), ChangeLogError> {
         let verified = self.segment(name)?.verify();
         verified.map_err(|source| ChangeLogError::Segment {
@@ -166,20 +153,13 @@ impl ChangeLog {
         })
     }
 
-    /// The life of the cluster with a number.
-    ///
-    /// # Errors
-    /// The directory cannot be read.
     pub fn life(&self, number: u64) -> Result<Option<Life>, ChangeLogError> {
         let mut lives = self.stored()?.into_iter().map(|one| one.name.life);
         Ok(lives.find(|life| life.number == number))
     }
 
-    /// Everything that the log knows about one life of the cluster, or about the newest one. Also returns what cannot be read, which then counts as
-    /// missing.
-    ///
-    /// # Errors
-    /// The directory cannot be read.
+    /// Opens the history of an incarnation, by default the newest. Unreadable segments count as
+    /// gaps, and their errors are returned too.
     pub fn history(
         &self,
         life: Option<Life>,
@@ -190,7 +170,7 @@ impl ChangeLog {
         Ok(self.history_of(names.filter(|name| Some(name.life) == life)))
     }
 
-    /// What these segments know. Also returns what cannot be read, which then counts as missing.
+    /// Like [`history`](Self::history), but for the given segments.
     pub fn history_of<'n>(
         &self,
         names: impl Iterator<Item = &'n SegmentName>,
@@ -201,7 +181,7 @@ impl ChangeLog {
         (History::of(segments), problems)
     }
 
-    /// Where the newest record of each key is. `None` if that is not known.
+    /// Opens the index of each key's newest record, if it is available.
     #[must_use]
     pub fn places(&self) -> Option<Places<'static>> {
         let table = |name: &str| {

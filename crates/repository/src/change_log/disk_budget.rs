@@ -1,7 +1,7 @@
-//! The disk space of the log: how much it can have, and what a backup gets of it.
+//! Limits the change log's disk usage, and reclaims space from it for backups.
 //!
-//! How long the history is follows from what the disk had over days. What is written at a moment follows from what is free then: a disk that is nearly
-//! full must not become full beside etcd.
+//! The length of the log depends on the free space over several days. Each write is also limited by
+//! the current free space, so that the log never fills a disk that etcd may share.
 
 use super::directory::ChangeLog;
 use super::error::ChangeLogError;
@@ -15,22 +15,20 @@ use std::io;
 
 const LIMITS_FILE: &str = "limits.json";
 const MAX_LIMITS_BYTES: u64 = 1 << 12;
-/// New changes can have so much in addition, also in a log that is young or was shortened.
+/// Extra allowance for new segments, which even a young or truncated log gets.
 const MIN_NEW_BYTES: u64 = 64 << 20;
-/// New files can have this part of what is free, also of the reserve: it is there for a shortage.
+/// New files may use the free space divided by this, including the reserve, which exists for
+/// shortages.
 const PART_OF_FREE: u64 = 2;
 
-/// How much the log can have.
 pub(super) struct Share {
     limits: Limits,
-    /// What all segments could have together by the space of this moment.
+    /// The limit for all segments, based on the free space at `at`.
     now_bytes: u64,
-    /// When that was.
     at: Timestamp,
     reserve_bytes: Option<u64>,
 }
 
-/// The free space of the disk, and the part of it above the reserve.
 struct Free {
     bytes: u64,
     above_reserve_bytes: u64,
@@ -66,64 +64,63 @@ impl Share {
         })
     }
 
-    /// What all segments can have together, by the space of the last days.
+    /// Returns the limit for all segments, based on the free space of recent days.
     pub(super) fn max_bytes(&self) -> u64 {
         self.limits.max_bytes().max(self.now_bytes)
     }
 
-    /// What a merge can write now, before its segments are removed.
+    /// Returns how much a merge may write before its inputs are removed.
     pub(super) fn for_merge_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
         Ok(Free::of(log, self.reserve_bytes)?.above_reserve_bytes)
     }
 
-    /// What places can have now. Their size follows from the number of keys.
+    /// Returns how much the key index may use. Its size depends on the number of keys.
     pub(super) fn for_places_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
         Ok(Free::of(log, self.reserve_bytes)?.bytes / PART_OF_FREE)
     }
 
-    /// What new segments can have now.
+    /// Returns how much new segments may use.
     pub(super) fn for_new_bytes(&self, log: &ChangeLog) -> Result<u64, ChangeLogError> {
         let max_bytes = self.max_bytes().saturating_add(MIN_NEW_BYTES);
         Ok(max_bytes.min(self.for_places_bytes(log)?))
     }
 
-    /// Notes the space of this moment.
+    /// Persists the current free space measurement.
     pub(super) fn keep(&self, log: &ChangeLog) {
         let seen = self.limits.seen(self.at, self.now_bytes);
         if seen != self.limits
             && let Ok(json) = serde_json::to_vec(&seen)
         {
-            // On a full disk, the next reading notes it.
+            // If the disk is full, a later write records it.
             let _ = durable_file::replace(&log.dir().join(LIMITS_FILE), &json);
         }
     }
 }
 
-/// What a backup got from the log.
+/// The result of removing segments to free space for a backup.
 #[derive(Debug, Default)]
 pub struct Freed {
     pub bytes: u64,
-    /// The log begins here now. `None` if nothing was removed.
+    /// The new start of the log, or `None` if nothing was removed.
     pub since: Option<Timestamp>,
-    /// The first problem. What could be removed is removed nevertheless.
+    /// The first error. Other segments are still removed.
     pub problem: Option<ChangeLogError>,
 }
 
 impl ChangeLog {
-    /// All segments but the newest one, with which the log goes on.
+    /// Returns all segments except the newest, which is needed to continue the log.
     fn removable(&self) -> Result<Vec<Stored>, ChangeLogError> {
         let mut stored = self.stored()?;
         stored.pop();
         Ok(stored)
     }
 
-    /// How much space a backup can get from the log.
     pub fn removable_bytes(&self) -> u64 {
         let removable = self.removable().unwrap_or_default();
         removable.iter().map(|one| one.bytes).sum()
     }
 
-    /// Removes the oldest segments, until they had so many bytes.
+    /// Removes the oldest segments until `wanted_bytes` are freed.
     pub fn free(&self, wanted_bytes: u64) -> Freed {
         let mut freed = Freed::default();
         let locked = self.lock().and_then(|lock| Ok((lock, self.removable()?)));

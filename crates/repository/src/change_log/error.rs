@@ -1,4 +1,4 @@
-//! Why the change log cannot be read or written.
+//! Defines the errors of reading and writing the change log.
 
 use change_log::{Discontinuity, EdgeError, SegmentError};
 use disk::DiskHangs;
@@ -8,7 +8,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use text::size::mib;
 
-/// Why the change log cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeLogError {
@@ -66,7 +65,7 @@ impl From<MemberError> for ChangeLogError {
 }
 
 impl ChangeLogError {
-    /// Whether a new watch would fail in the same way, so that only a snapshot can continue the log.
+    /// Returns whether a new watch would fail too, so that only a snapshot can continue the log.
     #[must_use]
     pub fn requires_snapshot(&self) -> bool {
         matches!(
@@ -80,7 +79,7 @@ impl ChangeLogError {
         )
     }
 
-    /// Whether another snapshot would fail in the same way, and only add load to etcd.
+    /// Returns whether another snapshot would fail too, and only add load to etcd.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         match self {
@@ -91,8 +90,8 @@ impl ChangeLogError {
         }
     }
 
-    /// Whether the watch is still open, but the member has no quorum or does not answer in time, for
-    /// example during a defragmentation.
+    /// Returns whether the watch is still open but the member has no quorum or responds too slowly,
+    /// for example during defragmentation.
     #[must_use]
     pub fn is_stalled_member(&self) -> bool {
         matches!(
@@ -102,7 +101,7 @@ impl ChangeLogError {
         )
     }
 
-    /// Whether etcd is not running.
+    /// Returns whether the connection was refused, which means that etcd is not running.
     #[must_use]
     pub fn is_refused_connection(&self) -> bool {
         matches!(self, ChangeLogError::Watch(WatchError::Member(error)) if error.is_refused_connection())

@@ -1,4 +1,4 @@
-//! What happens to the change log that a person should know.
+//! Defines the change log events that are reported to the user.
 
 use jiff::Timestamp;
 use std::fmt;
@@ -6,18 +6,17 @@ use std::sync::Arc;
 use text::escape::counted;
 use text::size::mib;
 
-/// Something that a person should know.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeLogEvent {
-    /// A segment cannot be read, and is no part of the log for a while.
+    /// An unreadable segment was quarantined.
     SetAside { segment: String, problem: String },
-    /// A segment that was set aside can be read again.
+    /// A quarantined segment is readable again.
     Readable { segment: String },
-    /// A segment that was set aside still cannot be read, and was removed.
+    /// A quarantined segment was still unreadable, and was deleted.
     Lost { segment: String, problem: String },
-    /// Changes were removed before their time, because the log can have no more of the disk.
+    /// Changes were removed early to stay within the disk budget.
     Shortened {
-        /// When the log begins now.
+        /// The new start of the log.
         since: Timestamp,
         max_bytes: u64,
     },
@@ -62,7 +61,6 @@ impl fmt::Display for ChangeLogEvent {
     }
 }
 
-/// Receives the events.
 #[derive(Clone)]
 pub(super) struct Listener(pub(super) Arc<dyn Fn(ChangeLogEvent) + Send + Sync>);
 

@@ -1,4 +1,4 @@
-//! Takes what is new in a backup into the log, and keeps the log in order. All of it is work on a disk that may hang.
+//! Feeds backups into the change log and runs its maintenance, guarding against a hung disk.
 
 use super::directory::ChangeLog;
 use super::error::ChangeLogError;
@@ -15,13 +15,13 @@ use rustix::fs::Advice;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// The step of a run that ends before it takes the snapshot.
+/// The step of a backup run that precedes the snapshot.
 const ASK: &str = "ask";
 
-/// Between two merges, a run can take the lock: it looks every 200 ms.
+/// Lets a backup run, which polls every 200 ms, take the lock between two merges.
 const LET_OTHERS_IN: Duration = Duration::from_millis(500);
 
-/// When the snapshot of a backup was taken.
+/// Returns when a backup's snapshot was taken.
 #[must_use]
 pub fn taken_at(record: &Record) -> Timestamp {
     let asked_ms = record.took_ms.get(ASK).copied().unwrap_or_default();
@@ -32,10 +32,7 @@ pub fn taken_at(record: &Record) -> Timestamp {
         .unwrap_or(record.started_at)
 }
 
-/// Takes what is new in a backup into the log of the same repository.
-///
-/// # Errors
-/// The backup cannot be read, or the log cannot be written.
+/// Appends a backup's new changes to the change log of the same repository.
 pub async fn read_backup(
     log: &ChangeLog,
     repository: &Repository,
@@ -52,8 +49,8 @@ pub async fn read_backup(
         at: taken_at(record),
     };
     let taking = move |monitor: &SharedMonitor| {
-        // The watch is usually ahead of the backups. An older backup has nothing to add, and must not be
-        // mistaken for a restored cluster, whichever history it belongs to.
+        // The watch is usually ahead of the backups. An older backup has nothing to add, and must
+        // not be mistaken for a restored cluster, whichever history it belongs to.
         let newest = log.stored()?.pop();
         if newest.is_some_and(|newest| reading.at < newest.name.until) {
             return Ok(Taken::default());
@@ -62,7 +59,7 @@ pub async fn read_backup(
         let file = file.map_err(ChangeLogError::io("read", &path))?;
         let writer = log.writer(reserve_bytes, now(), monitor.clone())?;
         let staged = writer.stage(&file, &reading);
-        // etcd needs that memory for its own files.
+        // Leave the page cache to etcd.
         let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
         writer.publish(staged?)
     };
@@ -70,10 +67,7 @@ pub async fn read_backup(
     taken.await?
 }
 
-/// Merges and removes segments. After `until`, no second merge begins: the next call does the others.
-///
-/// # Errors
-/// The log cannot be read or written.
+/// Merges and removes segments. After `until`, further merges are left to the next call.
 pub async fn tidy(
     log: &ChangeLog,
     reserve_bytes: Option<u64>,
@@ -87,7 +81,7 @@ pub async fn tidy(
         let mut stuck = Stuck::default();
         loop {
             let writer = match log.writer(reserve_bytes, now(), monitor.clone()) {
-                // A backup needs the space of old changes.
+                // Yield to a backup run that is reclaiming space from the log.
                 Err(ChangeLogError::Locked) => break,
                 writer => writer?,
             };

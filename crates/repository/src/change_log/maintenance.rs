@@ -9,13 +9,13 @@ use change_log::{InSegment, MergeError, merge};
 use jiff::SignedDuration;
 use std::io;
 
-/// As long as daily backups are kept.
+/// Matches the retention of daily backups.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
-/// A merged segment has at most this part of the log, so that the end of one is not the end of all history.
+/// Limits a merged segment to this fraction of the log, so that expiring one keeps most history.
 const PART_OF_LOG: u64 = 8;
-/// Merged segments stay for days, so they are worth more work.
+/// Merged segments are retained for days, so they are worth compressing harder.
 const LEVEL: i32 = 6;
-/// Of no use later: Events, and Leases, by which nodes and controllers show that they are alive. The API server of `OpenShift` has another prefix.
+/// Events and Leases, whose old changes are not worth keeping. `OpenShift` uses its own prefix.
 const LEFT_OUT: [&str; 6] = [
     "/registry/events/",
     "/registry/leases/",
@@ -25,23 +25,21 @@ const LEFT_OUT: [&str; 6] = [
     "/kubernetes.io/masterleases/",
 ];
 
-/// Whether old changes of keys that begin so are left out.
+/// Returns whether old changes under this prefix are dropped.
 pub fn is_of_no_use(prefix: &str) -> bool {
     LEFT_OUT.contains(&prefix)
 }
 
 impl Writer {
-    /// Removes what is too old or too much, and merges segments of the same hour and day.
-    ///
-    /// # Errors
-    /// The disk cannot be read or written. The next call continues.
+    /// Removes expired and excess segments, and merges those of the same hour or day. After an
+    /// error, the next call resumes.
     pub fn tidy(&self) -> Result<(), ChangeLogError> {
         let mut stuck = Stuck::default();
         while self.tidy_once(&mut stuck)? {}
         stuck.reported()
     }
 
-    /// The same with one merge at most. Returns whether there was one, so that another may follow.
+    /// Like `tidy`, but with at most one merge. Returns whether there may be more to merge.
     pub(super) fn tidy_once(&self, stuck: &mut Stuck) -> Result<bool, ChangeLogError> {
         self.look_at_aside(stuck)?;
         let (mut stored, replaced) = without_replaced(self.log.all()?);
@@ -85,7 +83,7 @@ impl Writer {
         }
     }
 
-    /// Replaces segments by one. The inner error is that of a segment that cannot be read.
+    /// Merges segments into one. The inner error identifies an unreadable segment.
     fn merge(
         &self,
         stored: &[Stored],

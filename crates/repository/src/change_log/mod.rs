@@ -1,14 +1,12 @@
-//! The change log of a repository: its files, what is written into them, and who reads them.
+//! Stores a repository's change log on disk. A change log failure never fails a backup.
 //!
-//! - `directory`: the segments on the disk, and [`ChangeLog::history`] to read them.
-//! - `writer`: new segments from a snapshot. `append`: new segments from a watch.
-//! - `upkeep`: merges, thins and removes segments. `space`: how much of the disk they have, and what a backup gets of it.
-//! - `damage`: segments that cannot be read. `events`: what a person should know.
-//! - `wish`: a command asks the server for the newest changes.
-//! - `follower`: the watch that normally feeds the log, and `backlog`: its buffer.
-//! - `backup`, `snapshot`: the sources of changes that no watch has delivered.
-//!
-//! No backup fails because of the log.
+//! - `directory`: lists segments; [`ChangeLog::history`] reads them.
+//! - `writer`, `append`: write segments from a snapshot or a watch.
+//! - `ingest`: feeds backups into the log.
+//! - `maintenance`, `disk_budget`: merge, thin and remove segments within a size limit.
+//! - `corruption`: quarantines unreadable segments.
+//! - `sync_request`: lets a command ask the server for the newest changes.
+//! - `events`: notifications for the user.
 
 pub mod append;
 mod corruption;

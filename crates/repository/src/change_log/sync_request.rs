@@ -1,9 +1,9 @@
-//! Lets a command ask the running server for the newest changes, which it otherwise writes to disk only
-//! once a minute.
+//! Lets a command ask the running server for the newest changes, which it otherwise writes to disk
+//! only once a minute.
 //!
-//! A wish is an empty file beside the segments, which the command keeps locked while it waits. The
-//! server removes the file when the log is up to date, or writes into it why it is not. Nothing else
-//! may remove the file of a waiting command, which would take that for success.
+//! A request is an empty file next to the segments, which the command keeps locked while it waits.
+//! The server removes the file when the log is up to date, or writes the error into it. Nothing
+//! else may remove the file of a waiting command, which would mistake that for success.
 
 use super::directory::ChangeLog;
 use crate::directory::{Repository, RepositoryError, Seat, lock_file};
@@ -15,21 +15,20 @@ use std::time::{Duration, Instant};
 const WISH: &str = ".wish-";
 /// The server answers within about a second, unless it has to catch up from a snapshot.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-/// How often the command looks for the answer.
 const LOOK_EVERY: Duration = Duration::from_millis(30);
 
-/// Whether the log has the newest changes.
+/// The outcome of a sync request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Newest {
-    /// All that etcd had when it was asked.
+    /// The log has every change that etcd had at the time of the request.
     Known,
-    /// No server keeps a log here.
+    /// No server maintains a log here.
     NoServer,
-    /// Why they are not known.
+    /// The request failed for this reason.
     Unknown(String),
 }
 
-/// What commands have asked for.
+/// Pending sync requests.
 #[derive(Debug, Default)]
 pub struct Wishes(Vec<PathBuf>);
 
@@ -43,14 +42,13 @@ impl ChangeLog {
         }
     }
 
-    /// The requests that have not been answered.
     #[must_use]
     pub fn wishes(&self) -> Wishes {
         let unanswered = self.wish_files().filter(|(_, bytes)| *bytes == 0);
         Wishes(unanswered.map(|(path, _)| path).collect())
     }
 
-    /// The path and size of each wish.
+    /// Returns the path and size of each request file.
     fn wish_files(&self) -> impl Iterator<Item = (PathBuf, u64)> {
         let entries = std::fs::read_dir(self.dir()).into_iter().flatten();
         entries.flatten().filter_map(|entry| {
@@ -61,7 +59,7 @@ impl ChangeLog {
         })
     }
 
-    /// Asks the server to read the newest changes, and waits for it.
+    /// Asks the server to bring the log up to date, and waits for its answer.
     #[must_use]
     pub fn read_now(&self, repository: &Repository, within: Duration) -> Newest {
         let unknown = |error: &dyn std::error::Error| Newest::Unknown(error.to_string());
@@ -122,7 +120,8 @@ impl Wishes {
             if let Some(Ok(mut file)) = file
                 && durable_file::append(&mut file, problem.as_bytes()).is_err()
             {
-                // A full disk has no room for the text, but a hole needs none. Any partial text goes first.
+                // On a full disk, signal failure with a one-byte hole, after dropping any partial
+                // text.
                 let _ =
                     durable_file::set_len(&file, 0).and_then(|()| durable_file::set_len(&file, 1));
             }

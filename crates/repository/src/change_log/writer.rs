@@ -24,47 +24,47 @@ use std::rc::Rc;
 pub const NEW: &str = ".new-";
 pub(super) const LEVEL: i32 = 3;
 
-/// The right to change a change log, until it is dropped or the process ends.
+/// Exclusive write access to a change log, until it is dropped or the process exits.
 pub struct Writer {
     pub(super) log: ChangeLog,
     pub(super) monitor: SharedMonitor,
     pub(super) share: Share,
-    /// When it got this right.
+    /// When the lock was acquired.
     pub(super) now: Timestamp,
     _lock: File,
 }
 
-/// A reading of a database.
+/// The cluster and time that a snapshot comes from.
 #[derive(Debug, Clone, Copy)]
 pub struct Reading {
     pub cluster_id: u64,
-    /// When the database was as it is read.
     pub at: Timestamp,
 }
 
-/// Segments that are on the disk and do not count yet.
+/// Segments that are written but not yet published.
 #[must_use]
 #[derive(Debug)]
 pub struct Staged {
     pub(super) files: Vec<(PathBuf, PathBuf)>,
     pub(super) taken: Taken,
-    /// The snapshot's revision, and where the log continues after it. `None` if the log is ahead of it.
+    /// The snapshot's revision, and where the log continues after it. `None` if the log is ahead of
+    /// it.
     pub next: Option<(i64, Start)>,
 }
 
-/// Names of objects must not be chosen so that they collide.
+/// Returns a random hash key, so that object names cannot be chosen to collide.
 fn secret() -> [u64; 2] {
     let random = RandomState::new();
     [random.hash_one(0u8), random.hash_one(1u8)]
 }
 
-/// What was new in a database.
+/// A summary of the changes added to the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Taken {
     pub records: u64,
-    /// Between these two revisions, changes are missing.
+    /// The revisions between which changes are missing.
     pub gap: Option<(i64, i64)>,
-    /// Whether this is another life of the cluster than before.
+    /// Whether the changes start a new incarnation.
     pub is_new_life: bool,
 }
 
@@ -87,7 +87,7 @@ impl Taken {
     }
 }
 
-/// The error of making places. Those that exist are not read for that, so nothing is wrong with them.
+/// Treats key index errors during a rebuild as I/O errors, since no existing index is read then.
 fn not_read(error: EdgeError, failed: impl FnOnce(io::Error) -> ChangeLogError) -> ChangeLogError {
     match error {
         EdgeError::Places(PlacesError::Read(error) | PlacesError::Write(error)) => failed(error),
@@ -95,7 +95,7 @@ fn not_read(error: EdgeError, failed: impl FnOnce(io::Error) -> ChangeLogError) 
     }
 }
 
-/// How much new files may still have together.
+/// A byte budget shared by new files.
 pub(super) struct Allowance {
     max_bytes: u64,
     left_bytes: Cell<u64>,
@@ -112,7 +112,7 @@ impl Allowance {
     }
 }
 
-/// A new file, which reports its progress, and does not outgrow the log.
+/// A new file that reports progress and fails when it exceeds its allowance.
 pub(super) struct NewFile {
     file: File,
     unsynced_bytes: u64,
@@ -146,10 +146,7 @@ impl Write for NewFile {
 }
 
 impl ChangeLog {
-    /// Takes the right to write. Creates the directory if it does not exist, and removes what a crash left in it.
-    ///
-    /// # Errors
-    /// Another process has it, or the disk cannot be written.
+    /// Locks the log for writing, creating its directory and removing crash leftovers as needed.
     pub fn writer(
         &self,
         reserve_bytes: Option<u64>,
@@ -177,7 +174,7 @@ impl Writer {
         self.log.dir().join(name)
     }
 
-    /// Removes what a crash left.
+    /// Removes temporary files left by a crash.
     fn sweep(&self) -> Result<(), ChangeLogError> {
         let dir = self.log.dir();
         let entries = std::fs::read_dir(dir).map_err(ChangeLogError::io("list", dir))?;
@@ -202,7 +199,7 @@ impl Writer {
         }
     }
 
-    /// A new file that gets its name later.
+    /// Creates a temporary file to be renamed later.
     pub(super) fn create(
         &self,
         name: &str,
@@ -218,7 +215,8 @@ impl Writer {
         Ok((path, file))
     }
 
-    /// The newest segment. Those that are lost are skipped: perhaps the database still has their changes.
+    /// Returns the newest readable segment. The database may still have the changes of skipped
+    /// ones.
     pub(super) fn newest(&self) -> Result<Option<(SegmentName, Head)>, ChangeLogError> {
         for one in self.log.stored()?.into_iter().rev() {
             if let Some(segment) = self.open(&one.name)? {
@@ -233,13 +231,13 @@ impl Writer {
         Table::open(Box::new(file))
     }
 
-    /// The places, if they fit. Whatever is wrong with them, they can be made again.
+    /// Opens the key index if it satisfies `fits`. Errors are ignored, because it can be rebuilt.
     pub(super) fn places(&self, fits: impl Fn(&Places<'_>) -> bool) -> Option<Places<'static>> {
         let places = Places::open(self.table(PLACES).ok()?, self.table(RECENT_PLACES).ok()).ok()?;
         fits(&places).then_some(places)
     }
 
-    /// Makes the places in a pass over a whole snapshot.
+    /// Builds the key index in one pass over a snapshot.
     fn build_places(
         &self,
         database: &Database<'_>,
@@ -270,17 +268,15 @@ impl Writer {
         Ok(places.map_err(EdgeError::from)?)
     }
 
-    /// Gives a new file its name, and makes both durable.
+    /// Durably renames a temporary file to `name`.
     pub(super) fn put(&self, new: &Path, name: &str) -> io::Result<()> {
         durable_file::sync(&File::open(new)?)?;
         durable_file::rename(new, &self.path(name))?;
         durable_file::sync_dir(self.log.dir())
     }
 
-    /// Reads what is new in a database. It counts only when it is published.
-    ///
-    /// # Errors
-    /// The database or the log cannot be read, or the disk cannot be written. Then nothing has changed, except that files which cannot be read are set aside.
+    /// Writes a database's new changes to segments that take effect once published. On failure the
+    /// log is unchanged, except that unreadable files may have been quarantined.
     pub fn stage(
         &self,
         database: &dyn ReadAt,
@@ -295,14 +291,14 @@ impl Writer {
         }
     }
 
-    /// Removes places that cannot be read. The next snapshot rebuilds them.
+    /// Removes an unreadable key index. The next snapshot rebuilds it.
     pub(super) fn forget_places(&self) -> Result<(), ChangeLogError> {
         self.remove(&self.path(PLACES))?;
         self.remove(&self.path(RECENT_PLACES))?;
         self.sweep()
     }
 
-    /// The key prefixes that the segment after `newest` omits.
+    /// Returns the key prefixes that the segment after `newest` omits.
     pub(super) fn left_out(&self, newest: Option<&(SegmentName, Head)>) -> Vec<String> {
         let as_before = newest.map(|(_, head)| &head.left_out);
         let left_out = self.log.left_out.as_ref().or(as_before);
@@ -372,7 +368,8 @@ impl Writer {
         Ok(Staged { files, taken, next })
     }
 
-    /// Whether the log has all of this database: the member was read after the snapshot of a backup, and before that was complete.
+    /// Returns whether the log already covers this database, as when it advanced while the backup
+    /// was still running.
     fn is_earlier(
         &self,
         database: &Database<'_>,
@@ -399,8 +396,9 @@ impl Writer {
         let all_of_it = Position::end_of(revision);
         let found = of_life.get(index);
         if found.is_some_and(|one| one.name.after >= all_of_it) {
-            // Nothing can be compared. In a gap, newer databases show whether the log goes on. Before its beginning, only a database that is newer than
-            // the log is of another life. Others are from before its oldest changes were removed.
+            // There is nothing to compare. In a gap, newer databases will show whether the log
+            // continues. Before the log's start, the database is from another incarnation only if
+            // it is newer than the log; otherwise it predates the removal of the oldest changes.
             return Ok(index > 0 || reading.at < newest.until);
         }
         let segment = |index: usize| match of_life.get(index) {
@@ -409,7 +407,7 @@ impl Writer {
         };
         let before = index.checked_sub(1).map(segment).transpose()?.flatten();
         let before = before.as_ref().map(Segment::head);
-        // The same if it is lost now.
+        // A segment that was just quarantined counts as a gap.
         let Some(segment) = segment(index)? else {
             return Ok(true);
         };
@@ -424,12 +422,12 @@ impl Writer {
 
     pub(super) fn discard(&self, files: &[PathBuf]) {
         for path in files {
-            // What stays is removed by the next writer.
+            // The next writer removes any leftovers.
             let _ = self.remove(path);
         }
     }
 
-    /// Why writing failed, as the log sees it.
+    /// Replaces a write error with its cause, if the allowance ran out or a stop was requested.
     pub(super) fn explained(&self, error: ChangeLogError, allowance: &Allowance) -> ChangeLogError {
         if allowance.is_exceeded.get() {
             let max_bytes = allowance.max_bytes;
@@ -441,7 +439,7 @@ impl Writer {
         }
     }
 
-    /// Writes what has changed of the places, or all of them.
+    /// Writes the recent part of the key index, or all of it if that part has grown too long.
     pub(super) fn write_places(
         &self,
         places: &Places<'_>,
@@ -467,17 +465,15 @@ impl Writer {
         Ok((path, self.path(name)))
     }
 
-    /// Makes new segments a part of the log.
-    ///
-    /// # Errors
-    /// The disk cannot be written. Some of the segments may count then, and the next reading continues after them.
+    /// Adds staged segments to the log. After a failure, some of them may be published, and the
+    /// next write continues after those.
     pub fn publish(&self, staged: Staged) -> Result<Taken, ChangeLogError> {
         let dir = self.log.dir();
         for (new, _) in &staged.files {
             let synced = File::open(new).and_then(|file| durable_file::sync(&file));
             synced.map_err(ChangeLogError::io("write", new))?;
         }
-        // The places come last: they must not know more than the log.
+        // The key index comes last, because it must never be ahead of the log.
         for (new, place) in &staged.files {
             durable_file::rename(new, place).map_err(ChangeLogError::io("rename", new))?;
             durable_file::sync_dir(dir).map_err(ChangeLogError::io("sync", dir))?;

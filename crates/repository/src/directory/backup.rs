@@ -1,4 +1,4 @@
-//! An opened backup. Only this module decides which files belong to a backup.
+//! Opens a backup. Only this module decides which files belong to one.
 
 use super::names::{RECORD_FILE, snapshot_file};
 use crate::directory::block_hashes;
@@ -9,21 +9,20 @@ use ring::digest::{SHA256, digest};
 use std::path::{Path, PathBuf};
 use text::hex::hex;
 
-/// A record is a few KiB. A larger file is not one of ours.
+/// Real metadata is a few KiB.
 pub const MAX_RECORD_BYTES: u64 = 1 << 20;
 
-/// A backup whose record was read, and whose files exist and have the recorded length. Their content was not read.
+/// A backup whose metadata has been read. The contents of its other files have not.
 #[derive(Debug, Clone)]
 pub struct Backup {
     name: String,
     dir: PathBuf,
-    /// Its record, as it was read from the disk.
     pub record: Record,
 }
 
 impl Backup {
-    /// Reads the record of the backup `name` in the directory `dir`, which has another name while the backup is not published.
-    /// Its other files may be damaged or missing.
+    /// Reads the metadata of the backup `name` from `dir`, whose name differs until the backup is
+    /// published. Does not check the other files.
     pub fn read(dir: &Path, name: &str) -> Result<Self, String> {
         let json = read_small(&dir.join(RECORD_FILE), MAX_RECORD_BYTES)
             .map_err(|error| format!("{RECORD_FILE}: {error}"))?;
@@ -46,7 +45,8 @@ impl Backup {
         })
     }
 
-    /// Reads the record, and checks that the other files exist and that the snapshot has the recorded length.
+    /// Reads the metadata, and checks that the other files exist and the snapshot has the right
+    /// length.
     pub(crate) fn open(dir: &Path, name: &str) -> Result<Self, String> {
         let backup = Backup::read(dir, name)?;
         let found_bytes = std::fs::metadata(backup.snapshot())
@@ -70,7 +70,7 @@ impl Backup {
         Ok(backup)
     }
 
-    /// Its name, which is a UTC time such as `2026-11-22_031500`.
+    /// Returns the name, which is a UTC time such as `2026-11-22_031500`.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -81,10 +81,7 @@ impl Backup {
         self.dir.join(snapshot_file(&self.name))
     }
 
-    /// The content of `blocks.b3`, as it was written.
-    ///
-    /// # Errors
-    /// It is missing or damaged.
+    /// Reads and verifies `blocks.b3`.
     pub fn block_hashes(&self) -> Result<Vec<u8>, String> {
         let snapshot_bytes = self.record.snapshot.file_bytes().unwrap_or_default();
         let hashes = read_small(
@@ -101,7 +98,7 @@ impl Backup {
         Ok(hashes)
     }
 
-    /// The names of its files, the record first. No other file belongs to it.
+    /// Returns the names of all files that belong to the backup, starting with the metadata.
     pub fn files(&self) -> impl Iterator<Item = &str> {
         let others = self.record.sha256.keys().map(String::as_str);
         std::iter::once(RECORD_FILE).chain(others)

@@ -1,7 +1,7 @@
-//! `blocks.b3`: a BLAKE3 hash for each 64 KiB of a snapshot, so that a check can go block by
-//! block and report where the damage is.
+//! Reads and writes `blocks.b3`, which has a BLAKE3 hash for each 64 KiB of a snapshot so that
+//! corruption can be located.
 //!
-//! The file is a line of text, `lifeboat-blocks-1 65536 <bytes of the snapshot>`, and then 32 bytes per block.
+//! The file is the text line `lifeboat-blocks-1 65536 <snapshot bytes>`, then 32 bytes per block.
 
 use etcd_file::ReadAt;
 use std::io;
@@ -9,7 +9,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 
-/// Bytes of a block; the last one may be shorter.
+/// The last block may be shorter.
 pub const BLOCK_BYTES: usize = 64 * 1024;
 
 /// Hashes a stream block by block.
@@ -32,7 +32,6 @@ impl Default for Hasher {
 }
 
 impl Hasher {
-    /// Takes the next bytes.
     pub fn update(&mut self, mut bytes: &[u8]) {
         self.total_bytes += bytes.len() as u64;
         while !bytes.is_empty() {
@@ -47,7 +46,7 @@ impl Hasher {
         }
     }
 
-    /// Takes the known hash of a whole block, or of the last one. The blocks before it must have been whole.
+    /// Adds a block whose hash is already known. All earlier blocks must have been full.
     pub fn add_block(&mut self, hash: [u8; 32], bytes: usize) {
         self.hashes.extend_from_slice(&hash);
         self.total_bytes += bytes as u64;
@@ -60,23 +59,22 @@ impl Hasher {
         self.block_bytes = 0;
     }
 
-    /// The contents of `blocks.b3`.
+    /// Returns the contents of `blocks.b3`.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         if self.block_bytes > 0 {
             self.end_block();
         }
         let line = format!("lifeboat-blocks-1 {BLOCK_BYTES} {}\n", self.total_bytes);
-        // In place: the hashes of a large snapshot have megabytes.
+        // Prepend in place, because the hashes of a large snapshot take megabytes.
         self.hashes.splice(0..0, line.into_bytes());
         self.hashes
     }
 }
 
-/// The name of the file in a backup.
 pub const FILE: &str = "blocks.b3";
 
-/// The largest possible size of `blocks.b3` for a snapshot of this size.
+/// Returns the maximum size of `blocks.b3` for a snapshot of this size.
 #[must_use]
 pub fn max_bytes(snapshot_bytes: u64) -> u64 {
     const LINE_BYTES: u64 = 64;
@@ -90,7 +88,6 @@ pub struct Hashes<'h> {
 }
 
 impl<'h> Hashes<'h> {
-    /// Reads the content of `blocks.b3`.
     pub fn parse(file: &'h [u8]) -> Result<Self, String> {
         let damaged = || format!("{FILE} is corrupt");
         let end_of_line = file.iter().position(|byte| *byte == b'\n');
@@ -112,7 +109,6 @@ impl<'h> Hashes<'h> {
         })
     }
 
-    /// The hash of a block. `None` behind the last one.
     pub fn of_block(&self, index: u64) -> Option<[u8; 32]> {
         self.hashes.get(usize::try_from(index).ok()?).copied()
     }
@@ -125,19 +121,19 @@ impl<'h> Hashes<'h> {
         self.hashes.is_empty()
     }
 
-    /// The size of the snapshot, in bytes.
+    /// Returns the size of the snapshot.
     #[must_use]
     pub fn total_bytes(&self) -> u64 {
         self.total_bytes
     }
 
-    /// The place of a block, as offsets in bytes.
+    /// Returns the byte range of a block.
     pub fn place(&self, index: usize) -> Range<u64> {
         let start = index as u64 * BLOCK_BYTES as u64;
         start..(start + BLOCK_BYTES as u64).min(self.total_bytes)
     }
 
-    /// Whether a block is as it was written. `buf` is for its bytes.
+    /// Returns whether a block matches its hash. `buf` is scratch space.
     pub(super) fn is_whole(
         &self,
         snapshot: &dyn ReadAt,
@@ -151,11 +147,8 @@ impl<'h> Hashes<'h> {
     }
 }
 
-/// Finds the parts of a snapshot that differ from what was written, as offsets in bytes: at most `at_most` of them.
-///
-/// # Errors
-/// The hashes are not in this format, or the snapshot cannot be read. `progress` receives the number of bytes read, and
-/// can stop the check: the blocks after that are not checked.
+/// Returns the byte ranges of up to `at_most` corrupt or unreadable blocks. Fails if `hashes` is
+/// malformed. `progress` receives the number of bytes read, and can end the check early.
 pub fn damaged(
     snapshot: &dyn ReadAt,
     hashes: &[u8],
@@ -167,7 +160,7 @@ pub fn damaged(
     Ok(damaged_among(all, snapshot, &hashes, at_most, progress))
 }
 
-/// Finds those of some blocks that differ from what was written, as [`damaged`] does.
+/// Like [`damaged`], but only for the given blocks.
 pub fn damaged_among(
     blocks: Range<usize>,
     snapshot: &dyn ReadAt,
@@ -175,7 +168,7 @@ pub fn damaged_among(
     at_most: usize,
     progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> Vec<Range<u64>> {
-    // A disk needs as long for one block as for several.
+    // Reading several blocks takes a disk about as long as reading one.
     const AT_ONCE: usize = 16;
     let mut found = Vec::new();
     let (mut buf, mut block) = (Vec::new(), Vec::new());
@@ -189,7 +182,7 @@ pub fn damaged_among(
             let bytes = blocks.next().filter(|_| read.is_ok());
             let is_whole = match bytes {
                 Some(bytes) => Some(blake3::hash(bytes).as_bytes()) == hashes.hashes.get(index),
-                // One of them cannot be read, and a disk tries that for seconds.
+                // Retry each block, reporting progress because a disk spends seconds on a bad one.
                 None => {
                     if progress(0).is_break() {
                         return found;
@@ -213,7 +206,8 @@ pub fn damaged_among(
     found
 }
 
-/// Whether all blocks were compared, and are as they were written. One thread reads large pieces, as a file needs it that is not read through the page cache.
+/// Returns whether all blocks were checked and are intact. Uses large reads on a single thread,
+/// which suits files that bypass the page cache.
 pub(crate) fn are_whole(
     file: &dyn ReadAt,
     hashes: &Hashes<'_>,
@@ -228,8 +222,8 @@ pub(crate) fn are_whole(
     damaged.is_empty() && !is_stopped
 }
 
-/// Whether the first `total_bytes` of a file are as they were written. All processors work on it, up to eight. Returns the first
-/// place that a thread found to be different.
+/// Checks the first `total_bytes` of a file on up to eight threads. Returns the first mismatching
+/// range that any thread finds.
 pub fn first_difference(
     file: &(dyn ReadAt + Sync),
     hashes: &Hashes<'_>,
@@ -285,12 +279,9 @@ pub fn first_difference(
     })
 }
 
-/// Why blocks were not compared.
 #[derive(Debug)]
 pub enum NotCompared {
-    /// The work was stopped on request.
     Stopped,
-    /// The file can't be read.
     Read { offset_bytes: u64, error: io::Error },
 }
 

@@ -1,4 +1,4 @@
-//! What retention and restores know about the backups of a repository: their records, and which life of the cluster each is of.
+//! Turns a repository's backups into retention and restore candidates, with their incarnations.
 
 use super::entry::{Entry, candidate_of};
 use super::error::RepositoryError;
@@ -13,7 +13,8 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 impl Repository {
-    /// The backups among these entries. `progress` is called now and then: a few pages of snapshots are read.
+    /// Returns the backups among `entries`. Reads a few snapshot pages, calling `progress` as it
+    /// goes.
     #[must_use]
     pub fn candidates(&self, entries: &[Entry], progress: &dyn Fn()) -> Vec<Candidate> {
         self.with_lives(
@@ -59,8 +60,10 @@ impl Repository {
 }
 
 impl Locked {
-    /// How the record of a new backup names its life of the cluster. `snapshot` is not in its place yet. What a disk has damaged is no other life:
-    /// `on_damage` gets the name and the problem of such a backup.
+    /// Returns the incarnation name for a new backup, whose `snapshot` is not published yet.
+    ///
+    /// Disk corruption must not be mistaken for a new incarnation. `on_damage` receives the name
+    /// and problem of each corrupt backup found.
     pub fn life_of(
         &self,
         new: &Record,
@@ -90,13 +93,14 @@ impl Locked {
         while let Some((name, problem)) = found.take()
             && let Some(other) = others.iter_mut().find(|other| other.name == name)
         {
-            // The one before it is compared in its place.
+            // Compare with the preceding backup instead.
             other.verified = false;
             let recorded = other.recorded_life.as_ref().map(|life| life.first.clone());
             on_damage(name.clone(), problem.clone());
             damaged.push((name, problem, recorded));
             let without = life_among(&others);
-            // Otherwise it can be the last backup of a lost cluster, which retention would remove if it were marked.
+            // Mark only backups of this incarnation. Another could be a lost cluster's last backup,
+            // which retention would remove once marked.
             let of_life = damaged.iter().filter(|(_, _, life)| *life == without);
             for (name, problem, _) in of_life {
                 self.set_damage(name, Some(problem.clone()))?;
@@ -107,7 +111,7 @@ impl Locked {
     }
 }
 
-/// `in_doubt` gets the other snapshot if damage can be the cause of the answer.
+/// Compares two snapshots. Calls `in_doubt` with `other` if corruption could explain the result.
 fn compared(one: &Path, other: &Path, in_doubt: &dyn Fn(&ComparedSnapshot)) -> Past {
     let Some((one, other)) = ComparedSnapshot::open(one).zip(ComparedSnapshot::open(other)) else {
         return Past::Unreadable;

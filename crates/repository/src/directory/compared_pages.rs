@@ -1,4 +1,5 @@
-//! A snapshot of which a few pages are compared with other data. It notes which ones, because what a disk has damaged looks like another life of the cluster.
+//! Tracks which blocks of a snapshot a comparison reads, so that they can be checked afterward.
+//! Disk corruption would otherwise look like a different incarnation.
 
 use super::backup::Backup;
 use crate::directory::block_hashes::{BLOCK_BYTES, Hashes};
@@ -12,7 +13,6 @@ use std::path::Path;
 
 pub(crate) struct ComparedSnapshot {
     file: LocalFile,
-    /// The blocks of which something was read.
     read: RefCell<BTreeSet<usize>>,
 }
 
@@ -25,7 +25,7 @@ impl ComparedSnapshot {
         Some(ComparedSnapshot { file, read })
     }
 
-    /// Which of the parts that were read differs from what was written. `dir` is that of its backup.
+    /// Describes the first corrupt block among those read. `dir` is the backup's directory.
     pub(crate) fn damage(&self, dir: &Path, progress: &dyn Fn()) -> Option<String> {
         let backup = Backup::read(dir, dir.file_name()?.to_str()?).ok()?;
         let hashes = backup.block_hashes().ok()?;
@@ -33,7 +33,7 @@ impl ComparedSnapshot {
         let mut buf = Vec::new();
         let is_damaged = |block: &usize| {
             progress();
-            // An error can pass.
+            // A read error may be transient, so it does not count as corruption.
             matches!(hashes.is_whole(&self.file, *block, &mut buf), Ok(false))
         };
         let read = self.read.borrow();
@@ -44,7 +44,7 @@ impl ComparedSnapshot {
         ))
     }
 
-    /// Frees the memory of what was read: etcd needs it, too.
+    /// Evicts the file from the page cache, which etcd needs.
     pub(super) fn forget(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
     }

@@ -1,9 +1,9 @@
-//! The disk space that backups use, and that removing them frees.
+//! Measures the disk space that backups use, and that removing them would free.
 //!
-//! Files can share space: copies that are reflinks, and backups of the same member. A file's number of blocks counts
-//! shared space fully. So the physical ranges of all files of a repository are compared (FIEMAP), and only what no other file
-//! holds counts as freed. FIEMAP marks a range as shared, but does not say with whom: a marked range that only one file of the
-//! repository holds is shared with a file elsewhere.
+//! Reflinked files share space, which their block counts include in full. So the physical extents
+//! of all files in a repository are compared (FIEMAP), and only those that no other file references
+//! count as freed. FIEMAP marks an extent as shared without saying with whom; if only one file in
+//! the repository references it, it is shared with a file elsewhere.
 
 use crate::directory::entry::Entry;
 use crate::directory::handle::Repository;
@@ -15,41 +15,39 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-/// How often reading the ranges of a file reports progress.
+/// The number of extents between progress reports.
 const PROGRESS_EACH: usize = 4096;
 
-/// The parts of the disk that the entries of a repository use.
+/// The disk extents that a repository's entries use.
 ///
-/// Each backup may be in tens of thousands of pieces, but shares most of them with others. So what the same entries hold is one part.
+/// A backup may have tens of thousands of extents but shares most of them, so each is stored once,
+/// with the set of entries that reference it.
 #[derive(Debug, Default)]
 pub struct DiskUse {
-    /// The names of the entries. Holders have their numbers.
+    /// The entry names, which `Holders` refers to by index.
     entries: Vec<String>,
-    /// In the order of the disk. They do not overlap.
+    /// Sorted by disk offset, and non-overlapping.
     parts: Vec<Part>,
-    /// All sets of entries that hold a part.
     holders: Vec<Holders>,
-    /// Space of files whose ranges the filesystem does not report, by name of the entry.
+    /// The size of each entry whose extents the filesystem does not report.
     without_ranges: BTreeMap<String, u64>,
 }
 
-/// Some entries, as runs of their numbers: the next backup is a clone of the one before.
+/// A set of entry indexes, stored as runs because each backup is a clone of the previous one.
 type Holders = Vec<Range<u32>>;
 
 #[derive(Debug, Clone, Copy)]
 struct Part {
     start: u64,
     end: u64,
-    /// Where the set is in [`DiskUse::holders`].
+    /// An index into [`DiskUse::holders`].
     holders: u32,
-    /// Whether the filesystem says that some file shares it.
+    /// Whether the filesystem marks the extent as shared.
     is_shared: bool,
 }
 
 impl DiskUse {
-    /// Reads the ranges of all files.
-    ///
-    /// `progress` is called for each entry, so that a slow disk is not taken for one that hangs.
+    /// Reads all extents. Calls `progress` regularly, so that a slow disk does not appear hung.
     #[must_use]
     pub fn of(repository: &Repository, entries: &[Entry], progress: &dyn Fn()) -> DiskUse {
         let mut disk_use = DiskUse::default();
@@ -72,11 +70,11 @@ impl DiskUse {
         disk_use
     }
 
-    /// Adds what an entry holds. Entries come in the order of their numbers.
+    /// Adds an entry's extents. Entries must be added in index order.
     fn add(&mut self, entry: u32, mut ranges: Vec<(Range<u64>, bool)>) {
         ranges.sort_unstable_by_key(|(range, _)| range.start);
         let alone = self.holders_with(Holders::new(), entry);
-        // Each set that there is, with this entry.
+        // Maps each existing holder set to the same set plus this entry.
         let mut with: BTreeMap<u32, u32> = BTreeMap::new();
         let mut known = std::mem::take(&mut self.parts).into_iter().peekable();
         let mut parts = Parts::default();
@@ -128,7 +126,7 @@ impl DiskUse {
         self.parts = parts.0;
     }
 
-    /// The set of these holders and an entry.
+    /// Stores the set of `holders` plus `entry`, and returns its index.
     fn holders_with(&mut self, mut holders: Holders, entry: u32) -> u32 {
         match holders.last_mut() {
             Some(last) if last.end == entry => last.end += 1,
@@ -138,7 +136,7 @@ impl DiskUse {
         u32::try_from(self.holders.len() - 1).unwrap_or(u32::MAX)
     }
 
-    /// The space that all entries use together. What several of them share counts once.
+    /// Returns the total size of all entries, counting shared space once.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         let parts: u64 = self.parts.iter().map(|part| part.end - part.start).sum();
@@ -146,7 +144,7 @@ impl DiskUse {
         parts.saturating_add(others)
     }
 
-    /// Bytes that become free when all these entries are removed.
+    /// Returns the bytes freed by removing all these entries.
     #[must_use]
     pub fn freed_by(&self, removed: &BTreeSet<&str>) -> u64 {
         let is_removed = |entry: u32| {
@@ -159,7 +157,7 @@ impl DiskUse {
             all.all(|entry| is_removed.get(entry as usize) == Some(&true))
         };
         let is_one = |holders: &Holders| matches!(holders[..], [ref one] if one.len() == 1);
-        // Whether a part with these holders becomes free, and whether only one entry holds it.
+        // For each holder set: whether all its entries are removed, and whether it has only one.
         let sets: Vec<_> = self
             .holders
             .iter()
@@ -167,7 +165,7 @@ impl DiskUse {
             .collect();
         let parts = self.parts.iter().filter(|part| {
             let (is_free, is_one) = sets.get(part.holders as usize).copied().unwrap_or_default();
-            // What the filesystem calls shared, and one entry holds, is shared with a file elsewhere.
+            // A shared extent with a single holder is shared with a file outside the repository.
             is_free && !(is_one && part.is_shared)
         });
         let freed_bytes: u64 = parts.map(|part| part.end - part.start).sum();
@@ -177,7 +175,7 @@ impl DiskUse {
     }
 }
 
-/// Parts in the order of the disk. Those that touch each other and have the same holders become one.
+/// Extents in disk order. Adjacent ones with the same holders are coalesced.
 #[derive(Default)]
 struct Parts(Vec<Part>);
 
@@ -200,13 +198,13 @@ impl Parts {
     }
 }
 
-/// Calls `see` for each part of the disk that the files of a directory use: where it starts, where it ends, and whether it is shared.
+/// Calls `see` with the start, end and shared flag of each extent of the files in `dir`.
 fn each_range(
     dir: &Path,
     progress: &dyn Fn(),
     see: &mut dyn FnMut(u64, u64, bool),
 ) -> io::Result<()> {
-    // Such data has no place of its own: it is stored in metadata, or not written yet.
+    // Such data has no extent of its own: it is stored inline, or not yet allocated.
     let without_place =
         FiemapExtentFlags::UNKNOWN | FiemapExtentFlags::DATA_INLINE | FiemapExtentFlags::DELALLOC;
     for file in std::fs::read_dir(dir)? {
@@ -229,17 +227,16 @@ fn each_range(
     Ok(())
 }
 
-/// The space that some backups use together. They are added one after another, so that this needs no more memory than what they do not
+/// Accumulates the combined size of backups, using memory only for the extents that they do not
 /// share.
 #[derive(Debug, Default)]
 pub struct SharedSpace {
-    /// Starts and ends. They do not touch each other.
+    /// Maps starts to ends. The ranges neither overlap nor touch.
     ranges: BTreeMap<u64, u64>,
     bytes: u64,
 }
 
 impl SharedSpace {
-    /// Adds a backup. `progress` is called meanwhile.
     pub fn add(&mut self, repository: &Repository, entry: &Entry, progress: &dyn Fn()) {
         progress();
         let dir = repository.root().join(&entry.name);
@@ -251,14 +248,13 @@ impl SharedSpace {
         }
     }
 
-    /// The space of all that were added, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     fn add_range(&mut self, mut start: u64, mut end: u64) {
-        // All that touch it become one.
+        // Coalesce all overlapping and adjacent ranges.
         while let Some((known_start, known_end)) = self
             .ranges
             .range(..=end)
@@ -276,7 +272,7 @@ impl SharedSpace {
     }
 }
 
-/// Whether a file is in more pieces on the disk than this. `false` if the filesystem does not say it.
+/// Returns whether a file is known to have more than `most` extents.
 pub fn has_more_pieces_than(file: &LocalFile, most: usize) -> bool {
     let pieces = fiemap::Fiemap::new(file).take(most.saturating_add(1));
     pieces.map_while(Result::ok).count() > most
@@ -286,7 +282,7 @@ pub fn has_more_pieces_than(file: &LocalFile, most: usize) -> bool {
 mod tests {
     use super::*;
 
-    /// What these entries use, which are `a`, `b` and so on.
+    /// Names the entries `a`, `b` and so on.
     fn disk_use(entries: &[&[(u64, u64, bool)]]) -> DiskUse {
         let mut disk_use = DiskUse {
             without_ranges: BTreeMap::from([("t".into(), 7)]),
@@ -347,7 +343,7 @@ mod tests {
         assert_eq!(freed(&together, &["a", "b"]), 100);
         // The other holder is not in the repository.
         assert_eq!(freed(&[&[(0, 50, true)]], &["a"]), 0);
-        // The one between does not hold it.
+        // The middle entry does not hold the shared extent.
         let three: [&[_]; 3] = [
             &[(0, 50, true)],
             &[(60, 70, false)],
@@ -403,7 +399,7 @@ mod tests {
     #[test]
     fn what_is_known_of_many_backups_is_what_differs_between_them() {
         const PIECES: u64 = 10_000;
-        // Each piece has a place of its own. One more of them is elsewhere in each backup.
+        // The extents are not adjacent, and each backup relocates one more of them.
         let mut disk_use = DiskUse::default();
         for backup in 0..100 {
             let moved = |piece| if piece < backup { PIECES * 9 } else { 0 };

@@ -1,4 +1,4 @@
-//! What is in a repository.
+//! Classifies the entries of a repository.
 
 use super::backup::Backup;
 use super::names::{PARTIAL, RECORD_FILE, snapshot_file, time_of_name};
@@ -11,13 +11,11 @@ use std::path::Path;
 /// A directory or file in a repository.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// Its file name in the repository.
     pub name: String,
-    /// What it is, by its name and its files.
     pub kind: Kind,
-    /// The disk space that its files use, in bytes. Other files may share this space.
+    /// The disk space that the entry's files use, some of which may be shared.
     pub disk_bytes: u64,
-    /// Whether it is held, so that it is never removed automatically.
+    /// A held backup is never removed automatically.
     pub held: bool,
     /// Where the backup comes from. `None` if the entry is not a readable backup.
     pub provenance: Option<Provenance>,
@@ -30,17 +28,17 @@ pub struct Entry {
 #[derive(Debug, Clone)]
 pub enum Kind {
     Backup(Box<Backup>),
-    /// A backup of ours whose record or files are damaged or missing, with the reason. It is never removed automatically,
-    /// because it may be the only one that is left.
+    /// A backup with corrupt or missing files, and the reason. It is never removed automatically,
+    /// because it may be the only one left.
     Unreadable(String),
-    /// Something that is not from this program. It is never changed.
+    /// Something that etcd-lifeboat did not create, and never changes.
     Foreign,
-    /// The directory of a run that is not finished, or that a crash left over.
+    /// The directory of an unfinished or crashed backup run.
     Partial,
 }
 
 impl Kind {
-    /// Finds out what an entry is. The name of a backup is a time, and it contains a record or a snapshot.
+    /// Classifies an entry. A backup is named after a time, and contains metadata or a snapshot.
     pub(super) fn of(path: &Path, name: &str) -> Kind {
         if name.starts_with(PARTIAL) {
             return Kind::Partial;
@@ -57,15 +55,14 @@ impl Kind {
 }
 
 impl Entry {
-    /// Whether it is a backup that was not made in this repository. It may belong to another
-    /// cluster, so it must not be treated as a backup of this node.
+    /// Returns whether this backup was taken elsewhere. It may belong to another cluster, so it
+    /// must not be treated as a backup of this node.
     #[must_use]
     pub fn is_imported(&self) -> bool {
         self.provenance
             .is_some_and(|provenance| provenance != Provenance::Local)
     }
 
-    /// The backup. `None` if the entry is something else, or is unreadable.
     #[must_use]
     pub fn backup(&self) -> Option<&Backup> {
         match &self.kind {
@@ -74,14 +71,13 @@ impl Entry {
         }
     }
 
-    /// The record of the backup. `None` if the entry is something else, or is unreadable.
     #[must_use]
     pub fn record(&self) -> Option<&Record> {
         self.backup().map(|backup| &backup.record)
     }
 
-    /// What its record says for retention. `None` if the entry is not a readable backup. Its life of the cluster is
-    /// decided together with the others, in `candidates`.
+    /// Returns the candidate for a readable backup. Its incarnation is a placeholder, which
+    /// `candidates` fills in.
     #[must_use]
     pub fn candidate(&self) -> Option<Candidate> {
         let candidate = candidate_of(&self.name, self.record()?);
@@ -110,7 +106,6 @@ pub fn describe_imported(entries: &[Entry]) -> Option<String> {
     (!described.is_empty()).then(|| described.join(", "))
 }
 
-/// What a record says for retention and restores.
 #[must_use]
 pub fn candidate_of(name: &str, record: &Record) -> Candidate {
     Candidate {
@@ -137,7 +132,7 @@ pub fn candidate_of(name: &str, record: &Record) -> Candidate {
     }
 }
 
-/// The disk space of a file, or of the files in a directory.
+/// Returns the disk usage of a file, or of the files in a directory.
 pub(super) fn disk_bytes(path: &Path) -> u64 {
     const SECTOR_BYTES: u64 = 512;
     let own =

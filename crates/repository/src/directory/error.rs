@@ -1,9 +1,8 @@
-//! Why a repository cannot be used.
+//! Defines the errors of repository operations.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why a repository cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RepositoryError {
@@ -35,7 +34,6 @@ impl RepositoryError {
         }
     }
 
-    /// Whether an operation failed because the disk is full.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         matches!(self, RepositoryError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)

@@ -1,26 +1,19 @@
-//! Space on a filesystem.
+//! Measures a filesystem's free space, and decides how much of it backups may use.
 
 use super::error::RepositoryError;
 use std::path::Path;
 
-/// The default reserve of free space: this part of the filesystem, but at most `MAX_RESERVE_BYTES`.
 const RESERVE_PERCENT: u64 = 15;
 const MAX_RESERVE_BYTES: u64 = 10 << 30;
 
-/// The space of a filesystem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// Free bytes, as `df` reports them as available.
+    /// The space that `df` reports as available.
     pub free_bytes: u64,
-    /// Size of the filesystem, in bytes.
     pub total_bytes: u64,
 }
 
 impl Space {
-    /// The space of the filesystem of a directory.
-    ///
-    /// # Errors
-    /// The directory cannot be read.
     pub fn at(dir: &Path) -> Result<Self, RepositoryError> {
         let stat = rustix::fs::statvfs(dir)
             .map_err(|error| RepositoryError::io("check the free space in", dir)(error.into()))?;
@@ -30,8 +23,8 @@ impl Space {
         })
     }
 
-    /// Whether there is space for history that nobody has asked for: a fifth of the filesystem is free, or a backup is so small that all of it takes next to
-    /// nothing. kubelet reports a disk as full at a tenth.
+    /// Returns whether there is space for the default tiered retention: a fifth of the filesystem
+    /// is free, or backups are negligibly small. The kubelet reports disk pressure at a tenth.
     #[must_use]
     pub fn has_room_for_history(&self, backup_bytes: u64) -> bool {
         const PART: u64 = 5;
@@ -39,24 +32,24 @@ impl Space {
         self.free_bytes >= self.total_bytes / PART || self.free_bytes / SMALL_PART >= backup_bytes
     }
 
-    /// How many backups fit in the part of the filesystem that history can use, if each takes its whole size.
+    /// Returns how many full-size backups fit in the tenth of the filesystem that the tiers may
+    /// use.
     #[must_use]
     pub fn fitting_history(&self, backup_bytes: u64) -> u64 {
         const PART: u64 = 10;
         self.total_bytes / PART / backup_bytes.max(1)
     }
 
-    /// The reserve that is set, or the default one.
     pub fn reserve_bytes(&self, set: Option<u64>) -> u64 {
         set.unwrap_or_else(|| self.default_reserve_bytes())
     }
 
-    /// Whether so much can be written without touching the reserve.
+    /// Returns whether `bytes` can be written without using the reserve.
     pub fn has_room_for(&self, bytes: u64, reserve_bytes: Option<u64>) -> bool {
         self.free_bytes >= self.reserve_bytes(reserve_bytes).saturating_add(bytes)
     }
 
-    /// The default reserve of free space: 15 % of the filesystem, but at most 10 GiB.
+    /// Returns 15% of the filesystem, but at most 10 GiB.
     #[must_use]
     pub fn default_reserve_bytes(&self) -> u64 {
         (self.total_bytes / 100 * RESERVE_PERCENT).min(MAX_RESERVE_BYTES)

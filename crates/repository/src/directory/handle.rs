@@ -1,4 +1,4 @@
-//! A repository, and the right to change it.
+//! Opens, lists, locks and modifies a repository.
 
 use super::backup::Backup;
 use super::entry::{Entry, Kind, disk_bytes};
@@ -24,7 +24,6 @@ use std::sync::Arc;
 
 pub const DEFAULT_ROOT: &str = "/var/lib/etcd-auto-backup";
 
-/// What the owner of a directory needs to read it, to write in it and to enter it.
 const OWNER_RIGHTS: u32 = 0o700;
 
 /// A directory with backups.
@@ -33,25 +32,24 @@ pub struct Repository {
     root: PathBuf,
 }
 
-/// The right to change a repository, until it is dropped or the process ends. It owns the repository, so that it can go to the
-/// thread that works on the disk.
+/// Exclusive write access to a repository, until it is dropped or the process exits. It owns the
+/// repository so that it can move to the disk thread.
 #[derive(Debug)]
 pub struct Locked {
     repository: Repository,
     _file: File,
 }
 
-/// The result of removing what crashed runs left over.
+/// The result of removing the leftovers of crashed runs.
 #[derive(Debug, Default)]
 pub struct Swept {
-    /// The names of the removed directories and files.
     pub removed: Vec<String>,
-    /// What could not be removed, with the reason.
+    /// The names that could not be removed, with the errors.
     pub stuck: Vec<(String, io::Error)>,
 }
 
 impl Repository {
-    /// Opens a repository. Changes nothing.
+    /// Opens a repository without modifying it.
     pub fn open(root: &Path) -> Result<Self, RepositoryError> {
         if !root.is_dir() {
             return Err(RepositoryError::NotADirectory { root: root.into() });
@@ -59,21 +57,21 @@ impl Repository {
         Ok(Repository { root: root.into() })
     }
 
-    /// Whether a run has recorded that it makes backups here.
+    /// Returns whether a backup run has assigned this repository an ID.
     pub fn has_identity(&self) -> Result<bool, RepositoryError> {
         let path = self.root.join(provenance::FILE);
         let identity = Identity::read(&self.root).map_err(RepositoryError::io("read", &path))?;
         Ok(identity.is_some())
     }
 
-    /// Opens the repository of this node, and gives the owner of its directory its own rights back. Changes nothing else.
+    /// Opens this node's repository, changing nothing except to restore the owner's permissions.
     pub fn open_own(root: &Path) -> Result<Self, RepositoryError> {
         let repository = Repository::open(root)?;
         repository.let_the_owner_in();
         Ok(repository)
     }
 
-    /// Opens a repository to make backups in it. Creates its directory if it does not exist.
+    /// Opens a repository for taking backups, creating its directory if needed.
     pub fn create(root: &Path) -> Result<Self, RepositoryError> {
         if !root.exists() {
             durable_file::create_dir_all(root).map_err(RepositoryError::io("create", root))?;
@@ -84,8 +82,8 @@ impl Repository {
             .next()
             .is_none();
         if is_empty && repository.mode_warning().is_some() {
-            // The kubelet creates the directories of volumes so that everyone can read them. If this fails, because another user
-            // owns the directory, each record contains the warning.
+            // The kubelet creates volume directories world-readable. If this fails because another
+            // user owns the directory, each backup's metadata includes the warning.
             let _ = std::fs::set_permissions(root, Permissions::from_mode(durable_file::DIR_MODE));
         }
         Ok(repository)
@@ -96,11 +94,12 @@ impl Repository {
         &self.root
     }
 
-    /// `OpenShift` sets the mode 0600 at each start of etcd's pod (openshift/cluster-etcd-operator: `bindata/etcd/pod.gotpl.yaml`). Root
-    /// without capabilities, as in our pods, can then not enter the directory, but as its owner it can change the mode. If that fails, what
-    /// comes next reports why the directory cannot be used.
+    /// Undoes the mode 0600 that `OpenShift` sets whenever etcd's pod starts
+    /// (openshift/cluster-etcd-operator: `bindata/etcd/pod.gotpl.yaml`). Root without capabilities
+    /// cannot enter such a directory, but as its owner can change the mode. If that fails, the next
+    /// operation reports the error.
     ///
-    /// A capability instead would let each of our pods write everywhere.
+    /// Granting a capability instead would let the pods write anywhere.
     fn let_the_owner_in(&self) {
         let Ok(metadata) = std::fs::metadata(&self.root) else {
             return;
@@ -113,8 +112,8 @@ impl Repository {
         }
     }
 
-    /// A warning if other users can read the backups, which contain the keys of the cluster. The mode of a
-    /// repository that is not empty is never changed: what others can do there is its owner's decision.
+    /// Returns a warning if other users can read the backups, which contain the cluster's keys. The
+    /// mode of a non-empty repository is its owner's decision, so it is never tightened.
     fn mode_warning(&self) -> Option<String> {
         let mode = std::fs::metadata(&self.root).ok()?.permissions().mode() & 0o777;
         (mode & 0o077 != 0).then(|| {
@@ -127,14 +126,14 @@ impl Repository {
         })
     }
 
-    /// What is wrong with the place of the backups.
+    /// Returns warnings about the directory's permissions and filesystem.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let warnings = [self.mode_warning(), self.memory_warning()];
         warnings.into_iter().flatten().collect()
     }
 
-    /// A warning if the backups do not survive a restart of the machine.
+    /// Returns a warning if the backups would not survive a reboot.
     #[must_use]
     pub fn memory_warning(&self) -> Option<String> {
         is_in_memory(&self.root, &self.root.join(LOCK_FILE)).then(|| {
@@ -147,10 +146,7 @@ impl Repository {
         })
     }
 
-    /// Locks the repository.
-    ///
-    /// # Errors
-    /// Another process has the lock, or the lock file cannot be created.
+    /// Locks the repository. Fails immediately if another process holds the lock.
     pub fn lock(&self) -> Result<Locked, RepositoryError> {
         let file = lock_file::lock(&self.root.join(LOCK_FILE))?;
         let file = file.ok_or_else(|| RepositoryError::Locked {
@@ -175,13 +171,13 @@ impl Repository {
         Ok(names)
     }
 
-    /// Where the backups of another etcd of this node are: a repository of its own in this one.
+    /// Returns the path of the nested repository for an additional etcd.
     #[must_use]
     pub fn of_other_etcd(root: &Path, name: &str) -> PathBuf {
         root.join(format!("{OTHER_ETCD}{name}"))
     }
 
-    /// The repositories of other etcds in this one, with the names of the etcds.
+    /// Returns the name and nested repository of each additional etcd.
     pub fn other_etcds(&self) -> Result<Vec<(String, Repository)>, RepositoryError> {
         let mut others = Vec::new();
         for name in self.names()? {
@@ -193,7 +189,7 @@ impl Repository {
         Ok(others)
     }
 
-    /// This repository, and those of the node's other etcds.
+    /// Returns this repository, followed by its nested ones.
     pub fn with_other_etcds(self) -> Result<Vec<Repository>, RepositoryError> {
         let others = self.other_etcds()?.into_iter();
         let mut all = vec![self];
@@ -201,8 +197,8 @@ impl Repository {
         Ok(all)
     }
 
-    /// All entries, newest first: backups by their sequence, then the rest by name. Left out are the repositories of other etcds, and
-    /// names that start with a dot, except the working directories of runs.
+    /// Returns all entries, newest first: backups by sequence number, then the rest by name. Omits
+    /// nested repositories and dotfiles, except staging directories.
     pub fn entries(&self) -> Result<Vec<Entry>, RepositoryError> {
         let mut entries = Vec::new();
         let names = self.names()?;
@@ -255,7 +251,7 @@ impl Repository {
         Ok(entries)
     }
 
-    /// Holds a backup until it is released: it is never removed automatically, and it does not count for retention.
+    /// Holds a backup, so that it is neither removed automatically nor counted toward retention.
     pub fn hold(&self, name: &str) -> Result<(), RepositoryError> {
         let path = self.backup_dir(name)?.join(HOLD_FILE);
         match durable_file::write(&path, b"") {
@@ -291,7 +287,6 @@ impl Repository {
         durable_file::sync_dir(&path).map_err(RepositoryError::io("sync", &path))
     }
 
-    /// The space of its filesystem.
     pub fn space(&self) -> Result<Space, RepositoryError> {
         Space::at(&self.root)
     }
@@ -304,7 +299,7 @@ fn replace_record(backup: &Path, record: &Record) -> Result<(), RepositoryError>
         .map_err(RepositoryError::io("write", &place))
 }
 
-/// The name of the etcd whose repository this is: a real directory, and not a link that leads elsewhere.
+/// Returns the etcd's name if `path` is a nested repository. Symlinks do not count.
 fn other_etcd<'n>(name: &'n str, path: &Path) -> Option<&'n str> {
     let etcd = name
         .strip_prefix(OTHER_ETCD)
@@ -322,8 +317,8 @@ impl Deref for Locked {
 }
 
 impl Locked {
-    /// Removes the files that crashed runs left over. Returns what was removed, and what cannot be removed and why. Files that
-    /// cannot be removed do not stop a run.
+    /// Removes the leftovers of crashed runs. Failures to remove one are reported, but are not
+    /// fatal.
     pub fn sweep(&self) -> Result<Swept, RepositoryError> {
         let mut swept = Swept::default();
         for name in self.names()? {
@@ -343,7 +338,7 @@ impl Locked {
         Ok(swept)
     }
 
-    /// Starts a backup. Its name is later than the name of the newest backup. Also returns its sequence number.
+    /// Starts a backup whose name sorts after all existing ones. Also returns its sequence number.
     pub fn begin(self: &Arc<Self>, now: Timestamp) -> Result<(Staging, u64), RepositoryError> {
         let mut newest: Option<Timestamp> = None;
         let mut sequence = 0;
@@ -351,17 +346,17 @@ impl Locked {
             newest = newest.max(time_of_name(&entry.name));
             sequence = sequence.max(entry.record().map_or(0, |record| record.sequence));
         }
-        // Names also increase when the clock is set back.
+        // Names must increase even if the clock is set back.
         let after_newest =
             newest.and_then(|newest| newest.checked_add(SignedDuration::from_secs(1)).ok());
         let name = name_of(after_newest.map_or(now, |after| after.max(now)));
         let dir = self.root().join(format!("{PARTIAL}{name}"));
         let staging = Staging::in_repository(self.clone(), self.root().join(&name), name, dir)?;
-        // If two have the highest possible number, the later name is the newer backup.
+        // Once the sequence number saturates, names determine the order.
         Ok((staging, sequence.saturating_add(1)))
     }
 
-    /// Records that a new backup is made in this repository, and returns the repository ID.
+    /// Records that a new backup is taken in this repository, and returns the repository ID.
     pub fn register(&self, new: &Record) -> Result<String, RepositoryError> {
         let local = self.local_entries()?;
         let local = local.iter().rev().filter_map(Entry::record);
@@ -369,14 +364,13 @@ impl Locked {
         Identity::register(&self.root, local, new).map_err(RepositoryError::io("update", &path))
     }
 
-    /// Starts a copy of a backup with this name.
     pub(crate) fn begin_copy(self: &Arc<Self>, name: &str) -> Result<Staging, RepositoryError> {
         let dir = self.root().join(format!("{PARTIAL}{name}"));
         Staging::in_repository(self.clone(), self.root().join(name), name.into(), dir)
     }
 
-    /// Removes a backup. It is no longer listed at once, and its files are removed when this returns. A backup that is held in the
-    /// meantime stays. Returns whether the backup was removed.
+    /// Hides a backup atomically and then deletes its files. Returns `false`, and keeps the backup,
+    /// if it was held in the meantime.
     pub fn remove(&self, name: &str) -> Result<bool, RepositoryError> {
         let path = self.root.join(name);
         let hidden = self.root.join(format!("{REMOVING}{name}"));
@@ -386,7 +380,7 @@ impl Locked {
             .map_err(RepositoryError::io("remove", &hidden))
     }
 
-    /// Makes a backup history of its origin. Only its record changes.
+    /// Promotes a backup to tiered retention. Only its metadata changes.
     pub fn make_history(&self, name: &str) -> Result<(), RepositoryError> {
         let path = self.backup_dir(name)?;
         let Kind::Backup(backup) = Kind::of(&path, name) else {
@@ -401,10 +395,7 @@ impl Locked {
         replace_record(&path, &record)
     }
 
-    /// Marks a backup as damaged by the disk, or as whole again: then every byte is as it was when the backup was proven.
-    ///
-    /// # Errors
-    /// Its record can't be read or written.
+    /// Marks a backup as corrupt, or with `None` as byte-for-byte intact again.
     pub(crate) fn set_damage(
         &self,
         name: &str,
@@ -427,7 +418,8 @@ impl Locked {
         replace_record(&path, &record)
     }
 
-    /// A hold needs no lock: either it exists before the backup is hidden and is seen here, or it comes too late and fails.
+    /// Deletes a hidden backup unless it is held. Holding needs no lock: the hold either precedes
+    /// the rename and is seen here, or fails.
     fn finish_removal(&self, hidden: &Path, name: &str) -> io::Result<bool> {
         if hidden.join(HOLD_FILE).symlink_metadata().is_ok() {
             durable_file::publish(hidden, &self.root.join(name))?;

@@ -1,4 +1,4 @@
-//! A file that one process at a time can lock.
+//! Provides advisory file locks between processes.
 
 use super::error::RepositoryError;
 use disk::durable_file;
@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Locks a file, and creates it if it does not exist. Returns `None` if another process has locked it.
+/// Locks a file, creating it if needed. Returns `None` if another process holds the lock.
 pub(crate) fn lock(path: &Path) -> Result<Option<File>, RepositoryError> {
     let file = match durable_file::create(path) {
         Ok(file) => file,
@@ -21,7 +21,7 @@ pub(crate) fn lock(path: &Path) -> Result<Option<File>, RepositoryError> {
     Ok(is_free.then_some(file))
 }
 
-/// Whether another process has locked a file. Creates nothing.
+/// Returns whether another process holds the lock, without creating the file.
 pub(crate) fn is_locked(path: &Path) -> Result<bool, RepositoryError> {
     let file = match open(path) {
         Ok(file) => file,
@@ -35,7 +35,7 @@ pub(crate) fn is_locked(path: &Path) -> Result<bool, RepositoryError> {
     )?)
 }
 
-/// Any existing file can be locked. Opening it must not follow a link, and must not block if it is a pipe.
+/// Opens any existing file for locking, without following a symlink or blocking on a pipe.
 fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)

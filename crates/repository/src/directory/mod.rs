@@ -1,14 +1,17 @@
-//! Where backups are stored: a directory, with a directory for each backup.
+//! Stores backups in a directory, with one subdirectory each. `docs/reference/backup-format.md`
+//! describes the layout.
 //!
-//! A run works in a hidden directory, which becomes the backup by one rename. So every listed backup is
-//! complete. What a crash leaves over is hidden, and the next run removes it. `docs/reference/backup-format.md` has the layout.
+//! A backup run works in a hidden directory that a single rename publishes, so every listed backup
+//! is complete. The next run removes whatever a crash leaves behind.
 //!
-//! Reading, and holding a backup, need no lock. All other changes need the lock of the repository: [`Locked`].
+//! Reading or holding a backup needs no lock. All other changes require [`Locked`].
 //!
-//! [`block_hashes`] has a hash for each block of a snapshot, and [`disk_use`] says what backups take that share their space.
+//! Listing and retention trust the metadata, and check only that the files exist and the snapshot
+//! has the right length, because reading every backup each time would disturb etcd.
 //!
-//! Lists and retention trust the record, and check only whether the files exist and have their length. To read all backups each time would
-//! disturb etcd.
+//! - [`mod@backup`], [`names`]: a backup's files and their names.
+//! - [`block_hashes`]: a hash for each block of a snapshot.
+//! - [`disk_use`]: the disk usage of backups that share space.
 
 pub mod backup;
 pub mod block_hashes;

@@ -1,24 +1,23 @@
-//! The names in a repository. `docs/reference/backup-format.md` describes them.
+//! Defines the file names in a repository, as described in `docs/reference/backup-format.md`.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-/// The file of the record.
 pub const RECORD_FILE: &str = "backup.json";
-/// An empty file in the directory of a backup. It marks the backup as held.
+/// An empty file in a backup's directory that marks it as held.
 pub(crate) const HOLD_FILE: &str = "hold";
 pub(crate) const PARTIAL: &str = ".partial-";
 pub(crate) const REMOVING: &str = ".removing-";
 pub(crate) const LOCK_FILE: &str = ".lock";
-/// The file that the server of a repository has locked.
+/// Locked by the repository's backup server.
 pub(crate) const SEAT_FILE: &str = ".server";
-/// The file that a server has locked while another one must let it have the repository.
+/// Locked by a server that asks the current one to hand over the repository.
 pub(crate) const CLAIM_FILE: &str = ".server-claimed";
-/// The beginning of the name of a directory with the backups of another etcd of the node.
+/// The prefix of an additional etcd's nested repository.
 pub(crate) const OTHER_ETCD: &str = "etcd-";
 const NAME_FORMAT: &str = "%Y-%m-%d_%H%M%S";
 
-/// The name of a backup that was started at this time.
+/// Returns the name of a backup started at `time`.
 #[must_use]
 pub fn name_of(time: Timestamp) -> String {
     time.to_zoned(TimeZone::UTC)
@@ -26,25 +25,22 @@ pub fn name_of(time: Timestamp) -> String {
         .to_string()
 }
 
-/// The time in the name of a backup; `None` if this is not such a name.
+/// Returns the time in a backup name, or `None` if the name is not one.
 pub fn time_of_name(name: &str) -> Option<Timestamp> {
     let time = jiff::civil::DateTime::strptime(NAME_FORMAT, name).ok()?;
     Some(time.to_zoned(TimeZone::UTC).ok()?.timestamp())
 }
 
-/// The file of a backup's snapshot.
 pub fn snapshot_file(name: &str) -> String {
     format!("snapshot_{name}.db")
 }
 
 const ARCHIVE: &str = "static_kuberesources_";
 
-/// The file of a backup's archive.
 pub fn archive_file(name: &str) -> String {
     format!("{ARCHIVE}{name}.tar.gz")
 }
 
-/// Whether a file of a backup is its archive.
 pub fn is_archive_file(name: &str) -> bool {
     name.starts_with(ARCHIVE)
 }

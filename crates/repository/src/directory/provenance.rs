@@ -1,8 +1,8 @@
-//! Tells the backups that were made in a repository from those that were put there.
+//! Distinguishes backups that were taken in a repository from imported ones.
 //!
-//! Nothing in etcd's data shows this: node names change, and clusters that are set up alike have
-//! the same cluster ID. So a repository has a random ID, and each run writes it into the metadata
-//! of its backup. The ID belongs to the directory and survives a restore or a new node name.
+//! Nothing in etcd's data shows this: node names change, and identically configured clusters have
+//! the same cluster ID. So a repository has a random ID, which each run writes into its backup's
+//! metadata. The ID belongs to the directory, and survives a restore or a new node name.
 
 use disk::durable_file;
 use disk::regular_file::read_small;
@@ -24,11 +24,11 @@ pub(crate) const UNKNOWN_REPOSITORY: &str = "unknown";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Provenance {
-    /// It was made here.
+    /// Taken in this repository.
     Local,
-    /// It was downloaded from an off-site destination.
+    /// Downloaded from an off-site destination.
     Downloaded,
-    /// It was made in another directory, and exported or copied to this one.
+    /// Taken in another directory, and exported or copied to this one.
     Copied,
 }
 
@@ -116,7 +116,7 @@ impl Identity {
         })
     }
 
-    /// Records that `new` is made in this repository, and returns the repository ID. `local` are
+    /// Records that `new` is taken in this repository, and returns the repository ID. `local` are
     /// the backups that have counted as local so far, oldest first. The caller holds the lock.
     pub(super) fn register<'r>(
         root: &Path,

@@ -1,4 +1,4 @@
-//! A backup that is not published yet.
+//! Stages a backup in a hidden directory until it is published.
 
 use super::error::RepositoryError;
 use super::names::time_of_name;
@@ -8,21 +8,19 @@ use std::any::Any;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The hidden directory in which a backup is made. It becomes the backup when it is published; otherwise it is removed when this
-/// is dropped.
+/// The hidden directory of an unpublished backup. It is removed on drop unless published.
 pub struct Staging {
     name: String,
     dir: PathBuf,
     place: PathBuf,
     is_finished: bool,
-    /// The lock of the repository, held until the directory is removed. `None` outside of a repository.
+    /// The repository lock, held until the directory is removed. `None` outside a repository.
     lock: Option<Arc<dyn Any + Send + Sync>>,
-    /// Outside of a repository: shows that somebody works in the directory.
+    /// Outside a repository, marks the directory as in use.
     _hidden: Option<HiddenDir>,
 }
 
 impl Staging {
-    /// Creates the directory of a run in a repository.
     pub(super) fn in_repository(
         lock: Arc<dyn Any + Send + Sync>,
         place: PathBuf,
@@ -40,7 +38,7 @@ impl Staging {
         })
     }
 
-    /// Creates a directory for a backup that arrives from elsewhere. Several can arrive at the same time.
+    /// Creates a directory next to `place` for an incoming backup. Several can arrive concurrently.
     pub(crate) fn beside(place: &Path, name: &str) -> Result<Self, RepositoryError> {
         let parent = place.parent().unwrap_or(place);
         let hidden = HiddenDir::create(parent, name, ".partial-", |name| {
@@ -57,29 +55,28 @@ impl Staging {
         })
     }
 
-    /// Whether it was begun by who has locked the repository, and so decides its position.
+    /// Returns whether the creator holds the repository lock, and so decides the backup's position.
     pub(crate) fn is_in_repository(&self) -> bool {
         self.lock.is_some()
     }
 
-    /// The name of the backup.
+    /// Returns the backup's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The directory, until it is published.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The directory of the backup after it is published.
+    /// Returns the backup's directory after publication.
     #[must_use]
     pub fn place(&self) -> &Path {
         &self.place
     }
 
-    /// The path of a file, until it is published.
+    /// Returns a file's path before publication.
     #[must_use]
     pub fn path(&self, file: &str) -> PathBuf {
         self.dir.join(file)
@@ -106,7 +103,7 @@ impl Drop for Staging {
             return;
         }
         match self.lock.take() {
-            // The disk may hang. This thread also handles signals and must not wait, so another thread removes the directory.
+            // The disk may hang, and this thread handles signals, so remove it on another thread.
             Some(lock) => {
                 let dir = self.dir.clone();
                 std::thread::spawn(move || {

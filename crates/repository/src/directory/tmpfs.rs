@@ -1,4 +1,4 @@
-//! Whether a directory is in memory, so that a restart of the machine removes everything in it.
+//! Detects directories on in-memory filesystems, whose contents are lost on reboot.
 
 use std::fs::File;
 use std::path::Path;
@@ -8,15 +8,15 @@ const TMPFS: i64 = 0x0102_1994;
 const RAMFS: i64 = 0x8584_58f6;
 const OVERLAYFS: i64 = 0x794c_7630;
 
-/// `file` is a file of ours in the directory. Unknown is `false`.
+/// Returns whether `dir` is known to be in memory. `file` must be a file that we wrote in it.
 pub(super) fn is_in_memory(dir: &Path, file: &Path) -> bool {
     let Ok(found) = rustix::fs::statfs(dir) else {
         return false;
     };
     match found.f_type {
         TMPFS | RAMFS => true,
-        // Its upper layer has the files that are written, and a pod does not see that directory. An overlay asks the filesystem of the file
-        // where its data is on the disk (Linux: `ovl_fiemap`). Those of disks know it, and those in memory do not.
+        // A pod cannot see the upper layer, which holds written files. But overlayfs forwards
+        // FIEMAP to it (Linux: `ovl_fiemap`), and only disk filesystems support that.
         OVERLAYFS => File::open(file).is_ok_and(|file| {
             let first = fiemap::Fiemap::new(file).next();
             first.is_some_and(|place| {

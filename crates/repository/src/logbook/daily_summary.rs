@@ -1,4 +1,4 @@
-//! All lines of a day as one. It has a limited size, whatever happened how often.
+//! Summarizes a day's events in a single line of bounded size.
 
 use super::event::{At, Backup, Copied, CopyFailure, DAY, Event, Failure, line_of};
 use crate::logbook::resource_sizes::{NAMED, Sizes};
@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The line of a day is at most this long. With the days that stay, this limits the file.
+/// The maximum length of a summary. Together with `KEPT_DAYS`, it bounds the file size.
 pub const MAX_BYTES: usize = 9 << 10;
 const MAX_EVENTS: usize = 16;
-/// Those of later versions can have any length.
+/// Events from later versions can have any length.
 const MAX_EVENT_BYTES: usize = 512;
 const MAX_REASONS: usize = 32;
-/// Reasons that no longer fit.
+/// Collects the reasons beyond `MAX_REASONS`.
 const OTHER_REASON: &str = "other";
 
-/// A line as it was read, with everything that a later version has added.
+/// A raw logbook line, including any fields from later versions.
 pub type Object = serde_json::Map<String, Value>;
 
-/// What happened on a day, in UTC.
+/// The summary of one UTC day.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Day {
@@ -29,19 +29,18 @@ pub struct Day {
     pub failures: Failures,
     #[serde(skip_serializing_if = "is_default")]
     pub copies: Copies,
-    /// The last ones of the day.
+    /// The day's last measurement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizes: Option<At<Sizes>>,
-    /// Lines of kinds that are rare, as they were written. Also those of later versions.
+    /// Rare events and those from later versions, verbatim.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<Object>,
-    /// How many more of them there were.
+    /// The number of events that did not fit in `events`.
     #[serde(skip_serializing_if = "is_default")]
     pub more_events: u64,
-    /// How many lines could not be read.
     #[serde(skip_serializing_if = "is_default")]
     pub damaged_lines: u64,
-    /// Fields of later versions.
+    /// Fields from later versions.
     #[serde(flatten)]
     pub other: Object,
 }
@@ -50,10 +49,9 @@ pub struct Day {
 #[serde(default)]
 pub struct Backups {
     pub count: u64,
-    /// All of them together.
+    /// The total duration.
     pub took_ms: u64,
     pub longest_ms: u64,
-    /// All of them together.
     pub written_bytes: u64,
     pub last: Option<At<Backup>>,
 }
@@ -62,7 +60,7 @@ pub struct Backups {
 #[serde(default)]
 pub struct Failures {
     pub count: u64,
-    /// How often there was each reason.
+    /// The number of failures per reason.
     pub reasons: BTreeMap<String, u64>,
     pub last: Option<At<Failure>>,
 }
@@ -71,7 +69,6 @@ pub struct Failures {
 #[serde(default)]
 pub struct Copies {
     pub count: u64,
-    /// All of them together.
     pub sent_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last: Option<At<Copied>>,
@@ -88,7 +85,6 @@ fn add(sum: &mut u64, more: u64) {
     *sum = sum.saturating_add(more);
 }
 
-/// Keeps the later one of two.
 fn keep_last<T>(last: &mut Option<At<T>>, other: Option<At<T>>) {
     let at = |one: &Option<At<T>>| one.as_ref().map(|one| one.at);
     if at(&other) >= at(last) {
@@ -97,7 +93,7 @@ fn keep_last<T>(last: &mut Option<At<T>>, other: Option<At<T>>) {
 }
 
 impl Day {
-    /// Adds a line of this day, which can be a day itself. A line that cannot be understood stays as it is.
+    /// Adds an event or another summary of the same day. Unrecognized lines are kept verbatim.
     pub fn add(&mut self, line: Object) {
         let value = Value::Object(line);
         if value.get("kind").is_some_and(|kind| kind == DAY) {
@@ -117,7 +113,7 @@ impl Day {
         }
     }
 
-    /// Counts what happens often. Returns whether it did.
+    /// Adds a frequent event to the totals. Returns `false` for rare events.
     fn count(&mut self, at: Timestamp, event: &Event) -> bool {
         match event.clone() {
             Event::Backup(what) => {
@@ -185,7 +181,7 @@ impl Day {
             .extend(later.filter(|(name, _)| name != "at" && name != "kind"));
     }
 
-    /// The line of this day. What is least important is left out until it is short enough.
+    /// Serializes the summary, dropping the least important details until it fits.
     #[must_use]
     pub fn line(mut self, start: Timestamp) -> Vec<u8> {
         if let Some(sizes) = &mut self.sizes {
@@ -193,7 +189,7 @@ impl Day {
         }
         let mut line = self.json(start);
         while line.len() > MAX_BYTES {
-            // A long name has so many bytes with its numbers.
+            // An entry with a long resource name takes about 100 bytes.
             let too_many = (line.len() - MAX_BYTES).div_ceil(100);
             let named = self.sizes.as_ref().map(|one| one.what.resources.len());
             if let (Some(sizes), Some(named @ 1..)) = (&mut self.sizes, named) {
@@ -201,7 +197,7 @@ impl Day {
             } else if self.events.pop().is_some() {
                 add(&mut self.more_events, 1);
             } else {
-                // Only a damaged file has longer texts than we write.
+                // Only a corrupt file has strings this long.
                 self = self.numbers();
                 return self.json(start);
             }

@@ -1,26 +1,25 @@
-//! What a line can say. A field that comes later is optional, and readers ignore what they do not know.
+//! Defines the logbook's events. New fields are optional, and readers ignore unknown ones.
 
 use crate::logbook::resource_sizes::Sizes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use text::escape::{json_line, one_line};
 
-/// Longer explanations are cut: a line is read for years, and the log has the whole text.
+/// Longer messages are truncated: the logbook is long-lived, and the server log has the full text.
 const MAX_PROBLEM_CHARS: usize = 300;
 
-/// The kind of the line that stays of a finished day.
+/// The `kind` of a daily summary.
 pub(super) const DAY: &str = "day";
 
-/// The text of a line, with its line feed.
+/// Serializes a line, including its line feed.
 #[must_use]
 pub fn line_of(line: &impl Serialize) -> Vec<u8> {
-    // What we write has only texts, numbers and names.
+    // Serializing these plain types cannot fail.
     let mut text = json_line(line).unwrap_or_default();
     text.push('\n');
     text.into_bytes()
 }
 
-/// Something, and when it was.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct At<T> {
     pub at: Timestamp,
@@ -31,21 +30,21 @@ pub struct At<T> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Event {
-    /// A proven backup was made.
+    /// A verified backup was taken.
     Backup(Backup),
-    /// A run made no backup.
+    /// A backup run failed.
     Failure(Failure),
-    /// A backup was copied off the node.
+    /// A backup was uploaded.
     Copy(Copied),
-    /// A backup could not be copied off the node.
+    /// An upload failed.
     CopyFailure(CopyFailure),
-    /// What etcd has, by resource.
+    /// etcd's contents were measured by resource.
     Sizes(Sizes),
-    /// A new life of the cluster has begun.
+    /// A new cluster incarnation started.
     Life(Life),
     /// Data was restored on this node, or a restore was undone.
     Restore(Restore),
-    /// A program has another version than before.
+    /// A software version changed.
     Version(Version),
 }
 
@@ -55,34 +54,33 @@ pub struct Backup {
     pub took_ms: u64,
     /// The size of the database.
     pub bytes: u64,
-    /// What was written to the disk for it. The rest is shared with earlier backups.
+    /// Excludes the space shared with earlier backups.
     pub written_bytes: u64,
     pub revision: i64,
     pub keys: u64,
-    /// As hex digits.
+    /// In hexadecimal.
     pub cluster_id: String,
-    /// The life of the cluster, as in the record of the backup.
+    /// The incarnation, as named in the backup's metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<String>,
     /// The version of etcd.
     pub etcd: String,
     /// The version of etcd-lifeboat.
     pub program: String,
-    /// The version of Kubernetes, if it is known.
+    /// The version of Kubernetes, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// One word, as in the metrics.
+    /// The same label as in the metrics.
     pub reason: String,
     pub problem: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
-    /// The name of the backup.
     pub backup: String,
     pub place: String,
     pub sent_bytes: u64,
@@ -96,9 +94,9 @@ pub struct CopyFailure {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Life {
-    /// How it was noticed.
+    /// How the new incarnation was detected.
     pub because: Because,
-    /// Where the new life is in the first backup of it.
+    /// The revision of the incarnation's first backup.
     pub revision: i64,
     pub cluster_id: String,
 }
@@ -106,28 +104,25 @@ pub struct Life {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Because {
-    /// The ID of the cluster is another one.
+    /// The cluster ID changed.
     OtherCluster,
-    /// The revision has fallen.
     RevisionFell,
-    /// The ids are the same, and the data does not continue the backup before.
+    /// The IDs are the same, but the data does not continue the previous backup.
     OtherData,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
-    /// What was done, such as `restore`, `stand-down` or `join`.
+    /// For example, `restore`, `stand-down` or `join`.
     pub operation: String,
-    /// Whether it was undone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undone: bool,
-    /// What was restored: a backup or a file.
+    /// The backup or file that was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// The revision at which the restored cluster begins.
+    /// The restored cluster's initial revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// The data directory that was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<String>,
 }
@@ -140,7 +135,7 @@ pub struct Version {
     pub to: String,
 }
 
-/// An explanation in one line, which is not too long.
+/// Escapes and truncates a message to one short line.
 #[must_use]
 pub fn short(problem: &str) -> String {
     let line = one_line(problem);
@@ -151,7 +146,7 @@ pub fn short(problem: &str) -> String {
 }
 
 impl Backup {
-    /// What has another version than in the backup before.
+    /// Returns the versions that changed since the previous backup.
     #[must_use]
     pub fn new_versions(&self, before: &Backup) -> Vec<Version> {
         let kubernetes = |backup: &Backup| backup.kubernetes.clone().unwrap_or_default();

@@ -1,7 +1,6 @@
-//! The logbook of a repository on the disk: lines are appended, and the lines of finished days become one line each. `format` has
-//! the format.
+//! Reads and appends to a repository's logbook file, and folds finished days into summaries.
 //!
-//! Nothing waits for the logbook, and nothing fails because of it: who writes gets at most one warning.
+//! Nothing depends on the logbook or fails because of it; a writer gets at most one warning.
 
 use crate::directory::{Repository, RepositoryError, lock_file};
 use crate::logbook::event::line_of;
@@ -19,27 +18,27 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Its name beside the backups, and in a backup that came back from a copy off the node.
+/// The file name in a repository, and in a downloaded backup.
 pub const FILE: &str = ".logbook.jsonl";
 const LOCK_FILE: &str = ".logbook.lock";
-/// No logbook of ours has so much. Of a larger file, the end counts.
+/// Larger than any valid logbook. Only the tail of a larger file is read.
 const MAX_BYTES: u64 = 16 << 20;
-/// Others write for a moment only.
+/// Other writers hold the lock only briefly.
 const PATIENCE: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Whether this process has said that the logbook cannot be written. Otherwise each run would.
+/// Whether this process has already reported a write failure, so that not every run does.
 static IS_REPORTED: AtomicBool = AtomicBool::new(false);
 
-/// What has happened on this node, for 13 months.
+/// The record of the last 13 months of events on this node.
 #[derive(Debug, Clone)]
 pub struct Logbook {
     path: PathBuf,
     lock: PathBuf,
 }
 
-/// Writes an event into the logbook beside the backups in `root`, if there are any. Waits for the disk at most 30 s. Returns a warning as
-/// [`Logbook::note`] does.
+/// Appends an event to the logbook in `root`, if that directory exists, waiting at most 30 s for
+/// the disk. Returns a warning as [`Logbook::note`] does.
 #[must_use]
 pub fn note_in(root: &Path, event: Event) -> Option<String> {
     let root = root.to_path_buf();
@@ -60,35 +59,25 @@ impl Logbook {
         }
     }
 
-    /// The lines, oldest first. Empty if nothing was written yet.
-    ///
-    /// # Errors
-    /// The file cannot be read.
+    /// Returns the raw lines, oldest first. A missing file counts as empty.
     pub fn read(&self) -> Result<Vec<u8>, RepositoryError> {
         self.last(MAX_BYTES)
     }
 
-    /// What the next line must know of those before.
-    ///
-    /// # Errors
-    /// The file cannot be read.
     pub fn end(&self, now: Timestamp) -> Result<End, RepositoryError> {
         Ok(end(&self.last(END_BYTES)?, now))
     }
 
-    /// What each resource had on each of the last days, the oldest first.
-    ///
-    /// # Errors
-    /// The file cannot be read.
+    /// Returns the resource sizes of recent days, oldest first.
     pub fn sizes(&self, now: Timestamp) -> Result<Vec<At<Sizes>>, RepositoryError> {
         let days = days(&self.last(END_BYTES)?, date_of(now)).into_values();
-        // A later time is of a wrong clock.
+        // Future timestamps come from a wrong clock.
         let sizes = days.filter_map(|day| day.sizes);
         Ok(sizes.filter(|sizes| sizes.at <= now).collect())
     }
 
-    /// Writes the events that `events` returns. It gets what is known of those before. Returns a warning if that fails, and this process has not
-    /// reported it yet.
+    /// Appends the events that `events` derives from the logbook's tail. Returns a warning on
+    /// failure, unless this process has already reported one.
     pub fn note(&self, now: Timestamp, events: impl FnOnce(&End) -> Vec<Event>) -> Option<String> {
         match self.write(now, events) {
             Ok(()) => {
@@ -108,10 +97,7 @@ impl Logbook {
         }
     }
 
-    /// Writes events as [`Logbook::note`] does.
-    ///
-    /// # Errors
-    /// Why they are not written, or why finished days could not be made one line each.
+    /// Like [`Logbook::note`], but returns every error, including a failure to fold finished days.
     pub fn write(
         &self,
         now: Timestamp,
@@ -124,7 +110,7 @@ impl Logbook {
             fold = self.fold(now);
             match &fold {
                 Ok(()) => end.is_torn = false,
-                // Without a limit, it would fill the disk.
+                // Stop appending, or the file would fill the disk.
                 Err(_) if self.bytes() > MAX_BYTES => return fold,
                 Err(_) => {}
             }
@@ -153,7 +139,7 @@ impl Logbook {
         let mut file = durable_file::open_to_append(&self.path)?;
         let before = file.metadata()?.len();
         if let Err(error) = durable_file::append(&mut file, text) {
-            // What a full disk has taken is no line. If this fails, readers skip it.
+            // Remove a partially written line. If that fails, readers skip it.
             let _ = durable_file::set_len(&file, before);
             return Err(error);
         }
@@ -173,7 +159,7 @@ impl Logbook {
         self.path.metadata().map_or(0, |file| file.len())
     }
 
-    /// The end of the file, which may begin within a line.
+    /// Reads the tail of the file, which may start mid-line.
     fn last(&self, max_bytes: u64) -> Result<Vec<u8>, RepositoryError> {
         let failed = || RepositoryError::io("read", &self.path);
         let file = match LocalFile::open(&self.path) {
@@ -241,7 +227,7 @@ mod tests {
                 let logbook = &logbook;
                 scope.spawn(move || {
                     for run in 0..50 {
-                        // Each has a clock of its own, so nearly every line ends a day.
+                        // Each writer has its own clock, so nearly every line ends a day.
                         let now = start + SignedDuration::from_hours(24 * (run + writer));
                         // The lock is not fair, so a writer can time out on a slow disk.
                         while let Err(error) = logbook.write(now, |_| vec![failure("x")]) {

@@ -1,4 +1,4 @@
-//! The file, as lines and as days. A line that cannot be read is skipped and counted.
+//! Parses the logbook and folds it into daily summaries. Unreadable lines are skipped and counted.
 
 use super::event::{At, Backup, DAY, Event};
 use crate::logbook::daily_summary;
@@ -10,24 +10,24 @@ use serde::Deserialize;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// So many days with lines stay: 13 months. The days that there are count, and not the clock: a wrong one would remove what is there.
+/// 13 months. Counts days that have entries instead of using the clock, which could be wrong.
 pub const KEPT_DAYS: usize = 366 + 31;
-/// The lines of today become one line already, if they have more bytes than this.
+/// Today's lines are folded early once they exceed this size.
 const MAX_TODAY_BYTES: usize = 256 << 10;
-/// No line of ours is longer. A damaged one is not read: that could need more memory than a pod has.
+/// Longer lines are corrupt, and parsing them could exceed a pod's memory limit.
 const MAX_LINE_BYTES: usize = 64 << 10;
-/// So much of the end of a file has a line of a day, or everything since.
+/// A tail of this size contains all lines since the last summary.
 pub const END_BYTES: u64 = 2 * MAX_TODAY_BYTES as u64;
 
-/// What must be known to write the next line.
+/// The state of the logbook that a writer needs for the next line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct End {
     pub last_backup: Option<Backup>,
-    /// Whether the sizes of today are known.
+    /// Whether today's resource sizes are recorded.
     pub has_sizes: bool,
-    /// Whether finished days must become one line each, or today has too many lines.
+    /// Whether a finished day is not yet summarized, or today's lines are too large.
     pub must_fold: bool,
-    /// Whether the last line was not written to its end.
+    /// Whether the last line is incomplete.
     pub is_torn: bool,
 }
 
@@ -52,7 +52,6 @@ struct Head<'h> {
     kind: Cow<'h, str>,
 }
 
-/// The day of a time, in UTC.
 #[must_use]
 pub fn date_of(at: Timestamp) -> Date {
     at.to_zoned(TimeZone::UTC).date()
@@ -76,7 +75,7 @@ fn lines(text: &[u8]) -> impl DoubleEndedIterator<Item = Line<'_>> {
     })
 }
 
-/// The lines of each day. A line that cannot be read belongs to the day of the line before it.
+/// Groups lines by day. An unreadable line belongs to the day of the preceding one.
 fn by_day(text: &[u8], today: Date) -> BTreeMap<Date, Vec<Line<'_>>> {
     let mut days: BTreeMap<Date, Vec<Line<'_>>> = BTreeMap::new();
     let mut date = lines(text)
@@ -104,14 +103,13 @@ fn day_of(lines: &[Line<'_>]) -> Day {
     day
 }
 
-/// What happened, by day.
 #[must_use]
 pub fn days(text: &[u8], today: Date) -> BTreeMap<Date, Day> {
     let days = by_day(text, today).into_iter();
     days.map(|(date, lines)| (date, day_of(&lines))).collect()
 }
 
-/// The file with one line for each finished day, without days that are too old.
+/// Replaces each finished day with its summary, and drops expired days.
 #[must_use]
 pub fn folded(text: &[u8], now: Timestamp) -> Vec<u8> {
     let today = date_of(now);
@@ -124,7 +122,7 @@ pub fn folded(text: &[u8], now: Timestamp) -> Vec<u8> {
     for (date, lines) in days {
         fold_into(&mut folded, date, &lines);
     }
-    // After all others, also after those that a wrong clock has dated later.
+    // Today comes last, even after days that a wrong clock dated later.
     if bytes(&of_today) > MAX_TODAY_BYTES {
         fold_into(&mut folded, today, &of_today);
     } else {
@@ -146,7 +144,7 @@ fn push(out: &mut Vec<u8>, line: &[u8]) {
 
 fn fold_into(out: &mut Vec<u8>, date: Date, lines: &[Line<'_>]) {
     match lines {
-        // It stays as it is, with all that a later version knows.
+        // Keep a summary verbatim, to preserve fields from later versions.
         [one] if one.is(Kind::Day) && one.text.len() < daily_summary::MAX_BYTES => {
             push(out, one.text)
         }
@@ -189,7 +187,7 @@ impl Line<'_> {
     }
 }
 
-/// What the end of a file says. `text` is at least its last [`END_BYTES`], and may begin within a line.
+/// Parses the tail of a logbook. `text` is at least the last [`END_BYTES`], and may start mid-line.
 #[must_use]
 pub fn end(text: &[u8], now: Timestamp) -> End {
     let today = date_of(now);

@@ -1,11 +1,11 @@
-//! The logbook: what has happened to the backups and the etcd of a node, for 13 months. `docs/reference/backup-format.md` has the format.
+//! Records 13 months of events about a node's backups and etcd, in the format that
+//! `docs/reference/backup-format.md` describes.
 //!
-//! A line is written when something happens. Of each finished day one line stays, so the size has a limit whatever happens how often.
+//! Each event is one line. Each finished day is folded into a single line, which bounds the size.
 //!
-//! - [`event`]: what a line can say.
-//! - [`resource_sizes`]: how much of etcd each resource has.
-//! - [`daily_summary`]: all lines of a day as one.
-//! - [`mod@format`]: the file, as lines and as days.
+//! - [`event`], [`resource_sizes`]: the contents of a line.
+//! - [`daily_summary`]: the summary of a day.
+//! - [`mod@format`], [`mod@file`]: parsing and folding, and the file on disk.
 
 pub mod event;
 

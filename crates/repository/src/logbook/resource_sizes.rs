@@ -1,35 +1,34 @@
-//! How much of etcd each resource has.
+//! Tallies how much of etcd each resource uses.
 
 use kubernetes_objects::object_of;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So many have a name. The rest is counted together.
+/// The number of resources listed by name. The rest are summed.
 pub const NAMED: usize = 100;
-/// Of so many, the writer is known.
+/// The number of resources whose writer is recorded.
 const WITH_WRITER: usize = 10;
-/// Keys can have any names. More groups than this are counted together.
+/// Bounds memory, because keys are arbitrary. Further groups are summed.
 const MAX_GROUPS: usize = 10_000;
 const MAX_NAME_BYTES: usize = 200;
-/// Keys that are not of Kubernetes.
+/// The group of keys that are not Kubernetes objects.
 const NOT_OBJECTS: &str = "(others)";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Size {
     pub objects: u64,
-    /// Of the keys and values.
+    /// Includes keys and values.
     pub bytes: u64,
 }
 
-/// What etcd has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sizes {
-    /// By the name of the resource, as `etcd-lifeboat top` shows it.
+    /// Keyed by resource name, as `etcd-lifeboat top` shows it.
     pub resources: BTreeMap<String, Size>,
-    /// All others together.
+    /// The sum of all other resources.
     #[serde(default, skip_serializing_if = "is_nothing")]
     pub rest: Size,
-    /// The program that has written the newest objects, of the largest resources.
+    /// The client that wrote the newest objects of each of the largest resources.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub writers: BTreeMap<String, String>,
 }
@@ -50,14 +49,14 @@ impl Size {
 }
 
 impl Sizes {
-    /// Counts a key with its value. `key` may be only its beginning. Returns whether [`Sizes::written`] wants to know more of it: only of some
-    /// objects, as that takes longer.
+    /// Counts a key and its value; `key` may be truncated. Returns whether to pass this object to
+    /// [`Sizes::written`], which takes only a sample because finding the writer is slow.
     pub fn count(&mut self, key: &[u8], bytes: u64) -> bool {
         let resource = resource_of(key);
         let one = Size { objects: 1, bytes };
         if let Some(size) = self.resources.get_mut(&resource) {
             size.add(one);
-            // The last one is among the newest eighth.
+            // The last sample is always among the newest eighth of the objects.
             let part = size.objects.checked_ilog2().map_or(1, |log| 1 << log) / 8;
             return size.objects.is_multiple_of(part.max(1));
         } else if self.resources.len() < MAX_GROUPS && resource.len() <= MAX_NAME_BYTES {
@@ -68,14 +67,14 @@ impl Sizes {
         false
     }
 
-    /// Notes which program has written an object. The newest one comes last.
+    /// Records the client that wrote an object. Call it in order from oldest to newest.
     pub fn written(&mut self, key: &[u8], writer: Option<String>) {
         if let Some(writer) = writer.filter(|writer| writer.len() <= MAX_NAME_BYTES) {
             self.writers.insert(resource_of(key), writer);
         }
     }
 
-    /// Leaves only the largest ones their names.
+    /// Keeps the `number` largest resources by name, and adds the others to `rest`.
     pub fn name_only(&mut self, number: usize) {
         let mut by_size: Vec<_> = self
             .resources
@@ -93,7 +92,6 @@ impl Sizes {
         }
     }
 
-    /// Everything together.
     #[must_use]
     pub fn total(&self) -> Size {
         let mut total = self.rest;

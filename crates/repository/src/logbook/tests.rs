@@ -1,3 +1,5 @@
+//! Tests the logbook's folding, size limits and tolerance of corrupt or unknown lines.
+
 use super::event::{Backup, Because, Copied, CopyFailure, Failure, Life, line_of};
 use super::{At, Day, Event};
 use crate::logbook::daily_summary::{MAX_BYTES, Object};
@@ -70,7 +72,7 @@ fn text(lines: impl IntoIterator<Item = (i64, Event)>) -> Vec<u8> {
         .collect()
 }
 
-/// Everything that is counted, of all days.
+/// Sums each counter over all days.
 fn totals(text: &[u8]) -> [u64; 9] {
     let mut totals = [0; 9];
     for day in days(text, date_of(start())).values() {
@@ -132,7 +134,7 @@ proptest! {
         let all = lines.concat();
         let once = folded(&all, now);
         prop_assert_eq!(totals(&once), totals(&all));
-        // Whenever it is done, also in between.
+        // Folding partway through must give the same totals.
         let (first, rest) = lines.split_at(split.min(lines.len()));
         let twice = folded(&[folded(&first.concat(), now), rest.concat()].concat(), now);
         prop_assert_eq!(totals(&twice), totals(&all));
@@ -153,7 +155,7 @@ fn thirteen_months_stay_and_a_wrong_clock_removes_none_of_them() {
     let dates: Vec<_> = days(&kept, date_of(start())).into_keys().collect();
     assert_eq!(dates.len(), KEPT_DAYS);
     assert_eq!(*dates.last().unwrap(), date_of(after(499 * DAY_S)));
-    // The battery of the clock is empty, and then somebody sets a year that is too late.
+    // The clock's battery dies, and then it is set to a year far in the future.
     for wrong in ["1970-01-01T00:00:10Z", "2045-01-01T00:00:00Z"] {
         let wrong: Timestamp = wrong.parse().unwrap();
         let line = line_of(&At {
@@ -212,7 +214,7 @@ fn the_end_says_what_the_next_line_needs() {
     assert!(found.has_sizes && !found.must_fold && !found.is_torn);
     let tomorrow = after(DAY_S);
     assert!(end(&before, tomorrow).must_fold && !end(&before, tomorrow).has_sizes);
-    // The end of a file can begin within a line, and its last line can be torn.
+    // The tail can start mid-line, and its last line can be torn.
     let torn = &before[10..before.len() - 5];
     assert!(end(torn, after(3)).is_torn);
     let folded = folded(&before, tomorrow);

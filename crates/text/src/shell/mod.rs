@@ -1,4 +1,4 @@
-//! Command lines that are printed for an administrator to run.
+//! Builds command lines that are printed for an administrator to run.
 //!
 //! Names in a cluster, in a backup or in a bucket can be chosen by someone with fewer permissions
 //! than the administrator who pastes the command. [`ShellCommand`] therefore accepts shell syntax

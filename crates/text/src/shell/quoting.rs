@@ -1,4 +1,4 @@
-//! Turns any text into one word of a POSIX shell.
+//! Quotes arbitrary text as a single POSIX shell word.
 
 use std::fmt::Display;
 
@@ -20,7 +20,7 @@ pub fn quote(value: impl Display) -> String {
     }
 }
 
-/// In the place of the program, a shell reads an unquoted `name=value` as an assignment.
+/// Quotes a program name. In that position, a shell reads a bare `name=value` as an assignment.
 pub(crate) fn quote_program(program: &str) -> String {
     let quoted = quote(program);
     if quoted == program && program.contains('=') {
@@ -34,7 +34,7 @@ fn is_plain(char: char) -> bool {
     char.is_ascii_alphanumeric() || "-_./:=,@%+#".contains(char)
 }
 
-/// An allowlist, because Unicode has many characters that are invisible or reorder text.
+/// Uses an allowlist, because Unicode has many characters that are invisible or reorder text.
 fn is_visible(char: char) -> bool {
     char == ' ' || char.is_ascii_graphic() || char.is_alphanumeric()
 }
