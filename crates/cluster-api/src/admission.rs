@@ -1,17 +1,17 @@
-//! CEL rules with which the API server itself refuses a `Backup` whose schedule or time zone is not valid.
+//! Builds the CEL rules that make the API server reject an invalid schedule or time zone.
 //!
-//! They accept everything that [`crate::validation::validate`] accepts. They leave to it what a regular expression cannot find:
-//! ranges that end before they begin, days that no month has, unknown time zones. The maximum lengths of the fields limit the cost
-//! of the rules.
+//! The rules accept everything that [`crate::validation::validate`] accepts, and leave to it what a
+//! regular expression cannot detect: reversed ranges, impossible dates and unknown time zones. The
+//! fields' maximum lengths bound the cost of the rules.
 
 use serde_json::{Value, json};
 
-/// White space as in the parser of schedules, for a character class of a regular expression.
+/// The schedule parser's white space, for use in a regex character class.
 const SPACE: &str = r"\s\v\x{85}\pZ";
-/// Matches a schedule that does not consist of fields: a descriptor, or one with a time zone, which has its own rule.
+/// Matches a descriptor, or a schedule with a time zone. Both have their own rules.
 const NO_FIELDS: &str = "self.matches('^(@|(CRON_)?TZ=)')";
 
-/// The fields of a schedule: the name of the field, a pattern of one number or name, what to write.
+/// For each cron field: its name, the pattern of one value, and a hint for the error message.
 const FIELDS: [(&str, &str, &str); 5] = [
     (
         "minute (first field)",
@@ -48,7 +48,7 @@ fn rule(rule: impl Into<String>, message: &str) -> Value {
     json!({"rule": rule.into(), "message": message})
 }
 
-/// The rules on `spec.etcd.schedule`.
+/// Returns the rules for `spec.etcd.schedule`.
 #[must_use]
 pub fn schedule() -> Vec<Value> {
     let five = format!("self.findAll(r'[^{SPACE}]+').size() == 5");
@@ -76,7 +76,7 @@ pub fn schedule() -> Vec<Value> {
         );
         let word = format!("[^{SPACE}]+");
         let (before, after) = (index, 4 - index);
-        // The schedule has five words. The pattern matches the words before and after this one.
+        // Skip the fields before and after the one being checked.
         let field = format!(
             "(?i)^[{SPACE}]*(?:{word}[{SPACE}]+){{{before}}}(?:{part}(?:[,{SPACE}]|$))+(?:{word}(?:[{SPACE}]+|$)){{{after}}}$"
         );
@@ -88,7 +88,7 @@ pub fn schedule() -> Vec<Value> {
     rules
 }
 
-/// The rules on `spec.etcd.timeZone`.
+/// Returns the rules for `spec.etcd.timeZone`.
 #[must_use]
 pub fn time_zone() -> Vec<Value> {
     let offset = r"self.matches(r'(?i)^(etc/)?(utc?|gmt|z)?[+-]?\d[\d:.]*$')";

@@ -1,4 +1,4 @@
-//! The API group of `Backup` and `EtcdBackup`, which differs from cluster to cluster.
+//! Abstracts over the API group of `Backup` and `EtcdBackup`, which varies between clusters.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
@@ -8,10 +8,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// Where a cluster has its `Backup`s and `EtcdBackup`s. Their fields are the same in both. `NodeBackup` is always in our own group.
+/// The API group of `Backup` and `EtcdBackup`. Their fields are the same in both groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Group {
-    /// `lifeboat.etcd.io`. Other software takes any group of `openshift.io` as proof that it runs on OpenShift.
+    /// `lifeboat.etcd.io`. Other software assumes OpenShift if any `openshift.io` group exists.
     #[default]
     Lifeboat,
     /// `config.openshift.io` and `operator.openshift.io`: the legacy groups, which OpenShift owns.
@@ -19,7 +19,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// Our own group. `NodeBackup` is in it, too.
+    /// Our own group, which always contains `NodeBackup`.
     pub const OWN: &str = "lifeboat.etcd.io";
 
     #[must_use]
@@ -30,26 +30,23 @@ impl Group {
         }
     }
 
-    /// The name of the CRD, which is also what `kubectl` understands in every cluster: other software has resources named `backups`, too.
+    /// Returns the CRD's name. Use it with `kubectl` too, as other software also defines `backups`.
     #[must_use]
     pub fn crd_name<K: Resource<DynamicType = Group>>(self) -> String {
         format!("{}.{}", K::plural(&self), K::group(&self))
     }
 }
 
-/// A custom resource in the group that the cluster has it in. `K` is the type of its CRD in OpenShift's group.
+/// A custom resource whose API group is chosen at run time. `K` is its type in OpenShift's group.
 ///
-/// Use `Api::all_with` with the group of the cluster. `Api::all` would always ask for our own.
+/// Use `Api::all_with` with the cluster's group; `Api::all` always uses our own.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq)]
 #[serde(bound = "K::Spec: Serialize + DeserializeOwned, K::Status: Serialize + DeserializeOwned")]
 pub struct InGroup<K: HasSpec + HasStatus> {
     #[serde(flatten)]
     types: Option<TypeMeta>,
-    /// Its name, and what else all objects have.
     pub metadata: ObjectMeta,
-    /// What a user wants.
     pub spec: K::Spec,
-    /// What the operator says about it.
     #[serde(default = "Option::default", skip_serializing_if = "Option::is_none")]
     pub status: Option<K::Status>,
 }
@@ -58,7 +55,6 @@ impl<K> InGroup<K>
 where
     K: Resource<DynamicType = ()> + HasSpec + HasStatus,
 {
-    /// An object to create in this group.
     pub fn new(group: Group, name: &str, spec: K::Spec) -> Self {
         InGroup {
             types: Some(TypeMeta {

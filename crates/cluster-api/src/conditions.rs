@@ -1,17 +1,18 @@
-//! The types and reasons of conditions and events. Users write alerts and scripts with them, so each is defined only here.
+//! Defines the types and reasons of conditions and events. Users' alerts and scripts depend on
+//! them, so each is defined only here.
 
 use std::fmt;
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $variant:ident,)*) => {
-        /// Why a condition is as it is, and what an event reports. A condition that changes publishes an event with the same reason.
+        /// The reason of a condition or event. A changed condition emits an event with its reason.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum StatusReason {
             $($(#[$doc])* $variant,)*
         }
 
         impl StatusReason {
-            /// The word, in CamelCase as Kubernetes wants it.
+            /// Returns the CamelCase name that Kubernetes requires.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -23,51 +24,46 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// All is well.
     AsExpected,
-    /// The specification has a value that cannot be used.
+    /// The spec has an invalid value.
     Invalid,
     /// The PersistentVolumeClaim of a `Backup` does not exist.
     PVCNotFound,
-    /// The API server refused what the operator made from a `Backup`.
+    /// The API server rejected an object that the operator generated from a `Backup`.
     Refused,
-    /// The newest request of a `Backup` failed.
+    /// The latest request of a `Backup` failed.
     LastBackupFailed,
-    /// A CRD of another owner lacks fields that the operator writes.
+    /// A third-party CRD lacks fields that the operator writes.
     ApiNotSupported,
-    /// The object is in another API group than the `Backup`s of this cluster, so it has no effect.
+    /// The object is not in the API group that this cluster uses, so it has no effect.
     WrongApiGroup,
-    /// The feature gate of automated backups is off, so `Backup/default` has no effect.
+    /// The automated backup feature gate is off, so `Backup/default` has no effect.
     FeatureGateOff,
     /// A node's backups are not copied to its volume.
     VolumeProblem,
-    /// Backups were due and none was made.
+    /// Backups were due, but none was taken.
     BackupsStale,
-    /// No node has an etcd that is backed up.
+    /// No node has an etcd member that is backed up.
     NoNodesCovered,
-    /// The first backup is not made yet, or a request waits or runs.
+    /// The first backup has not been taken yet, or a request is waiting or running.
     BackupPending,
-    /// A request made its backup.
     BackupCompleted,
-    /// A request, or a run of a backup server, made no backup.
+    /// A request or a backup server's run failed.
     BackupFailed,
     /// Another request ran instead.
     BackupSkipped,
-    /// A backup server makes backups again after failures.
+    /// A backup server is taking backups again after failures.
     BackupRecovered,
-    /// A backup was removed because its disk had not enough space.
     BackupRemovedForSpace,
-    /// A backup could not be copied off the cluster.
     OffsiteCopyFailed,
-    /// Backups are copied off the cluster again after failures.
+    /// Uploads are succeeding again after failures.
     OffsiteCopyRecovered,
-    /// The store has lost a part of copies, which cannot come back, or a rule of the bucket will remove one.
+    /// Off-site backups are unrecoverable, or a bucket lifecycle rule will delete one.
     OffsiteCopyLost,
-    /// The operator created `Backup/default`.
     DefaultBackupCreated,
     /// The operator recreated a `Backup` with its previous settings, because its CRD changed.
     BackupRecreated,
-    /// `Backup/default` was deleted, and the operator does not create it again.
+    /// `Backup/default` was deleted, and the operator will not recreate it.
     DefaultBackupOptedOut,
 }
 
@@ -79,20 +75,20 @@ impl fmt::Display for StatusReason {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConditionType {
-    /// Of a `Backup`: its backups are not up to date.
+    /// On a `Backup`: its backups are stale.
     Degraded,
-    /// Of a `Backup`: what makes its backups cannot be set up. The name is upstream's.
+    /// On a `Backup`: its workloads cannot be set up. The name is upstream's.
     PeriodicBackupControllerDegraded,
-    /// Of a `Backup`: backups are not copied to the volumes of the nodes.
+    /// On a `Backup`: backups are not being copied to the nodes' volumes.
     VolumesDegraded,
-    /// Of a `Backup`: a CRD of another owner lacks what the operator needs for requests.
+    /// On a `Backup`: a third-party CRD lacks fields that requests need.
     ApiNotSupported,
-    /// Of an `EtcdBackup`: its outcome. Type and reason are the same word.
+    /// On an `EtcdBackup`: its outcome. The type equals the reason.
     Outcome(StatusReason),
 }
 
 impl ConditionType {
-    /// The value of `type` in a condition, in CamelCase as Kubernetes requires.
+    /// Returns the condition's `type`, in CamelCase as Kubernetes requires.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

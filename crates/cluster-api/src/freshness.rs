@@ -1,7 +1,7 @@
-//! Whether a node's backups are up to date. Another process than the one that makes them decides this, by another
-//! clock than the node's.
+//! Decides whether the nodes' backups are up to date. This runs outside the backup server, and does
+//! not use the node's clock.
 //!
-//! Every proven backup counts, also one that a person or another `Backup` has requested: what matters is what can be restored.
+//! Every verified backup counts, whoever requested it, because any of them can be restored.
 
 use crate::conditions::StatusReason;
 use crate::resources::{NodeBackupStatus, NodeMember, OtherEtcdStatus};
@@ -11,40 +11,37 @@ use policy::schedule::cron::Schedule;
 use policy::schedule::freshness;
 use policy::schedule::freshness::Freshness;
 
-/// Problem texts are shortened to this length.
 const MESSAGE_CHARS: usize = 400;
-/// How many nodes a message lists.
 const NODES_NAMED: usize = 5;
 
 /// The observed state of a node.
 #[derive(Debug, Clone)]
 pub struct NodeView<'n> {
     pub name: &'n str,
-    /// Since when the node should have backups by this schedule.
+    /// The time from which the schedule applies to this node.
     pub covered_since: Timestamp,
     pub reported: Option<&'n NodeBackupStatus>,
-    /// When a new proven backup was last seen, by the observer's clock.
+    /// When a new verified backup was last seen, by the observer's clock.
     pub advanced_at: Option<Timestamp>,
-    /// What is wrong with the pod of its backup server, if known.
+    /// The problem with the backup server's pod, if known.
     pub pod_problem: Option<String>,
 }
 
-/// Whether the backups of a node are up to date.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// The node has nothing to back up, and why.
+    /// The node has nothing to back up, for the given reason.
     NotApplicable(String),
-    /// The newest proven backup is up to date.
+    /// The latest verified backup is up to date.
     Fresh {
         /// When it becomes stale.
         until: Option<Timestamp>,
     },
-    /// It has no proven backup yet, but it had not enough time.
+    /// The node has no verified backup, but the first is not overdue yet.
     Pending {
         /// When the node becomes stale.
         until: Option<Timestamp>,
     },
-    /// Its backups are not up to date, and why.
+    /// The backups are stale, for the given reason.
     Stale(String),
 }
 
@@ -59,7 +56,7 @@ pub fn judge(schedule: &Schedule, zone: &TimeZone, node: &NodeView<'_>, now: Tim
                 "this node's etcd member is a non-voting learner".into(),
             );
         }
-        // A node that had one is not excused by what its files say today.
+        // A node with a verified backup had a member, so it is still expected to take backups.
         Some(NodeMember::None) if verified.is_none() => {
             let attempt = reported.and_then(|reported| reported.last_attempt.as_ref());
             let why = attempt.map(|attempt| attempt.message.as_str());
@@ -76,7 +73,7 @@ pub fn judge(schedule: &Schedule, zone: &TimeZone, node: &NodeView<'_>, now: Tim
     let newest = node.advanced_at.filter(|_| verified.is_some());
     match freshness::judge(schedule, zone, newest, node.covered_since, now) {
         Freshness::Stale { .. } => Verdict::Stale(why(node)),
-        // Proven, but the one who judges has not seen yet when it came.
+        // A verified backup counts even if the observer has not yet recorded its arrival.
         Freshness::Fresh { until } | Freshness::Pending { until } if verified.is_some() => {
             Verdict::Fresh { until }
         }
@@ -84,7 +81,7 @@ pub fn judge(schedule: &Schedule, zone: &TimeZone, node: &NodeView<'_>, now: Tim
     }
 }
 
-/// What is wrong with a node; the most likely cause first.
+/// Explains why a node's backups are stale, using the most likely cause.
 fn why(node: &NodeView<'_>) -> String {
     let has = match node
         .reported
@@ -103,7 +100,7 @@ fn why(node: &NodeView<'_>) -> String {
     let reason = if let Some(problem) = &node.pod_problem {
         problem.clone()
     } else if let Some(failed) = failed {
-        // Without a count, which would make it news each time.
+        // Omit the failure count, so that the message does not change with every attempt.
         format!(
             "the last attempt failed ({}): {}",
             failed.reason, failed.message
@@ -118,7 +115,7 @@ fn why(node: &NodeView<'_>) -> String {
     shortened(&format!("{has}; {reason}"))
 }
 
-/// What is wrong with another etcd of a node.
+/// Explains why the backups of an additional etcd instance are stale.
 fn why_other(etcd: &OtherEtcdStatus) -> String {
     let has = match &etcd.last_verified {
         Some(newest) => format!(
@@ -132,7 +129,7 @@ fn why_other(etcd: &OtherEtcdStatus) -> String {
     shortened(&format!("{has}{problem}"))
 }
 
-/// A text of a node or a container, short enough for a message.
+/// Truncates text from a node or container, and joins its lines, for use in a message.
 #[must_use]
 pub fn shortened(text: &str) -> String {
     let mut short: String = text.chars().take(MESSAGE_CHARS).collect();
@@ -142,20 +139,19 @@ pub fn shortened(text: &str) -> String {
     short.replace('\n', " ")
 }
 
-/// All nodes together.
+/// The combined freshness of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Judgement {
-    /// Whether an administrator should look.
+    /// Whether an administrator needs to act.
     pub degraded: bool,
-    /// The reason, as one word.
     pub reason: StatusReason,
-    /// The message to read. It does not change if nothing has changed.
+    /// Stays the same as long as the state does.
     pub message: String,
-    /// When to check again, if nothing happens before.
+    /// When to reevaluate if nothing changes first.
     pub look_again_at: Option<Timestamp>,
 }
 
-/// Combines the verdicts of all control-plane nodes, in the order of their names.
+/// Combines the verdicts of all control-plane nodes, sorted by name.
 #[must_use]
 pub fn sum_up(verdicts: &[(&str, Verdict)]) -> Judgement {
     let mut stale = Vec::new();
@@ -205,7 +201,7 @@ pub fn sum_up(verdicts: &[(&str, Verdict)]) -> Judgement {
     }
 }
 
-/// Adds which nodes keep no history, and why not. What is wrong comes alone.
+/// Appends the nodes where tiered retention is off, and why, unless the summary is degraded.
 #[must_use]
 pub fn with_history_off(mut judged: Judgement, off: &[(&str, &str)]) -> Judgement {
     let Some((_, why)) = off.first().filter(|_| !judged.degraded) else {
@@ -283,7 +279,7 @@ mod tests {
         NodeBackupStatus {
             member,
             last_verified: verified.then(|| NodeBackupEntry {
-                // A clock that is an hour behind.
+                // The node's clock is an hour behind.
                 finished_at: "2026-11-22T02:01:00Z".into(),
                 ..NodeBackupEntry::default()
             }),

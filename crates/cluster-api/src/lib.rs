@@ -2,9 +2,9 @@
 //! Uses neither the network nor the clock.
 //!
 //! - [`resources`], [`offsite_target`]: the custom resources and their CRDs.
-//! - [`annotations`]: the settings for which the CRD has no field.
-//! - [`api_group`]: the API groups in which a cluster can have the resources.
-//! - [`admission`], [`validation`]: what the API server and the operator reject.
+//! - [`annotations`], [`settings`]: settings without a CRD field, and all settings of a `Backup`.
+//! - [`api_group`]: the API groups that the resources can be in.
+//! - [`admission`], [`validation`]: validation by the API server and by the operator.
 //! - [`conditions`]: the types and reasons of conditions and events.
 //! - [`freshness`]: whether the backups of a node, or of all nodes, are stale.
 

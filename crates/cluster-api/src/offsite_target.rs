@@ -1,6 +1,7 @@
-//! `OffsiteTarget`: where the nodes copy their backups. `Backup` has the fields of OpenShift's, so it has no place for this.
+//! Defines `OffsiteTarget`, the destination of off-site backups. It is a separate resource because
+//! `Backup` has only OpenShift's fields.
 
-// kube's derive repeats each `pub struct` in a private module, where the lint looks for it.
+// kube's derive repeats each `pub struct` in a private module, which triggers this lint.
 #![allow(unreachable_pub)]
 
 use kube::CustomResource;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// The target that all backup servers use.
 pub const DEFAULT_TARGET: &str = "default";
-/// The Secret with the credentials of the store. Only the pods of the backup servers mount it, and nothing else of the program reads it.
+/// The Secret with the object store's credentials. Only backup server pods mount or read it.
 pub const CREDENTIALS_SECRET: &str = "etcd-lifeboat-offsite";
 /// Default of `spec.schedule`.
 pub const DEFAULT_COPY_SCHEDULE: &str = "@hourly";

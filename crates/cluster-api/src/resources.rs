@@ -1,11 +1,12 @@
-//! The custom resources: what users write, and the status they get. `NodeBackup` has a status and an empty spec, as `kubectl` and dashboards expect. A later
-//! version removes no field, makes no rule stricter and adds no value to an enumeration, because a server may meet the CRD of the version before.
+//! Defines the custom resources. A backup server may run against the previous version's CRDs, so a
+//! new version must not remove a field, tighten a rule or add an enum value.
 //!
-//! `Backup` and `EtcdBackup` have the versions, names, fields and values of OpenShift's (openshift/api:
-//! `config/v1alpha1/types_backup.go`, `operator/v1alpha1/types_etcdbackup.go`), and also its groups where a cluster has them there, so that
-//! objects written for one work with the other. `NodeBackup` is our own.
+//! `Backup` and `EtcdBackup` match OpenShift's versions, names, fields and values (openshift/api:
+//! `config/v1alpha1/types_backup.go`, `operator/v1alpha1/types_etcdbackup.go`), and use its groups
+//! where a cluster has them, so that the same objects work with both. `NodeBackup` is our own. It
+//! has a status and an empty spec, as `kubectl` and dashboards expect.
 
-// kube's derive repeats each `pub struct` in a private module, where the lint looks for it.
+// kube's derive repeats each `pub struct` in a private module, which triggers this lint.
 #![allow(unreachable_pub)]
 
 use crate::api_group::{Group, InGroup};
@@ -32,16 +33,15 @@ pub const DEFAULT_NUMBER: i32 = 15;
 pub const DEFAULT_SIZE_GB: i32 = 10;
 /// Annotation of an `EtcdBackup`: the `Backup` that requested it.
 pub const BACKUP_ANNOTATION: &str = "lifeboat.etcd.io/backup";
-/// Annotation of a `Backup`: every server of it makes a backup now, if this time (RFC 3339) is newer than its newest backup.
+/// Annotation of a `Backup`: an RFC 3339 time. Each server whose latest backup is older takes one
+/// immediately.
 pub const REQUESTED_AT: &str = "lifeboat.etcd.io/backup-requested-at";
-/// How many other etcds the status of a `NodeBackup` lists at most.
+/// The maximum number of additional etcd instances in a `NodeBackup` status.
 pub const OTHER_ETCD_ENTRIES: usize = 8;
-/// How many backups the status of a `NodeBackup` lists at most.
+/// The maximum number of backups in a `NodeBackup` status.
 pub const NODE_BACKUP_ENTRIES: usize = 20;
 
-/// A `Backup` of a cluster.
 pub type Backup = InGroup<BackupDefinition>;
-/// An `EtcdBackup` of a cluster.
 pub type EtcdBackup = InGroup<EtcdBackupDefinition>;
 
 /// The desired backup configuration. The Backup named "default" stores backups on the local disk of
@@ -543,8 +543,8 @@ pub struct Attempt {
     pub consecutive_failures: i64,
 }
 
-/// The CRDs of `Backup`, `EtcdBackup`, `NodeBackup` and `OffsiteTarget`. The API server does not fill in defaults, as upstream. The description of
-/// each field has its default.
+/// Returns all CRDs. As upstream, they have no schema defaults; each field's description states its
+/// default.
 #[must_use]
 pub fn crds(group: Group) -> [CustomResourceDefinition; 4] {
     let mut all = [

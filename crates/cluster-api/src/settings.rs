@@ -1,4 +1,4 @@
-//! The settings of a `Backup`, in a form that does not depend on its API group.
+//! Represents the settings of a `Backup` independently of its API group.
 
 use crate::annotations::tiered_retention::history;
 use crate::resources::{Backup, BackupSpec, REQUESTED_AT};
@@ -7,12 +7,12 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Annotation of a `Backup` in our own group: if it is `"true"`, the operator copies the settings of
-/// OpenShift's `Backup` of the same name into it.
+/// Annotation of a `Backup` in our own group: if it is `"true"`, the operator copies the settings
+/// of OpenShift's `Backup` of the same name into it.
 pub const FOLLOW_OPENSHIFT: &str = "lifeboat.etcd.io/follow-openshift";
 const UID_PREFIX: &str = "uid:";
 
-/// Everything in a `Backup` that decides when backups are made and which are retained.
+/// Everything in a `Backup` that decides when backups are taken and which are retained.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq)]
 pub struct Settings {
     pub spec: BackupSpec,
@@ -32,33 +32,31 @@ impl Settings {
         }
     }
 
-    /// Whether the schedule and the retention can take effect in a `Backup` with this name.
+    /// Returns whether the schedule and retention are valid for a `Backup` with this name.
     #[must_use]
     pub fn is_valid(&self, name: &str) -> bool {
         validate(name, &self.spec).is_ok() && history(&self.annotations).is_ok()
     }
 }
 
-/// Whether an annotation is one of our settings.
 #[must_use]
 pub fn is_setting(key: &str) -> bool {
     key.starts_with("lifeboat.etcd.io/") && ![REQUESTED_AT, FOLLOW_OPENSHIFT].contains(&key)
 }
 
-/// The value of [`FOLLOW_OPENSHIFT`] that follows only the object with this uid, and not one that
-/// somebody creates later under the same name.
+/// Returns the [`FOLLOW_OPENSHIFT`] value that follows only the object with this UID, not a later
+/// one with the same name.
 #[must_use]
 pub fn follow_only(uid: &str) -> String {
     format!("{UID_PREFIX}{uid}")
 }
 
-/// Whether a value of [`FOLLOW_OPENSHIFT`] was made by [`follow_only`].
 #[must_use]
 pub fn is_follow_only(value: &str) -> bool {
     value.starts_with(UID_PREFIX)
 }
 
-/// Whether a `Backup` with these annotations takes its settings from the object with this uid.
+/// Returns whether a `Backup` with these annotations follows the object with this UID.
 #[must_use]
 pub fn follows(annotations: &BTreeMap<String, String>, uid: &str) -> bool {
     let value = annotations.get(FOLLOW_OPENSHIFT);

@@ -14,18 +14,18 @@ use policy::schedule::cron::Schedule;
 /// A valid `Backup` with all defaults filled in.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ValidBackup {
-    /// The schedule as it was written, or the default. It can be parsed, and has a due time within five years.
+    /// The schedule as written, or the default. It parses, and is due within five years.
     pub schedule: String,
-    /// The time zone as it was written, or the default. It is known to this program.
+    /// The time zone as written, or the default. It is in the time zone database.
     pub time_zone: String,
-    /// Which backups are kept. Limits that were not written have their defaults.
+    /// The retention policy, with defaults for omitted limits.
     pub policy: Policy,
-    /// The PersistentVolumeClaim. `None` if backups are stored on the local disk of each control-plane node.
+    /// `None` if backups are stored on each control-plane node's local disk.
     pub pvc_name: Option<String>,
 }
 
 impl ValidBackup {
-    /// The defaults of `Backup/default`.
+    /// Returns the defaults of `Backup/default`.
     #[must_use]
     pub fn of_servers() -> Self {
         ValidBackup {
@@ -37,15 +37,12 @@ impl ValidBackup {
     }
 }
 
-/// Why a `Backup` is not valid, and what to write instead.
+/// Explains why a `Backup` is invalid and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidBackup(String);
 
 /// Validates a `Backup` and fills in its defaults.
-///
-/// # Errors
-/// The `Backup` is not valid.
 pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBackup> {
     let invalid = |problem: String| Err(InvalidBackup(problem));
     let etcd = &spec.etcd;
@@ -53,7 +50,7 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
         |text: &str, default: &str| if text.is_empty() { default } else { text }.to_string();
     let schedule = or_default(&etcd.schedule, DEFAULT_SCHEDULE);
     let time_zone = or_default(&etcd.time_zone, DEFAULT_TIME_ZONE);
-    // The zone has a field of its own, as in a CronJob.
+    // The time zone has its own field, as in a CronJob.
     if schedule.starts_with("TZ=") || schedule.starts_with("CRON_TZ=") {
         return invalid(format!(
             "spec.etcd.schedule {schedule:?} must not contain a time zone: set \
@@ -69,7 +66,7 @@ pub fn validate(name: &str, spec: &BackupSpec) -> Result<ValidBackup, InvalidBac
             "spec.etcd.timeZone {time_zone:?} is not an IANA time zone: use a name such as UTC or Europe/Berlin"
         ));
     };
-    // Every date that exists occurs within the five years that are searched.
+    // Every valid date occurs within the five years that are searched.
     if parsed.next_after(Timestamp::UNIX_EPOCH, &zone).is_none() {
         return invalid(format!(
             "spec.etcd.schedule {schedule:?} does not match any date, so backups would \

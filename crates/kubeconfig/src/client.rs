@@ -16,7 +16,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tower::{BoxError, ServiceBuilder};
 
-/// The way to one API server. Its clients share the credentials, so a credential plugin runs once.
+/// Creates clients for one API server. They share credentials, so a credential plugin runs once.
 #[derive(Clone)]
 pub struct Connection {
     settings: Arc<Settings>,
@@ -24,17 +24,14 @@ pub struct Connection {
     credentials: Arc<Credentials>,
 }
 
-/// The open connections of a client, and the client certificate that they were made with.
+/// A client's open connections, and the client certificate that they use.
 struct Pool {
     certificate: Option<Arc<CertifiedKey>>,
     transport: Transport,
 }
 
 impl Connection {
-    /// Loads the certificates. It does not contact the server.
-    ///
-    /// # Errors
-    /// The client certificate or its key cannot be used.
+    /// Loads the certificates without contacting the server.
     pub fn new(settings: Settings) -> Result<Self, Error> {
         let config = &settings.config;
         let verifier = if config.accept_invalid_certs {
@@ -56,12 +53,13 @@ impl Connection {
         &self.settings
     }
 
-    /// The same credentials for another address of the cluster, without a proxy.
+    /// Returns a connection to another address of the cluster, with the same credentials and no
+    /// proxy.
     #[must_use]
     pub fn direct_to(&self, url: Uri) -> Self {
         let mut settings = Settings::clone(&self.settings);
         let config = &mut settings.config;
-        // The certificate is known to be valid for the configured address, but not for every other.
+        // The certificate is only known to be valid for the configured address.
         if config.tls_server_name.is_none() {
             let host = config.cluster_url.host();
             config.tls_server_name = host.map(|host| host.trim_matches(['[', ']']).into());
@@ -74,11 +72,8 @@ impl Connection {
         }
     }
 
-    /// A client with its own TCP connections. The credentials are obtained first, so that an
-    /// interactive login does not count against the time limit of a request.
-    ///
-    /// # Errors
-    /// There are no usable credentials, or a setting is invalid.
+    /// Creates a client with its own TCP connections. Obtains the credentials first, so that an
+    /// interactive login does not count against a request's timeout.
     pub async fn client(&self) -> Result<Client, Error> {
         let config = &self.settings.config;
         let pool = Arc::new(Mutex::new(self.pool(&self.credentials.get().await?)?));

@@ -1,4 +1,4 @@
-//! The user's credentials, which are obtained once and renewed when they expire.
+//! Obtains the user's credentials, and renews them when they expire.
 
 use crate::error::Error;
 use crate::file::{Cluster, User, data_or_file, read};
@@ -10,7 +10,7 @@ use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// As in client-go (`transport/token_source.go`).
+/// How often a token file is reread, as in client-go (`transport/token_source.go`).
 const TOKEN_FILE_PERIOD: SignedDuration = SignedDuration::from_secs(60);
 
 #[derive(Clone, Default)]
@@ -38,7 +38,7 @@ impl Credentials {
         })
     }
 
-    /// Concurrent requests wait for one renewal.
+    /// Returns a valid credential. Concurrent requests share one renewal.
     pub(crate) async fn get(&self) -> Result<Credential, Error> {
         let mut current = self.current.lock().await;
         let is_valid = |known: &&Credential| known.expiry.is_none_or(|end| Timestamp::now() < end);

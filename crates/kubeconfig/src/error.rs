@@ -1,4 +1,4 @@
-//! Why there is no connection.
+//! Defines the errors of this crate.
 //!
 //! No variant contains a token, a key, a proxy's credentials, the arguments or environment of a
 //! credential plugin, or text from a file that could not be parsed.
@@ -6,7 +6,6 @@
 use std::io;
 use std::path::PathBuf;
 
-/// Why the connection settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

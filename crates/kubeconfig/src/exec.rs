@@ -32,7 +32,7 @@ pub(crate) struct Status {
     pub(crate) expiration_timestamp: Option<Timestamp>,
 }
 
-/// Blocks until the plugin ends. There is no time limit, because it may wait for a login.
+/// Blocks until the plugin exits. There is no timeout, because it may wait for a login.
 pub(crate) fn run(exec: &Exec, cluster: &Cluster) -> Result<Status, Error> {
     let failed = |problem: String| Error::Plugin {
         command: exec.command.display().to_string(),

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// Stops a wrong path, such as that of a snapshot, from filling the memory.
+/// Keeps a wrong path, such as that of a snapshot, from exhausting memory.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
 #[derive(Default, Deserialize)]
@@ -27,7 +27,7 @@ pub(crate) struct Kubeconfig {
     users: Vec<Entry>,
 }
 
-/// An item of one of the three lists.
+/// An item of `contexts`, `clusters` or `users`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Entry {
@@ -262,7 +262,7 @@ pub(crate) fn read(what: &'static str, path: &Path) -> Result<Vec<u8>, Error> {
     })
 }
 
-/// The content of a field such as `client-key`, which is given either as base64 or as a path.
+/// Reads a field such as `client-key`, which is given either as base64 or as a path.
 pub(crate) fn data_or_file(
     field: &'static str,
     data: Option<&str>,

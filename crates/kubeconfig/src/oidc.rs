@@ -1,6 +1,6 @@
-//! The `oidc` auth-provider (client-go: `plugin/pkg/client/auth/oidc/oidc.go`).
+//! Implements the `oidc` auth-provider (client-go: `plugin/pkg/client/auth/oidc/oidc.go`).
 //!
-//! Many identity providers accept a refresh token only once. So the new tokens must be written back
+//! Many identity providers accept a refresh token only once, so the new tokens must be written back
 //! to the kubeconfig, or the refresh would log the user out of kubectl.
 
 use crate::error::Error;
@@ -42,7 +42,7 @@ struct Response {
     refresh_token: Option<String>,
 }
 
-/// A valid ID token and when to renew it. `origin` is the kubeconfig and the name of the user.
+/// Returns a valid ID token and when to renew it. `origin` is the kubeconfig and the user name.
 pub(crate) async fn id_token(
     provider: &AuthProvider,
     origin: &(PathBuf, String),
@@ -50,7 +50,7 @@ pub(crate) async fn id_token(
     if let Some(valid) = valid_token(provider) {
         return Ok(valid);
     }
-    // An earlier refresh, also one by kubectl, may have replaced the tokens in the file.
+    // An earlier refresh, possibly by kubectl, may have replaced the tokens in the file.
     let (path, user) = origin;
     let cannot_save = |error: io::Error| {
         Error::Oidc(format!(
@@ -66,7 +66,7 @@ pub(crate) async fn id_token(
     if let Some(valid) = valid_token(provider) {
         return Ok(valid);
     }
-    // Find out now whether the result can be saved, before the refresh token is used up.
+    // Check that the result can be saved before the refresh token is consumed.
     OpenOptions::new()
         .write(true)
         .open(path)

@@ -20,12 +20,11 @@ pub(crate) struct Proxy {
     pub(crate) protocol: Protocol,
     /// The scheme, host and port. It has no credentials, so it may be printed.
     pub(crate) address: Uri,
-    /// The user name and the password.
     pub(crate) credentials: Option<(String, String)>,
 }
 
 impl Proxy {
-    /// `origin` names the setting or variable in errors, which never show its value.
+    /// Parses a proxy URL. Errors name the setting, `origin`, but never show its value.
     pub(crate) fn from_url(origin: &'static str, text: &str) -> Result<Self, Error> {
         let invalid = || {
             let problem = "expected [SCHEME://][USER:PASSWORD@]HOST[:PORT], where SCHEME is http, \
@@ -84,7 +83,7 @@ impl Proxy {
     }
 }
 
-/// The port of a URL, or the default of its scheme.
+/// Returns the port of a URL, or the default for its scheme.
 pub(crate) fn port_of(url: &Uri) -> u16 {
     let is_https = url.scheme_str() == Some("https");
     url.port_u16().unwrap_or(if is_https { 443 } else { 80 })

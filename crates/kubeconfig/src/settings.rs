@@ -33,7 +33,7 @@ pub struct Overrides {
     pub as_user_extra: Vec<(String, String)>,
 }
 
-/// Where to connect, and as whom.
+/// The resolved cluster, user and proxy.
 #[derive(Clone)]
 pub struct Settings {
     /// The server, its CA certificates, the default namespace and the user to impersonate. It
@@ -50,9 +50,6 @@ pub struct Settings {
 
 impl Settings {
     /// Reads the kubeconfig. If it selects no cluster, a pod uses its service account.
-    ///
-    /// # Errors
-    /// A file cannot be read, or a setting is missing or invalid.
     pub fn load(flags: &Overrides) -> Result<Self, Error> {
         let paths = default_paths();
         let found = match &flags.kubeconfig {
@@ -80,7 +77,7 @@ impl Settings {
         let mut cluster = match file.cluster(cluster_name) {
             Some(cluster) => cluster,
             None if flags.cluster.is_none() && flags.server.is_some() => Cluster::default(),
-            // Unlike kubectl, never the pod's cluster in place of one that is named but missing.
+            // Unlike kubectl, do not fall back to the pod's cluster if a named one is missing.
             None if !cluster_name.is_empty() => return Err(not_found("cluster", cluster_name)),
             None => {
                 let pod = Config::incluster().map_err(|_| {
@@ -215,8 +212,8 @@ fn expects_tls(cluster: &Cluster, user: &User) -> bool {
         || user.token.is_some()
 }
 
-/// For kubectl, a server without a scheme is plain HTTP, such as that of `kubectl proxy`. If the
-/// other settings are for TLS, the scheme was forgotten.
+/// Parses a server URL. As in kubectl, no scheme means plain HTTP, as for `kubectl proxy`. If other
+/// settings imply TLS (`needs_tls`), a missing scheme is an error.
 fn server_url(server: &str, needs_tls: bool) -> Result<Uri, Error> {
     let (scheme, rest) = match server.split_once("://") {
         Some((scheme, rest)) => (scheme.to_ascii_lowercase(), rest),

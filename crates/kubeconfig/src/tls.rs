@@ -1,4 +1,4 @@
-//! TLS settings that accept the certificates that Go accepts.
+//! Configures TLS to accept the same certificates as Go.
 
 use crate::error::Error;
 use rustls::client::WebPkiServerVerifier;
@@ -14,7 +14,7 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// The certificates in a PEM text, of which there must be at least one.
+/// Parses PEM certificates. Fails if there are none.
 pub(crate) fn certificates(
     field: &'static str,
     pem: &[u8],
@@ -28,7 +28,7 @@ pub(crate) fn certificates(
     Ok(found)
 }
 
-/// A client certificate with its key, from PEM.
+/// Parses a client certificate and its key from PEM.
 pub(crate) fn identity(certificate: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, Error> {
     let invalid = |problem| Error::invalid("client-key", problem);
     let chain = certificates("client-certificate", certificate)?;
@@ -70,7 +70,7 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    /// Without `roots`, it trusts the CA certificates of the system.
+    /// Trusts `roots`, or the system's CA certificates if it is `None`.
     pub(crate) fn new(roots: Option<Vec<CertificateDer<'static>>>) -> Arc<Self> {
         let roots = roots.unwrap_or_else(|| rustls_native_certs::load_native_certs().certs);
         Arc::new(Verifier {

@@ -1,4 +1,4 @@
-//! An HTTP client that connects directly or through a proxy.
+//! Builds an HTTP client that connects directly or through a proxy.
 
 use crate::error::Error;
 use crate::proxy::{Protocol, Proxy, port_of};
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tower::{BoxError, Service};
 
-/// As client-go's dialer (`transport/cache.go`).
+/// As in client-go's dialer (`transport/cache.go`).
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 pub(crate) type Transport = Client<HttpsConnector<Dialer>, Body>;
@@ -56,13 +56,12 @@ pub(crate) fn transport(
     Ok(Client::builder(TokioExecutor::new()).build(with_tls().wrap_connector(dialer)))
 }
 
-/// The value of an `Authorization` header for a user name and a password.
 pub(crate) fn basic_auth(user: &str, password: &str) -> Result<HeaderValue, Error> {
     let encoded = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
     authorization("Basic", &encoded)
 }
 
-/// The value of an `Authorization` header. Line ends around a pasted token are ignored.
+/// Builds an `Authorization` header value, ignoring white space around a pasted token.
 pub(crate) fn authorization(scheme: &str, token: &str) -> Result<HeaderValue, Error> {
     let value = format!("{scheme} {}", token.trim());
     let header = HeaderValue::from_str(&value)
@@ -77,7 +76,7 @@ pub(crate) fn authorization(scheme: &str, token: &str) -> Result<HeaderValue, Er
     Ok(header)
 }
 
-/// The message of an error followed by those of its causes.
+/// Formats an error followed by its causes.
 pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(cause) => format!("{error}: {}", with_causes(cause)),

@@ -1,15 +1,16 @@
-//! Leases, into which each kubelet writes the time every 10 s.
+//! Reads node Leases, which each kubelet renews every 10 s.
 
 use crate::values::object;
 use etcd_file::wire::{first_field, first_number};
 
-/// The keys of the Leases of nodes begin with one of these: usually, and on `OpenShift`.
+/// Key prefixes of node Leases: the default, and OpenShift's.
 pub const NODE_LEASES: [&str; 2] = [
     "/registry/leases/kube-node-lease/",
     "/kubernetes.io/leases/kube-node-lease/",
 ];
 
-/// When a Lease was renewed, in seconds since 1970 (kubernetes/kubernetes: `generated.proto` of `k8s.io/api/coordination/v1`).
+/// Returns a Lease's `renewTime` in Unix seconds (kubernetes/kubernetes: `generated.proto` of
+/// `k8s.io/api/coordination/v1`).
 #[must_use]
 pub fn renewed_at_s(value: &[u8]) -> Option<i64> {
     let spec = first_field(object(value)?, 2)?;

@@ -1,11 +1,11 @@
 //! Decodes the keys and values that the API server stores in etcd. Performs no I/O.
 //!
-//! - `key`, `kind`, `values`: map etcd keys and values to Kubernetes objects.
+//! - `key`, `kind`, `values`, `lease`: map etcd keys and values to Kubernetes objects.
 //! - [`stored`]: decodes values as `kubectl get -o json` shows them.
 //! - [`selection`], `resource`, `selector`: resolve resource names and selectors.
 //! - [`field_diff`]: compares two states of an object.
 //! - [`encryption`], `decryption`: the API server's encryption at rest.
-//! - `restore_review`, `attachments`: objects and volume attachments to review after a restore.
+//! - `lost_objects`, `restore_review`, `attachments`: what a restore loses, and what to review.
 
 mod attachments;
 mod decryption;

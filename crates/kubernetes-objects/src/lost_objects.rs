@@ -1,9 +1,9 @@
-//! Which of many changed objects a person would miss most.
+//! Ranks the objects that a restore changes by how much the user would miss them.
 
 use crate::{Object, difference, stored};
 use etcd_file::keyspace::ChangeType;
 
-/// What people write, the worst loss first. Controllers write all other objects again.
+/// Resources that users write, worst loss first. Controllers recreate all others.
 const WRITTEN_BY_PEOPLE: [&str; 14] = [
     "namespaces",
     "persistentvolumeclaims",
@@ -15,18 +15,18 @@ const WRITTEN_BY_PEOPLE: [&str; 14] = [
     "daemonsets",
     "secrets",
     "configmaps",
-    // Services are stored so.
+    // The storage name of Services.
     "specs",
     "ingress",
     "cronjobs",
     "networkpolicies",
 ];
-/// All custom resources.
+/// Stands for all custom resources.
 const CUSTOM: &str = "";
-/// Each namespace gets one.
+/// ConfigMaps that are created in every namespace.
 const MADE_EVERYWHERE: [&str; 2] = ["kube-root-ca.crt", "openshift-service-ca.crt"];
 
-/// How much a person would miss an object: a smaller number is worse. `None` if a controller writes it again.
+/// Ranks the loss of an object; lower is worse. Returns `None` if a controller recreates it.
 #[must_use]
 pub fn loss_rank(object: &Object) -> Option<usize> {
     if MADE_EVERYWHERE.contains(&object.name.as_str()) {
@@ -40,7 +40,7 @@ pub fn loss_rank(object: &Object) -> Option<usize> {
     let resource = if is_custom { CUSTOM } else { resource };
     let mut all = WRITTEN_BY_PEOPLE.iter();
     let rank = all.position(|known| *known == resource)?;
-    // The parts of the cluster itself change beside its upgrades only.
+    // System components change only during upgrades, so they rank last.
     let namespace = object.namespace.as_deref().unwrap_or_default();
     let is_own = namespace.starts_with("kube-") || namespace.starts_with("openshift-");
     Some(match is_own {
@@ -49,7 +49,7 @@ pub fn loss_rank(object: &Object) -> Option<usize> {
     })
 }
 
-/// Whether a person has changed an object: the status is not theirs. What cannot be read may have been changed.
+/// Returns whether two values differ outside `status`. An unreadable value counts as changed.
 #[must_use]
 pub fn is_changed_by_people(from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
     let read = |value: Option<&[u8]>| stored::read(value?, 0).ok();
@@ -63,7 +63,7 @@ pub fn is_changed_by_people(from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
     })
 }
 
-/// What a restore does to an object, after its name.
+/// Describes what a restore does to an object. The text follows the object's name.
 #[must_use]
 pub fn loss_text(change: ChangeType) -> &'static str {
     match change {

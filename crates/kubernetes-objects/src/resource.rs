@@ -1,23 +1,24 @@
-//! The names of resources, as people type them, and where the API server stores them (kubernetes/kubernetes: `test/integration/etcd/data.go`).
+//! Maps resource names, as users type them, to their names in etcd keys (kubernetes/kubernetes:
+//! `test/integration/etcd/data.go`).
 
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// A resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resource {
     pub plural: String,
     pub kind: String,
     /// Empty for the core group.
     pub group: String,
-    /// As [`crate::Object::resource`] names it.
+    /// The name in etcd keys, as in [`crate::Object::resource`].
     pub stored_as: String,
     pub is_namespaced: bool,
     short: Vec<String>,
 }
 
-/// Plural, kind, short names, group, whether it is in a namespace. Where the key has another name, that follows after a slash.
+/// Columns: plural (then `/` and the storage name, if different), kind, short names, group,
+/// namespaced.
 const BUILT_IN: &str = "
 apiservices/apiregistration.k8s.io/apiservices APIService - apiregistration.k8s.io no
 certificatesigningrequests CertificateSigningRequest csr certificates.k8s.io no
@@ -85,10 +86,10 @@ volumeattachments VolumeAttachment - storage.k8s.io no
 volumeattributesclasses VolumeAttributesClass vac storage.k8s.io no
 ";
 
-/// What an API server stores for itself, and does not serve.
+/// Resources that the API server stores but does not serve.
 const INTERNAL: [&str; 3] = ["masterleases", "peerserverleases", "ranges"];
 
-/// Whether the objects of a built-in resource are in namespaces, by the name that it has in keys. `None` if it is not built in.
+/// Returns whether a built-in resource is namespaced, or `None` for any other resource.
 pub(crate) fn is_in_namespaces(stored_as: &str) -> Option<bool> {
     static ALL: LazyLock<HashMap<String, bool>> = LazyLock::new(|| {
         let served = built_in().map(|resource| (resource.stored_as, resource.is_namespaced));
@@ -98,7 +99,6 @@ pub(crate) fn is_in_namespaces(stored_as: &str) -> Option<bool> {
     ALL.get(stored_as).copied()
 }
 
-/// The resources that every API server has.
 pub fn built_in() -> impl Iterator<Item = Resource> {
     let or_empty = |text: &str| text.trim_start_matches('-').to_string();
     BUILT_IN.lines().filter_map(move |line| {
@@ -135,7 +135,6 @@ pub fn kubectl_name(stored_as: &str) -> String {
 }
 
 impl Resource {
-    /// The custom resource that a CRD defines.
     #[must_use]
     pub fn of_crd(crd: &Value) -> Option<Self> {
         let spec = crd.get("spec")?;
@@ -154,7 +153,8 @@ impl Resource {
         })
     }
 
-    /// Whether a person means it with this name: `deployments`, `deployment`, `deploy`, `Deployment` or `deployments.apps`.
+    /// Matches the names that kubectl accepts, such as `deployments`, `deployment`, `deploy`,
+    /// `Deployment` or `deployments.apps`.
     #[must_use]
     pub fn is_named(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
@@ -164,7 +164,7 @@ impl Resource {
                 || (!name.is_empty() && self.short.iter().any(|short| short == name))
         };
         let with_group = name.split_once('.').filter(|(_, group)| {
-            // `deployments.v1.apps` names a version, too.
+            // The name may include a version, as in `deployments.v1.apps`.
             *group == self.group
                 || group
                     .split_once('.')

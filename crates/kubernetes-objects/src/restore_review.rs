@@ -1,13 +1,12 @@
-//! What a person should look at after a restore: objects of which a restore changes more than the object itself.
+//! Collects the objects to review after a restore, because reverting them has side effects.
 
 use crate::{Object, node_addresses, volume_handle};
 use etcd_file::keyspace::ChangeType;
 use std::collections::BTreeMap;
 
-/// How many objects of a concern are named.
+/// The maximum number of objects listed per concern.
 const MAX_NAMES: usize = 10;
 
-/// Why a changed object matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
     NewNodes,
@@ -98,28 +97,29 @@ impl Reason {
         }
     }
 
-    /// Whether only their number is said.
+    /// Returns whether the objects are only counted, not listed.
     fn is_counted(self) -> bool {
         matches!(self, Reason::Leases | Reason::NewPods | Reason::DeletedPods)
     }
 }
 
-/// What a person looks at, with its reason.
+/// A group of objects that need review for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Concern {
-    /// What they are, and why they matter.
+    /// Describes the objects and why they matter.
     pub reason: &'static str,
     pub count: u64,
-    /// The first of them, with what identifies them outside of the cluster. None if only their number matters.
+    /// The first few objects, with their external identifiers. Empty if only the count matters.
     pub names: Vec<String>,
 }
 
-/// A record whose value says what an object is outside of the cluster: a machine at an address, or a disk of a storage provider.
+/// Refers to an etcd record that holds an object's external identifier: a node's addresses or a
+/// volume's handle.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Detail {
     pub key: String,
     pub revision: i64,
-    /// Whether it is in the data that is restored, or in that from before.
+    /// Whether the record is in the restored data, as opposed to the data being replaced.
     pub is_restored: bool,
 }
 
@@ -128,14 +128,14 @@ struct Named {
     detail: Option<Detail>,
 }
 
-/// The objects that matter, as they are found.
+/// Accumulates the changed objects that need review.
 #[derive(Default)]
 pub struct Attention {
     concerns: BTreeMap<Reason, (u64, Vec<Named>)>,
 }
 
 impl Attention {
-    /// Looks at a change. `revision` is that of the record which the change removes or brings back.
+    /// Records a change. `revision` is that of the record which the change removes or restores.
     pub fn see(&mut self, change: ChangeType, key: &str, object: &Object, revision: i64) {
         let Some(reason) = Reason::of(&object.resource, change) else {
             return;
@@ -162,13 +162,13 @@ impl Attention {
         });
     }
 
-    /// The records whose values [`Attention::concerns`] needs.
+    /// Returns the records whose values [`Attention::concerns`] needs.
     pub fn details(&self) -> impl Iterator<Item = &Detail> {
         let named = self.concerns.values().flat_map(|(_, named)| named);
         named.filter_map(|named| named.detail.as_ref())
     }
 
-    /// What was found. An object whose value is unknown, or encrypted, has only its name.
+    /// Returns the concerns. An object whose value is missing or encrypted is listed by name only.
     #[must_use]
     pub fn concerns(&self, values: &BTreeMap<Detail, Vec<u8>>) -> Vec<Concern> {
         let described = |reason: Reason, named: &Named| {

@@ -1,17 +1,16 @@
-//! Which objects a person asks for, with the words of `kubectl get`: `deployments,services`, `configmap web`, `configmap/web secret/db`, and `all` for
-//! everything.
+//! Selects objects with `kubectl get` syntax: `deployments,services`, `configmap web`,
+//! `configmap/web secret/db`, or `all` for everything.
 
 use crate::key::{Object, object_below};
 use crate::resource::{Resource, built_in};
 
 pub use crate::key::{Roots, USUAL_ROOTS, begins_with_usual_root, root_of, root_of_flag};
 
-/// Everything.
 pub const ALL: &str = "all";
-/// What the claims of a namespace need to come back, and is in no namespace itself.
+/// Cluster-scoped, but needed to restore a namespace's claims.
 pub const VOLUMES: &str = "persistentvolumes";
 
-/// A kind and perhaps a name, as a person wrote them.
+/// A kind and an optional name, as the user typed them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Named {
     pub kind: String,
@@ -19,9 +18,6 @@ pub struct Named {
 }
 
 /// Splits arguments into kinds and names.
-///
-/// # Errors
-/// They mean nothing.
 pub fn named(arguments: &[String]) -> Result<Vec<Named>, String> {
     let with_name = |kind: &str, name: Option<&str>| Named {
         kind: kind.into(),
@@ -55,18 +51,17 @@ pub fn named(arguments: &[String]) -> Result<Vec<Named>, String> {
     }
 }
 
-/// Objects of one resource, or of all.
+/// Selects objects of one resource, or of all resources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// `None` for all.
+    /// `None` matches every resource.
     pub resource: Option<Resource>,
     pub name: Option<String>,
 }
 
-/// The objects that a person asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selection {
-    /// What the keys of the API server begin with, in order.
+    /// The API server's key prefixes, in order.
     pub roots: Vec<String>,
     pub parts: Vec<Part>,
     /// `None` for all namespaces.
@@ -74,7 +69,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// The object of a key, if it is one of them.
+    /// Returns the object for a key, if the key is selected.
     #[must_use]
     pub fn selects(&self, key: &[u8]) -> Option<Object> {
         let roots = self.roots.iter();
@@ -95,7 +90,7 @@ impl Selection {
         self.parts.iter().any(is_selected).then_some(object)
     }
 
-    /// What the keys of these objects begin with, in order. None begins with another.
+    /// Returns the sorted key prefixes of the selection. None is a prefix of another.
     #[must_use]
     pub fn prefixes(&self) -> Vec<Vec<u8>> {
         let of_part = |part: &Part| {
@@ -124,7 +119,7 @@ impl Selection {
         all.into_iter().map(String::into_bytes).collect()
     }
 
-    /// The key of the only object, under each root that it can have. `None` if several objects are selected.
+    /// Returns the selected object's key under each root, or `None` if several objects can match.
     #[must_use]
     pub fn only_key(&self) -> Option<Vec<Vec<u8>>> {
         match self.parts.as_slice() {
@@ -135,7 +130,7 @@ impl Selection {
                 },
             ] if !resource.is_namespaced || self.namespace.is_some() => {
                 let mut keys = self.prefixes();
-                // Most clusters have this one.
+                // Put the most common root first.
                 keys.reverse();
                 Some(keys)
             }
@@ -144,15 +139,11 @@ impl Selection {
     }
 }
 
-/// The part of the key that names the resource.
-/// What the keys of these kinds begin with, such as `secrets,widgets.example.com`.
-///
-/// # Errors
-/// One of them is not a kind.
+/// Returns the key prefixes of a list of kinds, such as `secrets,widgets.example.com`.
 pub fn prefixes_of_kinds(kinds: &str) -> Result<Vec<String>, String> {
     let of_kind = |name: &str| {
         let built_in = built_in().find(|resource| resource.is_named(name));
-        // `PLURAL.GROUP` is enough to know where a custom resource is.
+        // `PLURAL.GROUP` is enough to locate a custom resource.
         let is_word = |text: &str| {
             !text.is_empty()
                 && (text.bytes()).all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))

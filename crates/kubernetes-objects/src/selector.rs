@@ -1,4 +1,5 @@
-//! Label selectors, as `kubectl get -l` takes them (kubernetes/apimachinery: `pkg/labels/selector.go`).
+//! Parses and evaluates label selectors in `kubectl get -l` syntax (kubernetes/apimachinery:
+//! `pkg/labels/selector.go`).
 
 use serde_json::Value;
 use std::str::FromStr;
@@ -21,7 +22,6 @@ enum Test {
     NotIn(Vec<String>),
 }
 
-/// The text is not a selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a valid label selector; use a form such as app=web, app!=web, app, !app or \
@@ -98,7 +98,6 @@ impl std::fmt::Display for Selector {
 }
 
 impl Selector {
-    /// Whether an object has these labels.
     #[must_use]
     pub fn selects(&self, object: &Value) -> bool {
         let labels = object.pointer("/metadata/labels");

@@ -1,12 +1,12 @@
-//! What objects say in their values (kubernetes/kubernetes: `generated.proto` of `k8s.io/api/core/v1`, `k8s.io/api/storage/v1` and
-//! `k8s.io/apimachinery/pkg/apis/meta/v1`).
+//! Extracts single fields from stored objects (kubernetes/kubernetes: `generated.proto` of
+//! `k8s.io/api/core/v1`, `k8s.io/api/storage/v1` and `k8s.io/apimachinery/pkg/apis/meta/v1`).
 
 use crate::kind::PROTOBUF;
 use etcd_file::wire::{fields, first_field, first_number};
 use jiff::Timestamp;
 use serde::Deserialize;
 
-/// The message of an object. `None` if it is encrypted, or JSON.
+/// Returns an object's protobuf message, or `None` if the value is encrypted or JSON.
 pub(crate) fn object(value: &[u8]) -> Option<&[u8]> {
     first_field(value.strip_prefix(PROTOBUF)?, 2)
 }
@@ -15,7 +15,6 @@ fn text(bytes: &[u8]) -> Option<String> {
     std::str::from_utf8(bytes).ok().map(ToString::to_string)
 }
 
-/// The metadata of an object that is stored as JSON.
 #[derive(Deserialize)]
 struct JsonObject {
     metadata: JsonMetadata,
@@ -41,12 +40,12 @@ fn json_metadata(value: &[u8]) -> Option<JsonMetadata> {
     Some(object.metadata)
 }
 
-/// The seconds of a `Time`.
+/// Decodes a `Time`, truncated to seconds.
 fn time(message: &[u8]) -> Option<Timestamp> {
     Timestamp::from_second(first_number(message, 1)?.cast_signed()).ok()
 }
 
-/// When an object was created. `None` if it is encrypted.
+/// Returns the `creationTimestamp`, or `None` if the value is encrypted.
 #[must_use]
 pub fn created_at(value: &[u8]) -> Option<Timestamp> {
     if value.starts_with(b"{") {
@@ -55,7 +54,7 @@ pub fn created_at(value: &[u8]) -> Option<Timestamp> {
     time(first_field(first_field(object(value)?, 1)?, 8)?)
 }
 
-/// When an object was last changed, as the API server notes it for the program that changed it. `None` if it is encrypted.
+/// Returns the latest time in `managedFields`, or `None` if the value is encrypted.
 #[must_use]
 pub fn written_at(value: &[u8]) -> Option<Timestamp> {
     if value.starts_with(b"{") {
@@ -68,7 +67,7 @@ pub fn written_at(value: &[u8]) -> Option<Timestamp> {
         .max()
 }
 
-/// The program that has changed an object last. `None` if it is encrypted.
+/// Returns the field manager that wrote last, or `None` if the value is encrypted.
 #[must_use]
 pub fn written_by(value: &[u8]) -> Option<String> {
     if value.starts_with(b"{") {
@@ -80,7 +79,7 @@ pub fn written_by(value: &[u8]) -> Option<String> {
     text(first_field(last?, 1)?)
 }
 
-/// Whether an object is being deleted: something must be done before it disappears.
+/// Returns whether the object has a `deletionTimestamp`.
 #[must_use]
 pub fn is_terminating(value: &[u8]) -> bool {
     if value.starts_with(b"{") {
@@ -91,7 +90,6 @@ pub fn is_terminating(value: &[u8]) -> bool {
     metadata.is_some_and(|metadata| first_field(metadata, 9).is_some())
 }
 
-/// The uid of an object.
 #[must_use]
 pub fn uid_of(value: &[u8]) -> Option<String> {
     let metadata = first_field(object(value)?, 1)?;
@@ -107,7 +105,7 @@ pub fn node_addresses(value: &[u8]) -> Vec<String> {
         .collect()
 }
 
-/// The driver and the handle of a `PersistentVolume` of CSI.
+/// Returns the driver and handle of a CSI `PersistentVolume`.
 #[must_use]
 pub fn volume_handle(value: &[u8]) -> Option<String> {
     let spec = first_field(object(value)?, 2)?;
@@ -116,7 +114,7 @@ pub fn volume_handle(value: &[u8]) -> Option<String> {
     Some(format!("{} {}", text(driver)?, text(handle)?))
 }
 
-/// The node and the volume of a `VolumeAttachment`.
+/// Returns the node and volume of a `VolumeAttachment`.
 pub(crate) fn attached(value: &[u8]) -> Option<(String, Option<String>)> {
     let spec = first_field(object(value)?, 2)?;
     let node = text(first_field(spec, 3)?)?;

@@ -1,11 +1,8 @@
-//! How Kubernetes reads YAML.
+//! Deserializes YAML as leniently as Kubernetes does.
 
 use serde::{Deserialize, Deserializer};
 
-/// A missing value, or none as Kubernetes accepts it: a key with nothing after it.
-///
-/// # Errors
-/// The value is of another type.
+/// Deserializes null, such as a key without a value, as the default.
 pub fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,

@@ -1,5 +1,5 @@
-//! A cache of the cluster's objects, with one watch per resource. Controllers read the cache first. They ask the API server for objects
-//! without a watch, and before they delete something.
+//! Caches the cluster's objects, with one watch per resource. Controllers query the API server
+//! directly only for unwatched objects, and before they delete something.
 
 use crate::state::SharedState;
 use cluster_api::api_group::Group;
@@ -28,20 +28,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// How long to wait until a write is in the cache.
+/// How long to wait for a write to reach the cache.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// The annotation in which RKE2 has the flags of a node.
+/// The annotation in which RKE2 records a node's flags.
 const RKE2_FLAGS: &str = "rke2.io/node-args";
 
 pub(crate) struct Cache {
     pub(crate) backups: Store<Backup>,
     pub(crate) requests: Store<EtcdBackup>,
-    /// Jobs that request backups, and Jobs that make them.
+    /// Jobs that request backups, and Jobs that take them.
     pub(crate) jobs: Store<Job>,
-    /// Pods of backup servers, of Jobs that make backups, and of the nodes' volumes.
+    /// Pods of backup servers, backup Jobs and the nodes' volumes.
     pub(crate) pods: Store<Pod>,
-    /// The metadata of all nodes.
     pub(crate) nodes: Store<PartialObjectMeta<Node>>,
     pub(crate) node_backups: Store<NodeBackup>,
     /// The DaemonSets of backup servers.
@@ -56,7 +55,6 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    /// Starts the watches as tasks.
     pub(crate) fn start(
         client: &Client,
         namespace: &str,
@@ -81,7 +79,8 @@ impl Cache {
         let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), namespace);
         let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), namespace);
         let nodes = starter.watch_nodes(watch_objects(of_cluster.0, all()));
-        // With managed fields: they have the time of the node's last write, by the API server's clock.
+        // Keep `managedFields`: they give the time of the node's last write by the API server's
+        // clock.
         let node_backups = starter.start_watch(watch_objects(of_cluster.1, all()), always);
         let daemon_sets =
             starter.watch_without_managed_fields(watch_objects(sets, apps(&[SERVER_APP])));
@@ -129,14 +128,15 @@ impl Cache {
         wait_for(&self.is_ready).await;
     }
 
-    /// Waits only for the watches that decide which objects are applied, so that backups begin even if another watch fails.
+    /// Waits only for the watches that decide which objects are applied, so that backups start even
+    /// if another watch fails.
     pub(crate) async fn configuration_ready(&self) {
         wait_for(&self.configuration_is_ready).await;
     }
 
-    /// Sets the flags for all waiting tasks: the library wakes only one task that waits for a store.
+    /// Sets the readiness flags, because kube-rs wakes only one of the tasks waiting for a store.
     async fn wait_for_all_stores(&self) {
-        // An error means that a watch has ended, which happens only when the operator ends.
+        // An error means that a watch has ended, which happens only at shutdown.
         let _ = self.nodes.wait_until_ready().await;
         let _ = self.daemon_sets.wait_until_ready().await;
         let _ = self.backups.wait_until_ready().await;
@@ -151,7 +151,7 @@ impl Cache {
         self.is_ready.send_replace(true);
     }
 
-    /// The nodes with one of the role labels.
+    /// Returns the nodes that have one of the `ROLES` labels.
     pub(crate) fn control_plane(&self) -> Vec<Arc<PartialObjectMeta<Node>>> {
         let has_role = |node: &Arc<PartialObjectMeta<Node>>| {
             ROLES.iter().any(|role| node.labels().contains_key(*role))
@@ -159,7 +159,7 @@ impl Cache {
         self.nodes.state().into_iter().filter(has_role).collect()
     }
 
-    /// Whether a node of RKE2 runs etcd as a user of its own. That can change when the node is started again.
+    /// Returns whether an RKE2 node runs etcd as a dedicated user. A node restart can change this.
     pub(crate) fn has_hardened_node(&self) -> bool {
         let nodes = self.nodes.state();
         let mut flags = nodes
@@ -168,12 +168,12 @@ impl Cache {
         flags.any(|flags| rancher::has_profile(flags))
     }
 
-    /// Receives a message for every change.
+    /// Subscribes to changes in any store.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Waits until a write is in the cache, so that no decision uses the old object.
+    /// Waits until a write reaches the cache, so that no decision uses the old object.
     pub(crate) async fn wait_until_cached<K>(&self, store: &Store<K>, written: &K)
     where
         K: Resource + Clone + 'static,
@@ -200,7 +200,6 @@ async fn wait_for(flag: &watch::Sender<bool>) {
     let _ = flag.wait_for(|is_set| *is_set).await;
 }
 
-/// An object type that can be watched.
 trait Watched:
     Resource<DynamicType: Eq + Hash + Clone + Default + Debug + Send + Sync>
     + Clone
@@ -230,7 +229,7 @@ impl<K, S> Events<K> for S where
 {
 }
 
-/// Removes unreadable objects from an event, and reports them.
+/// Drops and reports objects that failed to deserialize.
 fn readable<K: Watched>(
     event: watcher::Event<Lenient<K>>,
     state: &SharedState,
@@ -262,13 +261,13 @@ struct WatchStarter<'k> {
     tasks: &'k mut JoinSet<()>,
 }
 
-/// Each event of an object counts as a change.
 fn always<K>(_: &K, _: &K) -> bool {
     true
 }
 
 impl WatchStarter<'_> {
-    /// Caches the objects of a watch. `is_change` compares an object with the cached one, and decides whether controllers are woken.
+    /// Caches a watch. `is_change` compares an object with the cached one to decide whether to wake
+    /// the controllers.
     fn start_watch<K: Watched>(
         &mut self,
         stream: impl Events<Lenient<K>>,
@@ -315,7 +314,8 @@ impl WatchStarter<'_> {
         store
     }
 
-    /// Each kubelet writes the status of its node all the time. So only what controllers read of a node is cached, and only its changes count.
+    /// Caches only the node fields that controllers read, so that the kubelets' constant status
+    /// updates do not wake them.
     fn watch_nodes(
         &mut self,
         stream: impl Events<Lenient<PartialObjectMeta<Node>>>,
@@ -383,7 +383,7 @@ mod tests {
         );
         let reports =
             (0..100).map(|version| node(version, &role, &json!({"seen": version.to_string()})));
-        // The list, and the first of them.
+        // One for the list, and one for the first update.
         assert_eq!(changes_after(reports.collect()).await, 2);
         let hardened = json!({RKE2_FLAGS: "[\"server\"]"});
         let others = [

@@ -1,4 +1,4 @@
-//! Data that all controllers share, and the only way to write.
+//! Holds the state that all controllers share. All their API writes go through it.
 
 use crate::cache::Cache;
 use crate::options::Options;
@@ -25,7 +25,6 @@ use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Data that all controllers share.
 pub(crate) struct Context {
     pub(crate) client: Client,
     pub(crate) options: Options,
@@ -33,17 +32,18 @@ pub(crate) struct Context {
     lease: Arc<Lease>,
     pub(crate) events: Events,
     pub(crate) state: Arc<SharedState>,
-    /// Whether the CRD of `Backup` is upstream's, which has no conditions. Each attempt to write them would only wake all watchers.
+    /// Whether the `Backup` CRD is upstream's, which has no conditions. Writing them would only
+    /// wake every watcher.
     conditions_unsupported: AtomicBool,
-    /// What was last said of each object and condition, for when no object has it.
+    /// The last reported state by object and condition, for when the CRD cannot store it.
     last_said: Mutex<HashMap<String, (bool, String)>>,
 }
 
-/// What else a field manager writes into the status of a `Backup`, together with its condition.
+/// Status fields that a field manager applies to a `Backup` along with its condition.
 #[derive(Default)]
 pub(crate) struct OtherFields {
     pub(crate) values: Map<String, Value>,
-    /// Whether they must be written even if the condition stays as it is.
+    /// Whether to write them even if the condition is unchanged.
     pub(crate) have_changed: bool,
 }
 
@@ -68,7 +68,7 @@ impl Context {
         }
     }
 
-    /// What pods can read of the nodes with this layout label, or of nodes without a layout label.
+    /// Returns what pods can read on nodes with this layout label, or with none.
     pub(crate) fn access(&self, cache: &Cache, label: Option<NodeLayout>) -> Access {
         let layout = label.or(self.options.layout);
         let layout = layout.unwrap_or(self.cluster.layout);
@@ -105,8 +105,9 @@ impl Context {
         let patch = Patch::Apply(object);
         let name = object.name_any();
         match self.write(api.patch(&name, &params, &patch)).await {
-            // An interrupted move between API groups can leave the original `Backup` as the controller.
-            // An object can have only one, and an apply cannot remove what the move has written.
+            // An interrupted move between API groups can leave the original `Backup` as the
+            // controller. An object can have only one, and an apply cannot remove what the move
+            // wrote.
             Err(kube::Error::Api(status)) if status.code == 422 => {
                 let named = ListParams::default().fields(&format!("metadata.name={name}"));
                 let live = api.list_metadata(&named).await?;
@@ -125,7 +126,7 @@ impl Context {
         Ok(())
     }
 
-    /// Writes a condition of a `Backup` as one of its field managers, and publishes an event if the condition changes.
+    /// Applies a `Backup` condition as `manager`, and publishes an event if it changed.
     pub(crate) async fn write_condition(
         &self,
         backup: &Backup,
@@ -140,7 +141,7 @@ impl Context {
         if is_unchanged && !others.have_changed {
             return Ok(());
         }
-        // That event is one of the CRD, because it is also needed without a `Backup`.
+        // The `ApiNotSupported` event goes on the CRD, as it is needed even without a `Backup`.
         if !is_unchanged && update.type_ != ConditionType::ApiNotSupported {
             let object = backup.object_ref(&self.cluster.group);
             self.publish_condition_event(&object, before, update).await;
@@ -217,7 +218,7 @@ impl Context {
     }
 }
 
-/// For tests: a debug build aborts before its n-th write.
+/// Aborts a debug build before its n-th write, for crash tests.
 #[cfg(debug_assertions)]
 pub(crate) fn abort_for_test() {
     use std::sync::LazyLock;

@@ -1,33 +1,33 @@
-//! All that was found about an upgrade.
+//! Defines the result of an upgrade check.
 
 use crate::finding::{Finding, sort};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Scripts depend on its JSON.
+/// The result of an upgrade check. Scripts depend on its JSON form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// The nodes whose backups were read.
     pub nodes: Vec<String>,
-    /// The moment that the objects are of.
+    /// The point in time at which the objects were captured.
     pub at: Timestamp,
-    /// What runs.
+    /// The current Kubernetes version.
     pub from: String,
     pub to: String,
-    /// The releases that must come in between.
+    /// The minor releases that must be installed in between.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub through: Vec<String>,
-    /// The etcd that runs.
+    /// The current etcd version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<String>,
-    /// The etcd that comes.
+    /// The etcd minor release after the upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_etcd: Option<String>,
-    /// The newest release whose removals the program knows.
+    /// The latest Kubernetes release in the table of removals.
     pub newest_known: String,
-    /// Whether it knows those of this upgrade.
+    /// Whether that table covers the target version.
     pub is_known: bool,
-    /// In the order in which a person works them off.
+    /// In the order in which to fix them.
     pub findings: Vec<Finding>,
     /// What could not be checked, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -35,20 +35,20 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Whether nothing is known that keeps the upgrade from working.
+    /// Returns whether the target version is covered and no finding blocks the upgrade.
     #[must_use]
     pub fn is_free(&self) -> bool {
         self.is_known && self.blocking() == 0
     }
 
-    /// How many findings block the upgrade.
     #[must_use]
     pub fn blocking(&self) -> usize {
         self.findings.iter().filter(|one| one.blocks).count()
     }
 }
 
-/// Joins the answers of several nodes, the newest one first: each has its own files and member. `None` if there are none.
+/// Merges the reports of several nodes, as each has its own files and member. `answers` must start
+/// with the latest. Returns `None` if it is empty.
 #[must_use]
 pub fn merged(answers: Vec<Answer>) -> Option<Answer> {
     let mut answers = answers.into_iter();

@@ -1,10 +1,10 @@
-//! Whether a Service that the API server calls has a program behind it.
+//! Tracks whether the Services that the API server calls have ready endpoints.
 
 use crate::seen::{Seen, list, short};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// More webhooks than an API server could bear.
+/// More webhooks than an API server could handle.
 const MAX_SERVICES: usize = 10_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ struct Backend {
     is_ready: bool,
 }
 
-/// The Services that were asked for, by namespace and name.
+/// The tracked Services, by namespace and name.
 #[derive(Debug, Default)]
 pub(crate) struct Backends(BTreeMap<(String, String), Backend>);
 
@@ -32,14 +32,14 @@ impl Backends {
         }
     }
 
-    /// Whether this object is about one of them.
+    /// Returns whether an object may concern a tracked Service.
     pub(crate) fn wants(&self, seen: &Seen<'_>) -> bool {
         let Some(namespace) = seen.namespace else {
             return false;
         };
         match seen.resource {
             "specs" => self.0.contains_key(&(namespace.into(), seen.name.into())),
-            // Its label names the Service.
+            // Only a label names the Service, so take every slice in its namespace.
             "endpointslices" => {
                 let first = (namespace.to_string(), String::new());
                 let mut following = self.0.range(first..);
@@ -65,7 +65,7 @@ impl Backends {
         };
         if seen.resource == "specs" {
             backend.exists = true;
-            // It is elsewhere, so nothing here says whether it is ready.
+            // An ExternalName Service has no endpoints to check, so assume that it is ready.
             backend.is_ready |= seen.text("/spec/type") == Some("ExternalName");
         } else {
             let is_ready = |endpoint: &Value| {
@@ -75,7 +75,7 @@ impl Backends {
         }
     }
 
-    /// Whether one of them is not ready.
+    /// Returns whether a tracked Service exists but is not ready.
     pub(crate) fn has_problem(&self) -> bool {
         self.0.values().any(|one| one.exists && !one.is_ready)
     }
@@ -87,13 +87,12 @@ impl Backends {
             Some(Backend {
                 is_ready: false, ..
             }) => State::NoEndpoint,
-            // One that was not looked for is not accused.
+            // An untracked Service is assumed to be ready.
             _ => State::Ready,
         }
     }
 }
 
-/// A Service, as webhooks and APIServices name it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Service {
     pub(crate) namespace: String,
@@ -116,7 +115,7 @@ impl std::fmt::Display for Service {
     }
 }
 
-/// What is wrong with it, as the end of a sentence that begins with "the Service X".
+/// Describes a state, completing a sentence that begins with "the Service X".
 pub(crate) fn problem(state: State) -> Option<&'static str> {
     match state {
         State::Ready => None,

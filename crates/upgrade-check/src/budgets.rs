@@ -1,4 +1,4 @@
-//! Disruption budgets that keep a node from being drained.
+//! Finds PodDisruptionBudgets that keep a node from being drained.
 
 use crate::finding::{Breaks, Certainty, DISRUPTION_BUDGETS, Finding};
 use crate::seen::{Seen, short};
@@ -9,25 +9,24 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use text::shell::ShellCommand;
 
-/// A cluster with more of them has a rule that makes them.
+/// A cluster with more budgets than this generates them automatically.
 const MAX_BUDGETS: usize = 1000;
-/// As text. In memory, labels take up to 13 times as much, and a backup server has little of it.
+/// Measured as JSON. Parsed labels take up to 13 times as much of the backup server's memory.
 const MAX_LABELS_BYTES: usize = 1 << 20;
 
-/// What restarts takes less.
+/// Longer than a pod restart. Shorter blockages are not reported.
 const LASTS: SignedDuration = SignedDuration::from_hours(1);
-/// A rollout takes less.
+/// Longer than a rollout. Longer blockages are considered certain.
 const STAYS: SignedDuration = SignedDuration::from_hours(24);
 
 const WAITS: &str = "`kubectl drain` will hang indefinitely";
 
-/// A budget that allows no pod to be away.
+/// The state of a budget that allows no disruptions.
 #[derive(Debug)]
 struct Blocked {
     pods: u64,
-    /// Since when it allows none.
     since: Option<Timestamp>,
-    /// Whether it stays so when all pods are healthy.
+    /// Whether it allows none even when all pods are healthy.
     is_permanent: bool,
     is_of_operator: bool,
 }
@@ -40,20 +39,20 @@ struct Budget {
     blocked: Option<Blocked>,
 }
 
-/// What makes pods with certain labels.
+/// A Deployment, StatefulSet or DaemonSet, and the labels of its pods.
 #[derive(Debug)]
 struct Workload {
     /// Such as `deployment/web`.
     name: String,
     labels: Value,
-    /// Its pods stay when a node is drained.
+    /// A drain does not evict DaemonSet pods.
     is_daemon_set: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
     all: Vec<Budget>,
-    /// By their namespaces.
+    /// By namespace.
     workloads: BTreeMap<String, Vec<Workload>>,
     labels_bytes: usize,
     selectors_bytes: usize,
@@ -78,7 +77,7 @@ impl Budgets {
         }
     }
 
-    /// Whether there were more of them than fit into memory.
+    /// Returns whether objects were skipped to limit memory use.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.labels_bytes.max(self.selectors_bytes) > MAX_LABELS_BYTES
             || self.all.len() >= MAX_BUDGETS
@@ -118,11 +117,10 @@ impl Budgets {
 
     fn selected(&self, budget: &Budget) -> impl Iterator<Item = &Workload> {
         let own = self.workloads.get(&budget.namespace).into_iter().flatten();
-        // Without a selector, it counts no pods.
+        // A budget without a selector matches no pods.
         own.filter(|one| !budget.selector.is_null() && selects(&budget.selector, Some(&one.labels)))
     }
 
-    /// `at` is the moment that the objects are of.
     pub(crate) fn findings(
         &self,
         upgrade: &Upgrade,
@@ -130,7 +128,7 @@ impl Budgets {
         at: Timestamp,
         out: &mut Vec<Finding>,
     ) {
-        // The pods of a single node have nowhere to go.
+        // A single node is not drained, because its pods have nowhere to go.
         if nodes < 2 {
             return;
         }
@@ -169,7 +167,7 @@ impl Blocked {
             seen.text("/spec/unhealthyPodEvictionPolicy") == Some("AlwaysAllow") && healthy == 0;
         let mut conditions = seen.list("/status/conditions").iter();
         let condition = conditions.find(|one| one["type"] == "DisruptionAllowed");
-        // Its pods are of something that has no number of them.
+        // The pods' controller has no replica count, so the status is unreliable.
         let is_unsure = condition.is_some_and(|one| one["reason"] == "SyncFailed");
         if seen.at("/status/disruptionsAllowed").is_none()
             || number(seen, "/status/disruptionsAllowed") > 0
@@ -189,8 +187,9 @@ impl Blocked {
     }
 }
 
-/// Whether a program has made this budget, and takes it back when the pod can go. Longhorn's budgets have no owner, only its labels in their selector
-/// (longhorn/longhorn-manager: `controller/instance_manager_controller.go`).
+/// Returns whether an operator manages the budget and lifts it when eviction is safe. Longhorn's
+/// budgets have no owner, so they are recognized by their selector (longhorn/longhorn-manager:
+/// `controller/instance_manager_controller.go`).
 fn is_of_operator(seen: &Seen<'_>) -> bool {
     const LONGHORN: &str = "longhorn.io/";
     let owners = seen.list("/metadata/ownerReferences");
@@ -206,7 +205,8 @@ fn is_of_operator(seen: &Seen<'_>) -> bool {
         })
 }
 
-/// An eviction is refused then (kubernetes/kubernetes: `pkg/registry/core/pod/storage/eviction.go`).
+/// Reports pods with several budgets, which cannot be evicted (kubernetes/kubernetes:
+/// `pkg/registry/core/pod/storage/eviction.go`).
 fn several_budgets(
     namespace: &str,
     workload: &str,
@@ -238,13 +238,13 @@ fn several_budgets(
     }
 }
 
-/// Others upgrade a node without draining it.
+/// k3s and RKE2 upgrade a node without draining it.
 fn drains(upgrade: &Upgrade) -> bool {
     !matches!(upgrade.distribution, Distribution::K3s | Distribution::Rke2)
 }
 
 impl Budget {
-    /// `None` if it is probably over soon.
+    /// Returns `None` if the blockage is probably transient.
     fn finding(&self, blocked: &Blocked, upgrade: &Upgrade, at: Timestamp) -> Option<Finding> {
         let Budget {
             namespace, name, ..

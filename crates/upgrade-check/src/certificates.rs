@@ -1,4 +1,5 @@
-//! Certificates of the control plane that end soon. An upgrade with kubeadm needs them, and gives them another year.
+//! Finds control-plane certificates that expire soon. A kubeadm upgrade needs them to be valid, and
+//! renews them for a year.
 
 use crate::finding::{Breaks, CERTIFICATES, Certainty, Finding};
 use crate::upgrade::{Distribution, Upgrade};
@@ -8,8 +9,9 @@ use x509_cert::Certificate;
 
 const SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
 
-/// Those that kubeadm makes, below the directory of the certificates (kubernetes.io/docs/tasks/administer-cluster/kubeadm/kubeadm-certs). The others there can be
-/// left over.
+/// The certificates that kubeadm generates, relative to the PKI directory
+/// (kubernetes.io/docs/tasks/administer-cluster/kubeadm/kubeadm-certs). Other files may be
+/// leftovers.
 const FILES: [&str; 7] = [
     "apiserver.crt",
     "apiserver-kubelet-client.crt",
@@ -32,7 +34,7 @@ pub(crate) fn findings(
     (node, now): (&str, Timestamp),
     out: &mut Vec<Finding>,
 ) {
-    // Others renew their certificates when they start.
+    // Other distributions renew their certificates at startup.
     if !matches!(upgrade.distribution, Distribution::Kubeadm { .. }) {
         return;
     }
@@ -68,7 +70,7 @@ pub(crate) fn findings(
     });
 }
 
-/// When the first certificate in a file ends.
+/// Returns when the first certificate in a PEM file expires.
 fn end_of(text: &str) -> Option<Timestamp> {
     let all = Certificate::load_pem_chain(text.as_bytes()).ok()?;
     let end = all.first()?.tbs_certificate().validity().not_after;

@@ -1,6 +1,7 @@
-//! Takes the facts of a cluster, object after object, and answers.
+//! Streams a cluster's objects through the checks and collects the findings.
 //!
-//! A few objects come first: they say what runs, and which of the others count. So nothing of the others is kept in memory.
+//! A first pass reads the few objects that determine the current version and which other objects
+//! matter, so that the second pass does not need to keep objects in memory.
 
 use crate::answer::Answer;
 use crate::backends::Backends;
@@ -23,22 +24,23 @@ use crate::writers::{self, Writers};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
-/// What is known of a cluster, besides its objects.
+/// The inputs of the check other than the cluster's objects.
 #[derive(Debug, Clone)]
 pub struct Facts {
-    /// Whose etcd and files these are.
+    /// The node that the etcd data and files come from.
     pub node: String,
     pub now: Timestamp,
-    /// The moment that the objects are of.
+    /// The point in time at which the objects were captured.
     pub at: Timestamp,
     pub etcd: Etcd,
-    /// Whether the token in the archive opens what a server of k3s or RKE2 needs to start. `None` if there is nothing of that.
+    /// Whether the archived token decrypts the k3s or RKE2 bootstrap data. `None` if not
+    /// applicable.
     pub opens_bootstrap: Option<bool>,
-    /// Why there are no files of the control plane.
+    /// Why the control-plane files are unavailable.
     pub no_files: Option<String>,
 }
 
-/// The objects that come first.
+/// The first pass over the objects.
 pub struct Survey {
     facts: Facts,
     nodes: Nodes,
@@ -65,7 +67,7 @@ impl Survey {
         }
     }
 
-    /// Whether an object is one of them, by its key.
+    /// Returns whether the first pass needs an object.
     #[must_use]
     pub fn wants(resource: &str, namespace: Option<&str>, name: &str) -> bool {
         match resource {
@@ -97,10 +99,8 @@ impl Survey {
         }
     }
 
-    /// Begins the check of an upgrade, to the next minor release if no version is given.
-    ///
-    /// # Errors
-    /// What runs is unknown, or is newer.
+    /// Starts the second pass, for an upgrade to `to` or else to the next minor release. Fails if
+    /// the current version is unknown or newer.
     pub fn upgrade_to(mut self, to: Option<Version>) -> Result<Check, String> {
         let from = self.nodes.version().max(self.flags.version()).ok_or(
             "cannot determine the current Kubernetes version: no Node objects found in the backup",
@@ -145,7 +145,7 @@ impl Survey {
     }
 }
 
-/// The check of one upgrade.
+/// The second pass, which checks every object against one target version.
 pub struct Check {
     survey: Survey,
     upgrade: Upgrade,
@@ -157,10 +157,10 @@ pub struct Check {
 }
 
 impl Check {
-    /// Whether it needs the object itself, and not only its version.
+    /// Returns whether the check needs the decoded object, not just its version.
     #[must_use]
     pub fn wants(&self, seen: &Seen<'_>) -> bool {
-        // Events about nodes are in this namespace.
+        // Node events are in the `default` namespace.
         (seen.resource == "events" && seen.namespace == Some("default"))
             || Budgets::wants(seen)
             || Policies::wants(seen)
@@ -185,12 +185,13 @@ impl Check {
         }
     }
 
-    /// An object whose value cannot be read.
+    /// Records an object that could not be decoded.
     pub fn cannot_read(&mut self, name: &str) {
         self.unreadable.add(name);
     }
 
-    /// The resource of which earlier states say whether a problem lasts, as keys name it, and since when they count.
+    /// Returns the resource whose earlier states show whether a problem persists, by its storage
+    /// name, and how far back to read.
     #[must_use]
     pub fn earlier(&self) -> Option<(&'static str, Timestamp)> {
         let at = self.survey.facts.at;
@@ -199,18 +200,18 @@ impl Check {
         has_problem.then_some(("endpointslices", restarts))
     }
 
-    /// An earlier state of such an object.
+    /// Records an earlier state of an object requested by [`Check::earlier`].
     pub fn see_earlier(&mut self, seen: &Seen<'_>) {
         self.survey.backends.see(seen);
     }
 
-    /// Whether it needs a file of the archive, by its path there.
+    /// Returns whether the check needs the file at this path in the archive.
     #[must_use]
     pub fn wants_file(path: &str) -> bool {
         path == KUBELET_FLAGS || is_of_rancher(path) || certificates::is_wanted(path)
     }
 
-    /// What was found, with the files of the archive by their paths.
+    /// Builds the report. `files` maps archive paths to contents.
     #[must_use]
     pub fn answer(self, files: &BTreeMap<String, String>) -> Answer {
         let Check {
@@ -254,7 +255,7 @@ impl Check {
             at: facts.at,
             from: upgrade.from.to_string(),
             to: upgrade.to.to_string(),
-            // An API server supports no larger step (kubernetes.io/releases/version-skew-policy).
+            // API servers cannot skip minor releases (kubernetes.io/releases/version-skew-policy).
             through: through
                 .map(|minor| Version::of_minor(minor).to_string())
                 .collect(),

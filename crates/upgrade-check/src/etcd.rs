@@ -1,4 +1,5 @@
-//! What keeps the next etcd from starting (etcd-io/website: `content/en/docs/v3.6/upgrades/upgrade_3_6.md`, `v3.7/upgrades/upgrade_3_7.md`, and
+//! Finds problems that keep the next etcd version from starting (etcd-io/website:
+//! `content/en/docs/v3.6/upgrades/upgrade_3_6.md`, `v3.7/upgrades/upgrade_3_7.md`, and
 //! `content/en/blog/2025`).
 
 use crate::finding::{
@@ -9,34 +10,31 @@ use crate::upgrade::{Brings, Distribution, Upgrade};
 use crate::version::EtcdVersion;
 use text::shell::ShellCommand;
 
-/// It corrects the list of members in the database when it starts.
+/// The first release that repairs the database's member list at startup.
 const CORRECTS: &str = "3.5.26";
-/// The newest images for kubeadm of these releases, in registry.k8s.io.
+/// The latest kubeadm images of these releases in registry.k8s.io.
 const IMAGE_3_5: &str = "3.5.32-0";
 const IMAGE_3_6: &str = "3.6.13-0";
 const FIRST_BEFORE_3_7: EtcdVersion = EtcdVersion([3, 6, 11]);
 
-/// A member of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Member {
     pub id: u64,
     pub name: String,
-    /// Whether it has no vote.
     pub is_learner: bool,
 }
 
-/// What is known of etcd.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Etcd {
-    /// The version that the member of this node runs.
+    /// The version of this node's member.
     pub version: Option<String>,
-    /// The members as etcd itself lists them. etcd 3.5 has them in its old store, which is not in a snapshot.
+    /// The members that etcd reports. 3.5 reads them from the v2 store, which snapshots lack.
     pub listed: Option<Vec<Member>>,
-    /// The members in the database. etcd 3.6 believes this list.
+    /// The members in the database, which etcd 3.6 treats as authoritative.
     pub stored: Option<Vec<Member>>,
-    /// The version that a downgrade leads to, while it is allowed.
+    /// The target version of a pending downgrade.
     pub downgrade: Option<String>,
-    /// Whether users have data in the old API v2.
+    /// Whether the v2 store contains user data.
     pub has_v2_data: bool,
 }
 
@@ -97,7 +95,7 @@ fn downgrade(version: &str, upgrade: &Upgrade, node: &str) -> Finding {
     }
 }
 
-/// A command of etcdctl, in the pod of etcd if kubeadm has set it up.
+/// Starts an etcdctl command, which runs in the etcd pod if kubeadm manages etcd.
 pub(crate) fn etcdctl(upgrade: &Upgrade, node: &str) -> ShellCommand {
     match upgrade.distribution {
         Distribution::Kubeadm { has_etcd: true } => {
@@ -112,7 +110,8 @@ pub(crate) fn etcdctl(upgrade: &Upgrade, node: &str) -> ShellCommand {
     }
 }
 
-/// It stays in the snapshot of raft until etcd writes the next one (etcd-io/etcd 3.5: `server/etcdserver/server.go`, `assertNoV2StoreContent`).
+/// Reports v2 data. Deleted keys remain in the Raft snapshot until etcd writes the next one
+/// (etcd-io/etcd 3.5: `server/etcdserver/server.go`, `assertNoV2StoreContent`).
 fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
     let (unknown, _, blocks) = when(brings);
     Finding {
@@ -134,7 +133,7 @@ fn v2_data(brings: Brings, upgrade: &Upgrade) -> Finding {
              the data and delete the keys. Then restart each member once with \
              --snapshot-count=1 to purge the deleted keys from its Raft snapshot. Verify the \
              result with `etcdutl check v2store`.".into(),
-        // The image of kubeadm's etcd has nothing that sets a variable.
+        // kubeadm's etcd image has no tool for setting `ETCDCTL_API`, so use curl.
         commands: match upgrade.distribution {
             Distribution::Kubeadm { has_etcd: true } => vec![
                 "sudo curl --cacert /etc/kubernetes/pki/etcd/ca.crt --cert /etc/kubernetes/pki/etcd/server.crt --key /etc/kubernetes/pki/etcd/server.key 'https://127.0.0.1:2379/v2/keys/?recursive=true'".into(),
@@ -186,7 +185,7 @@ fn removed(
     })
 }
 
-/// With one, etcd 3.6 starts, and gives it its vote back.
+/// Reports voters that are stored as learners. With only one, etcd 3.6 starts and promotes it.
 fn learners(
     listed: &[Member],
     stored: &[Member],
@@ -227,7 +226,7 @@ fn update(upgrade: &Upgrade, minor: &str, version: &str) -> String {
             "Run the following on one control-plane node at a time, and wait for etcd to \
              become healthy before moving on to the next node"
         }
-        // The last ones with etcd 3.5, by their release notes.
+        // The last releases with etcd 3.5, according to their release notes.
         Distribution::K3s | Distribution::Rke2 if minor == "3.5" => {
             "To do so, upgrade k3s or RKE2 to v1.33.9 on all servers"
         }

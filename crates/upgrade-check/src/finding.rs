@@ -1,56 +1,54 @@
-//! What was found, for people and scripts.
+//! Defines findings and the names of the checks.
 
 use crate::seen::short;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt::{Display, Formatter};
 
-/// When something breaks.
+/// When a problem takes effect, relative to the upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Breaks {
-    /// It is broken already, or breaks soon without any upgrade.
+    /// Already broken, or about to break even without an upgrade.
     Before,
     During,
     After,
-    /// A word of a later version.
+    /// A value from a later version.
     #[serde(other)]
     Unknown,
 }
 
-/// How sure it is that this breaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Certainty {
     Certain,
     Likely,
     Possible,
-    /// A word of a later version.
+    /// A value from a later version.
     #[serde(other)]
     Unknown,
 }
 
-/// Something that a person should mend before the upgrade.
+/// A problem to fix before the upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// The name of the check. Scripts depend on it.
     pub check: String,
-    /// What it is about, such as the name of a webhook.
+    /// The affected item, such as the name of a webhook.
     pub subject: String,
-    /// Whether the upgrade fails, or ends what works now.
+    /// Whether the upgrade would fail, or break something that works.
     pub blocks: bool,
     pub breaks: Breaks,
     pub certainty: Certainty,
     /// What breaks, and why.
     pub problem: String,
-    /// What to do.
     pub advice: String,
-    /// Commands that do it, in their order.
+    /// Commands that carry out the advice, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub commands: Vec<String>,
 }
 
-/// The checks in the order in which a person works off what they find.
+/// The checks, in the order in which to fix their findings.
 const ORDER: [&str; 25] = [
     BOOTSTRAP_TOKEN,
     ETCD_DOWNGRADE,
@@ -79,7 +77,7 @@ const ORDER: [&str; 25] = [
     OLD_CLIENTS,
 ];
 
-/// The check of the token without which no server of k3s and RKE2 starts from a backup.
+/// The check of the token that k3s and RKE2 servers need to start from a backup.
 pub const BOOTSTRAP_TOKEN: &str = "bootstrap-token";
 pub(crate) const ETCD_DOWNGRADE: &str = "etcd-downgrade";
 pub(crate) const ETCD_REMOVED_MEMBERS: &str = "etcd-removed-members";
@@ -97,7 +95,6 @@ pub(crate) const NOT_READY: &str = "nodes-not-ready";
 pub(crate) const OLD_KUBELETS: &str = "old-kubelets";
 pub(crate) const CGROUP_V1: &str = "cgroup-v1";
 pub(crate) const OLD_RUNTIMES: &str = "old-runtimes";
-/// The check of what keeps a node from being drained.
 pub const DISRUPTION_BUDGETS: &str = "disruption-budgets";
 pub(crate) const VOLUMES: &str = "volumes";
 pub(crate) const CERTIFICATES: &str = "certificates";
@@ -107,7 +104,7 @@ pub(crate) const LEGACY_CRDS: &str = "legacy-crds";
 pub(crate) const OLD_CUSTOM_VERSIONS: &str = "old-custom-versions";
 pub(crate) const OLD_CLIENTS: &str = "old-clients";
 
-/// What blocks comes first. Checks of a later version come last.
+/// Sorts blocking findings first, then by `ORDER`. Checks from a later version come last.
 pub(crate) fn sort(findings: &mut [Finding]) {
     let place = |one: &Finding| ORDER.iter().position(|check| *check == one.check);
     findings.sort_by_cached_key(|one| {
@@ -116,7 +113,7 @@ pub(crate) fn sort(findings: &mut [Finding]) {
     });
 }
 
-/// Objects: how many, and the names of the first ones.
+/// A count of objects, with the names of the first few.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Few {
     pub(crate) count: u64,
@@ -133,7 +130,7 @@ impl Few {
         }
     }
 
-    /// Those that began at least `time` before `at`.
+    /// Collects the entries that began at least `time` before `at`.
     pub(crate) fn lasting(
         all: &[(Timestamp, String)],
         at: Timestamp,
@@ -148,12 +145,11 @@ impl Few {
         few
     }
 
-    /// The first ones.
     pub(crate) fn names(&self) -> &[String] {
         &self.names
     }
 
-    /// `noun` if there is one, else `nouns`.
+    /// Returns `noun` if the count is one, and `nouns` otherwise.
     pub(crate) fn of<'n>(&self, noun: &'n str, nouns: &'n str) -> &'n str {
         if self.count == 1 { noun } else { nouns }
     }

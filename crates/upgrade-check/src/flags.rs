@@ -1,7 +1,8 @@
-//! Flags and feature gates that the next version does not know: a component that has one does not start (kubernetes/component-base:
-//! `featuregate/feature_gate.go`).
+//! Finds flags and feature gates that the target version has removed, which keep a component from
+//! starting (kubernetes/component-base: `featuregate/feature_gate.go`).
 //!
-//! Only what stays counts. kubeadm writes the manifests and the configuration of the kubelet again, out of ConfigMaps. k3s and RKE2 keep their own files.
+//! Only settings that survive an upgrade count: kubeadm regenerates the manifests and the kubelet
+//! configuration from ConfigMaps, while k3s and RKE2 keep their own files.
 
 use crate::finding::{Breaks, Certainty, ETCD_FLAGS, FEATURE_GATES, FLAGS, Finding};
 use crate::releases::releases;
@@ -12,19 +13,20 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use text::shell::ShellCommand;
 
-/// kubeadm removes it itself (kubernetes/kubernetes: `cmd/kubeadm/app/cmd/phases/upgrade/postupgrade.go` of 1.35).
+/// kubeadm removes this flag itself (kubernetes/kubernetes:
+/// `cmd/kubeadm/app/cmd/phases/upgrade/postupgrade.go` of 1.35).
 const REMOVED_BY_KUBEADM: &str = "pod-infra-container-image";
 pub(crate) const KUBELET_FLAGS: &str = "var/lib/kubelet/kubeadm-flags.env";
 const ETCD: &str = "etcd";
 const KUBELET: &str = "kubelet";
 
-/// Where a flag is set, and how a person changes it.
+/// Where a flag is set, and the command to edit it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
     /// Such as `apiServer.extraArgs in the kubeadm-config ConfigMap`.
     name: String,
     command: String,
-    /// Changes of files are known with the next backup.
+    /// Edits to a file are seen only after the next backup.
     is_file: bool,
 }
 
@@ -41,13 +43,13 @@ impl Place {
     }
 }
 
-/// What one component is started with.
+/// The flags and feature gates of one component.
 #[derive(Debug, Clone)]
 struct Given {
     component: String,
     place: Place,
     flags: Vec<(String, String)>,
-    /// Those of a configuration file, beside those in the flag.
+    /// Gates from a configuration file, in addition to those in `--feature-gates`.
     gates: BTreeMap<String, bool>,
 }
 
@@ -56,7 +58,7 @@ pub(crate) struct Flags {
     kubeadm: Option<Value>,
     kubelet: Option<Value>,
     proxy: Option<Value>,
-    /// Whether kubeadm has its configuration in the cluster, and it is not valid.
+    /// Whether the `kubeadm-config` ConfigMap exists but is invalid.
     is_damaged: bool,
 }
 
@@ -80,19 +82,20 @@ impl Flags {
         Some(Distribution::Kubeadm { has_etcd })
     }
 
-    /// The etcd that kubeadm installs with every version, if a person has chosen one (kubernetes/kubernetes: `cmd/kubeadm/app/images/images.go`).
+    /// Returns the etcd version that the user has pinned, which kubeadm keeps across upgrades
+    /// (kubernetes/kubernetes: `cmd/kubeadm/app/images/images.go`).
     pub(crate) fn chosen_etcd(&self) -> Option<EtcdVersion> {
         let tag = self.kubeadm.as_ref()?.pointer("/etcd/local/imageTag")?;
         EtcdVersion::parse(tag.as_str()?)
     }
 
-    /// What kubeadm has installed last.
+    /// Returns the version that kubeadm last installed.
     pub(crate) fn version(&self) -> Option<Version> {
         let version = self.kubeadm.as_ref()?.get("kubernetesVersion")?;
         version.as_str()?.parse().ok()
     }
 
-    /// Whether kubelets start with cgroups of version 1. The files are of one node: who has set the flag there knows of it on the others.
+    /// Returns whether kubelets allow cgroup v1. A flag on this node is assumed to be set on all.
     pub(crate) fn may_use_cgroup_v1(&self, files: &BTreeMap<String, String>, node: &str) -> bool {
         let allowed = self
             .kubelet
@@ -106,7 +109,7 @@ impl Flags {
                 .any(|given| given.component == KUBELET && given.flags.iter().any(is_flag))
     }
 
-    /// `files` are those of the archive, by their paths without the first slash.
+    /// `files` maps archive paths, without the leading slash, to contents.
     pub(crate) fn findings(
         &self,
         upgrade: &Upgrade,
@@ -154,7 +157,7 @@ impl Flags {
                 gates: BTreeMap::new(),
             });
         }
-        // kubeadm keeps what people have written there.
+        // kubeadm preserves the user's edits to these ConfigMaps.
         for (component, map, configuration) in [
             (KUBELET, "kubelet-config", &self.kubelet),
             ("kube-proxy", "kube-proxy", &self.proxy),
@@ -176,7 +179,6 @@ impl Flags {
     }
 }
 
-/// Then nothing is known of the flags of the control plane either.
 fn damaged_configuration() -> Finding {
     Finding {
         check: FLAGS.into(),
@@ -210,7 +212,7 @@ fn of_files(files: &BTreeMap<String, String>, node: &str) -> Vec<Given> {
     all
 }
 
-/// `extraArgs` is a map until `kubeadm.k8s.io/v1beta3`, and a list since.
+/// `extraArgs` is a map up to `kubeadm.k8s.io/v1beta3`, and a list afterward.
 fn extra_arguments(arguments: &Value) -> Vec<(String, String)> {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
@@ -237,7 +239,7 @@ fn on_node(path: &str, node: &str) -> Place {
     }
 }
 
-/// `KUBELET_KUBEADM_ARGS="--node-ip=10.0.0.1 --feature-gates=A=true"`
+/// Parses a line such as `KUBELET_KUBEADM_ARGS="--node-ip=10.0.0.1 --feature-gates=A=true"`.
 fn of_kubelet_file(path: &str, text: &str, node: &str) -> Option<Given> {
     let (_, arguments) = text.split_once("KUBELET_KUBEADM_ARGS=")?;
     let arguments = arguments
@@ -261,7 +263,7 @@ fn of_kubelet_file(path: &str, text: &str, node: &str) -> Option<Given> {
     })
 }
 
-/// `/etc/rancher/rke2/config.yaml`, and the files in the directory beside it.
+/// Matches `etc/rancher/*/config.yaml` and the files in `config.yaml.d`.
 pub(crate) fn is_of_rancher(path: &str) -> bool {
     let rest = path.strip_prefix("etc/rancher/");
     let rest = rest
@@ -270,7 +272,7 @@ pub(crate) fn is_of_rancher(path: &str) -> bool {
     rest.is_some_and(|rest| rest == "config.yaml" || rest.starts_with("config.yaml.d/"))
 }
 
-/// `kube-apiserver-arg: [feature-gates=A=true]`
+/// Parses entries such as `kube-apiserver-arg: [feature-gates=A=true]`.
 fn of_rancher(path: &str, text: &str, node: &str) -> Vec<Given> {
     const COMPONENTS: [(&str, &str); 5] = [
         ("kube-apiserver-arg", "kube-apiserver"),
@@ -285,7 +287,7 @@ fn of_rancher(path: &str, text: &str, node: &str) -> Vec<Given> {
         Some((name.trim_start_matches('-').to_string(), value.to_string()))
     };
     let given = |(key, component): (&str, &str)| {
-        // With a plus, values are added to those of other files.
+        // A `+` suffix appends to the values from other files.
         let values = [config.get(key), config.get(format!("{key}+"))];
         let words = values.into_iter().flatten().flat_map(|value| match value {
             Value::Array(all) => all.as_slice(),
@@ -330,8 +332,8 @@ impl Given {
                  data, which would prevent etcd 3.6 from starting. Check with `etcdutl check \
                  v2store`.";
         }
-        // k3s and RKE2 write flags of etcd into its configuration file, of which it reads only what it knows (k3s-io/k3s: `pkg/daemons/executor/executor.go`,
-        // etcd-io/etcd: `server/embed/config.go`).
+        // k3s and RKE2 pass etcd flags in a configuration file, where etcd ignores unknown keys
+        // (k3s-io/k3s: `pkg/daemons/executor/executor.go`, etcd-io/etcd: `server/embed/config.go`).
         let is_in_file =
             is_etcd && matches!(upgrade.distribution, Distribution::K3s | Distribution::Rke2);
         let component = &self.component;
@@ -361,7 +363,8 @@ impl Given {
         })
     }
 
-    /// An API server does not start if it shall serve a version that it does not have (kubernetes/apiserver: `pkg/server/resourceconfig/helpers.go`).
+    /// Reports removed API versions in `--runtime-config`, which keep the API server from starting
+    /// (kubernetes/apiserver: `pkg/server/resourceconfig/helpers.go`).
     fn versions_finding(&self, upgrade: &Upgrade) -> Option<Finding> {
         let mut flags = self.flags.iter();
         let (_, value) = flags.rfind(|(name, _)| name == "runtime-config")?;

@@ -1,8 +1,8 @@
-//! CRDs that etcd-lifeboat created in OpenShift's API groups.
+//! Finds CRDs that etcd-lifeboat created in OpenShift's API groups.
 //!
 //! OpenShift's updater replaces the whole spec of a CRD that it ships
-//! (openshift/cluster-version-operator: `lib/resourcemerge/apiext.go`), and the API server refuses
-//! a spec that lacks a stored version. So a release that ships only `v1` cannot be applied.
+//! (openshift/cluster-version-operator: `lib/resourcemerge/apiext.go`), and the API server rejects
+//! a spec that lacks a stored version, so a release that ships only `v1` cannot be applied.
 
 use crate::finding::{Breaks, Certainty, Finding, LEGACY_CRDS};
 use crate::seen::Seen;
@@ -13,7 +13,7 @@ pub(crate) const NAMES: [&str; 2] = [
     "etcdbackups.operator.openshift.io",
 ];
 
-/// The finding for a CRD, if we created it and OpenShift has not adopted it.
+/// Reports a CRD that we created and OpenShift has not adopted.
 pub(crate) fn finding(crd: &Seen<'_>) -> Option<Finding> {
     let name = NAMES.iter().find(|name| **name == crd.name)?;
     let label = crd.text("/metadata/labels/app.kubernetes.io~1managed-by")?;

@@ -1,12 +1,14 @@
-//! What in a cluster breaks its next upgrade: facts in, findings out. Uses no file and no network.
+//! Finds problems that would break a cluster's next upgrade. Performs no I/O.
 //!
-//! - `check`: takes the facts, object after object, and answers.
-//! - `etcd`, `flags`, `stored`, `legacy_crds`, `webhooks`, `policies`, `nodes`, `budgets`, `volumes`, `certificates`, `writers`: one group of checks each. They keep counts and a few names, so memory
-//!   does not grow with the cluster.
-//! - `releases`: what each release of Kubernetes and etcd no longer has, by a table from their sources.
-//! - `version`, `upgrade`: from where to where. `finding`: what a person reads.
+//! A healthy cluster has no findings. An uncertain problem is marked as such or not reported. The
+//! checks keep only counts and a few names, so memory use does not grow with the cluster.
 //!
-//! A cluster without faults has no finding. Where it is uncertain whether something breaks, the finding says so, or there is none.
+//! - `check`: streams the objects through the checks.
+//! - `etcd`, `flags`, `stored`, `legacy_crds`, `webhooks`, `policies`, `nodes`, `budgets`,
+//!   `volumes`, `certificates`, `writers`: the checks, by topic.
+//! - `releases`: what each Kubernetes and etcd release removes.
+//! - `version`, `upgrade`: the current and target versions.
+//! - `finding`, `answer`: the results.
 
 mod answer;
 mod backends;

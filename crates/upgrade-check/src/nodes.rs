@@ -1,4 +1,4 @@
-//! Nodes that the next version does not take: old kubelets and container runtimes, and cgroups of version 1.
+//! Finds nodes that block an upgrade: not ready, or with an old kubelet, runtime or cgroup v1.
 
 use crate::finding::{
     Breaks, CGROUP_V1, Certainty, Few, Finding, NOT_READY, OLD_KUBELETS, OLD_RUNTIMES,
@@ -9,34 +9,35 @@ use crate::version::Version;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// How many minor releases a kubelet can be behind (kubernetes.io/releases/version-skew-policy).
+/// How many minor releases a kubelet may lag (kubernetes.io/releases/version-skew-policy).
 const MAX_SKEW: u32 = 3;
-/// From this release on, a kubelet does not start with them, unless its configuration allows it (kubernetes/kubernetes:
+/// The first release whose kubelet rejects cgroup v1 by default (kubernetes/kubernetes:
 /// `pkg/kubelet/apis/config/v1beta1/defaults.go`).
 const REFUSES_CGROUP_V1: u32 = 35;
-/// Until this release, a kubelet says that it takes container runtimes that cannot tell it their cgroup driver. It still does, and may be the last one
-/// (kubernetes/kubernetes: `cmd/kubelet/app/server.go`, `getCgroupDriverFromCRI`; kubernetes/enhancements: KEP 4033).
+/// The announced end of support for runtimes that cannot report their cgroup driver. This release
+/// still supports them, but may be the last (kubernetes/kubernetes: `cmd/kubelet/app/server.go`,
+/// `getCgroupDriverFromCRI`; kubernetes/enhancements: KEP 4033).
 const ENDS_OLD_RUNTIMES: u32 = 38;
-/// The first ones that can tell it.
+/// The first runtime versions that report their cgroup driver.
 const RUNTIMES: [(&str, (u32, u32)); 2] = [("containerd", (2, 0)), ("cri-o", (1, 28))];
 const MAX_NAMES: usize = 10_000;
-/// A machine that restarts is ready again sooner.
+/// A rebooting node is ready again within this time.
 const RESTARTS_WITHIN: SignedDuration = SignedDuration::from_mins(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Nodes {
-    /// By the minor release of their kubelets.
+    /// Nodes by kubelet minor release.
     kubelets: BTreeMap<u32, Few>,
     newest: Option<Version>,
     newest_control_plane: Option<Version>,
     distribution: Option<Distribution>,
-    /// The minor releases of their kubelets, by their names.
+    /// Kubelet minor releases by node name.
     by_name: BTreeMap<String, u32>,
-    /// Those with cgroups of version 1.
+    /// The entries of `by_name` that use cgroup v1.
     with_cgroup_v1: BTreeMap<String, u32>,
-    /// Those of the control plane whose kubelets do not work, and since when.
+    /// Control-plane nodes that are not ready, and since when.
     not_ready: Vec<(Timestamp, String)>,
-    /// By their container runtime, if it is old.
+    /// Nodes with an outdated container runtime, by runtime.
     old_runtimes: BTreeMap<&'static str, Few>,
 }
 
@@ -44,7 +45,7 @@ impl Nodes {
     pub(crate) fn see(&mut self, seen: &Seen<'_>) {
         match seen.resource {
             "minions" => self.see_node(seen),
-            // A kubelet says it when it starts, and events live for an hour.
+            // A kubelet emits this event at startup, and events expire after an hour.
             "events" if seen.text("/reason") == Some("CgroupV1") => {
                 let node = seen.text("/involvedObject/name");
                 let node = node.and_then(|node| self.by_name.remove_entry(node));
@@ -57,7 +58,8 @@ impl Nodes {
     fn see_node(&mut self, seen: &Seen<'_>) {
         let text = seen.text("/status/nodeInfo/kubeletVersion");
         let text = text.unwrap_or_default();
-        // No machine, and no kubelet that anybody updates. Its version can be years old (virtual-kubelet/virtual-kubelet: `NodeFromProvider`).
+        // Virtual nodes have no kubelet to upgrade, and may report a version that is years old
+        // (virtual-kubelet/virtual-kubelet: `NodeFromProvider`).
         let is_virtual =
             text.contains("-vk-") || seen.text("/metadata/labels/type") == Some("virtual-kubelet");
         let Some(version) = text.parse::<Version>().ok().filter(|_| !is_virtual) else {
@@ -100,12 +102,12 @@ impl Nodes {
         }
     }
 
-    /// What the control plane runs, as far as its kubelets say it.
+    /// Returns the control plane's version, as reported by its kubelets.
     pub(crate) fn version(&self) -> Option<Version> {
         self.newest_control_plane.or(self.newest)
     }
 
-    /// The minor release of the oldest kubelet.
+    /// Returns the minor release of the oldest kubelet.
     pub(crate) fn oldest(&self) -> Option<u32> {
         self.kubelets.keys().next().copied()
     }
@@ -118,8 +120,9 @@ impl Nodes {
         self.kubelets.values().map(|few| few.count).sum()
     }
 
-    /// The nodes with cgroups of version 1: those that only kubeadm refuses, and those whose next kubelet does not start. A kubelet that refuses them starts
-    /// only if it is allowed to.
+    /// Splits the cgroup v1 nodes into those that only kubeadm rejects, and those whose next
+    /// kubelet will not start. A running 1.35+ kubelet must already be configured to allow cgroup
+    /// v1.
     fn cgroup_v1_nodes(&self, is_allowed: bool) -> (Few, Few) {
         let (mut allowed, mut others) = (Few::default(), Few::default());
         for (node, minor) in &self.with_cgroup_v1 {
@@ -223,8 +226,9 @@ fn not_ready_finding(nodes: &Few) -> Finding {
     }
 }
 
-/// It looks at the version after that of the installed kubelet, and not at what that allows (kubernetes/kubernetes: `cmd/kubeadm/app/preflight/checks.go`;
-/// kubernetes/system-validators: `validators/cgroup_validator_linux.go`).
+/// kubeadm checks the release after the installed kubelet's, and ignores its configuration
+/// (kubernetes/kubernetes: `cmd/kubeadm/app/preflight/checks.go`; kubernetes/system-validators:
+/// `validators/cgroup_validator_linux.go`).
 fn refused_by_kubeadm(nodes: &Few) -> Finding {
     Finding {
         check: CGROUP_V1.into(),
@@ -248,7 +252,8 @@ fn refused_by_kubeadm(nodes: &Few) -> Finding {
     }
 }
 
-/// It writes the configuration of a kubelet again, out of the ConfigMap (kubernetes/kubernetes: `cmd/kubeadm/app/phases/upgrade/postupgrade.go`).
+/// kubeadm regenerates the kubelet configuration from the ConfigMap (kubernetes/kubernetes:
+/// `cmd/kubeadm/app/phases/upgrade/postupgrade.go`).
 fn forgotten_by_kubeadm(nodes: &Few) -> Finding {
     Finding {
         check: CGROUP_V1.into(),
@@ -271,7 +276,7 @@ fn forgotten_by_kubeadm(nodes: &Few) -> Finding {
     }
 }
 
-/// The name of a runtime that cannot tell a kubelet its cgroup driver, such as `containerd://1.7.27`.
+/// Returns the runtime's name if a version such as `containerd://1.7.27` predates `RUNTIMES`.
 fn old_runtime(text: &str) -> Option<&'static str> {
     let (name, version) = text.split_once("://")?;
     let (name, first) = RUNTIMES.into_iter().find(|(known, _)| *known == name)?;

@@ -1,4 +1,5 @@
-//! Admission policies that can refuse the roles which a new API server writes. What their expressions say is not read.
+//! Finds admission policies that may reject the RBAC roles that an upgraded API server writes.
+//! Their expressions are not evaluated.
 
 use crate::finding::{ADMISSION_POLICIES, Breaks, Certainty, Finding};
 use crate::seen::{Seen, short};
@@ -9,9 +10,9 @@ const MAX_POLICIES: usize = 1000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Policies {
-    /// Those that are about roles.
+    /// Policies that match those roles.
     about_roles: BTreeSet<String>,
-    /// Those that a binding lets refuse requests.
+    /// Policies with a `Deny` binding.
     that_deny: BTreeSet<String>,
 }
 

@@ -1,4 +1,5 @@
-//! What each release of Kubernetes and etcd no longer has. `cargo xtask upgrades` makes the table from their sources.
+//! Parses the table of what each Kubernetes and etcd release removes, which `cargo xtask upgrades`
+//! generates from their sources.
 
 use crate::version::EtcdVersion;
 use std::collections::HashMap;
@@ -6,16 +7,16 @@ use std::sync::LazyLock;
 
 const TABLE: &str = include_str!("releases.txt");
 
-/// A version of a kind that an API server can no longer read.
+/// A version of a kind that newer API servers cannot decode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unreadable {
-    /// From this minor release on.
+    /// The first minor release that cannot decode it.
     pub(crate) since: u32,
-    /// Whether no API server can read it and write it in a version that the next one reads.
+    /// Whether no API server can migrate it to a version that the next one decodes.
     pub(crate) is_lost: bool,
 }
 
-/// A feature gate that no longer has a choice.
+/// A feature gate that is locked to one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Locked {
     pub(crate) since: u32,
@@ -24,16 +25,16 @@ pub(crate) struct Locked {
 
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
-    /// The newest minor release that the table knows.
+    /// The latest minor release in the table.
     pub(crate) newest: u32,
-    /// The etcd of kubeadm, by minor release.
+    /// kubeadm's etcd version, by minor release.
     pub(crate) etcd: HashMap<u32, EtcdVersion>,
     /// By version and kind: `scheduling.k8s.io/v1alpha1 PriorityClass`.
     pub(crate) unreadable: HashMap<&'static str, Unreadable>,
     pub(crate) unserved: HashMap<&'static str, u32>,
-    /// Versions of which nothing is left, by their names: `scheduling.k8s.io/v1alpha1`.
+    /// API versions that were removed entirely, such as `scheduling.k8s.io/v1alpha1`.
     pub(crate) versions: HashMap<&'static str, u32>,
-    /// Since when they are unknown.
+    /// The minor release that removed each feature gate.
     pub(crate) gates: HashMap<&'static str, u32>,
     pub(crate) locked: HashMap<&'static str, Locked>,
     /// By name and component: `cloud-config kubelet`.
@@ -45,7 +46,7 @@ pub(crate) fn releases() -> &'static Releases {
     static ALL: LazyLock<Releases> = LazyLock::new(|| {
         let mut all = Releases::default();
         for line in TABLE.lines() {
-            // The test below finds a line that cannot be read.
+            // The test below checks that every line parses.
             let _ = all.take(line);
         }
         all
@@ -115,13 +116,13 @@ mod tests {
         assert!(all.unreadable["scheduling.k8s.io/v1alpha2 Workload"].is_lost);
         assert_eq!(all.unserved["networking.k8s.io/v1beta1 ServiceCIDR"], 37);
         assert_eq!(all.flags["pod-infra-container-image kubelet"], 35);
-        // The kubelet has it longer than the API server.
+        // The kubelet kept this flag longer than the API server.
         assert_eq!(all.flags["cloud-config kube-apiserver"], 33);
         assert_eq!(all.flags["cloud-config kubelet"], 34);
         assert_eq!(all.gates["SidecarContainers"], 37);
         assert!(!all.locked["GitRepoVolumeDriver"].value);
         assert_eq!(all.etcd_flags["experimental-initial-corrupt-check"], (3, 7));
-        // What every cluster has is never in it.
+        // Kinds and flags that every cluster uses are never listed as removed.
         for kept in ["v1 Pod", "apps/v1 Deployment", "v1 ConfigMap"] {
             assert!(!all.unreadable.contains_key(kept) && !all.unserved.contains_key(kept));
         }

@@ -1,23 +1,22 @@
-//! An object of the cluster, as a check sees it.
+//! Defines the view of an object that the checks receive.
 
 use serde_json::Value;
 
-/// An object and its key.
 #[derive(Debug, Clone, Copy)]
 pub struct Seen<'s> {
-    /// As keys name it: `minions`, or `example.com/widgets`.
+    /// The name in etcd keys, such as `minions` or `example.com/widgets`.
     pub resource: &'s str,
     pub namespace: Option<&'s str>,
     pub name: &'s str,
-    /// The version in which it is stored, such as `apps/v1`.
+    /// The stored API version, such as `apps/v1`.
     pub api_version: &'s str,
     pub kind: &'s str,
-    /// `None` if the check has not asked for it.
+    /// `None` unless a check asked for the decoded object.
     pub object: Option<&'s Value>,
 }
 
 impl Seen<'_> {
-    /// With its namespace.
+    /// Returns `namespace/name`, or only the name if the object is cluster-scoped.
     pub(crate) fn full_name(&self) -> String {
         match self.namespace {
             Some(namespace) => format!("{namespace}/{}", self.name),
@@ -25,7 +24,7 @@ impl Seen<'_> {
         }
     }
 
-    /// A part of the object, such as `/spec/rules`.
+    /// Returns the value at a JSON pointer, such as `/spec/rules`.
     pub(crate) fn at(&self, path: &str) -> Option<&Value> {
         self.object?.pointer(path)
     }
@@ -39,13 +38,13 @@ impl Seen<'_> {
     }
 }
 
-/// A list in a value. Empty if it is missing.
+/// Returns the array at a JSON pointer, or an empty slice.
 pub(crate) fn list<'v>(value: Option<&'v Value>, path: &str) -> &'v [Value] {
     let found = value.and_then(|value| value.pointer(path));
     found.and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// Names are short. A longer text is not one, and does not fill the memory.
+/// Truncates a name, so that malformed objects cannot exhaust memory.
 pub(crate) fn short(text: &str) -> String {
     const MAX_CHARS: usize = 512;
     text.chars().take(MAX_CHARS).collect()

@@ -1,9 +1,10 @@
-//! Label selectors.
+//! Evaluates label selectors in their JSON form.
 
 use crate::seen::list;
 use serde_json::Value;
 
-/// Whether a label selector selects an object with these labels (kubernetes/apimachinery: `pkg/apis/meta/v1/helpers.go`).
+/// Returns whether a selector matches these labels (kubernetes/apimachinery:
+/// `pkg/apis/meta/v1/helpers.go`).
 pub(crate) fn selects(selector: &Value, labels: Option<&Value>) -> bool {
     let label = |name: &str| labels?.get(name)?.as_str();
     let mut wanted = selector["matchLabels"].as_object().into_iter().flatten();

@@ -1,7 +1,8 @@
-//! Objects that the next API server cannot read, by the version in which they are stored.
+//! Finds objects stored in a version that the target API server cannot decode.
 //!
-//! One of them fails the list of its whole resource (kubernetes/kubernetes#142395). For custom resources the same happens if the version is missing in their CRD
-//! (kubernetes/apiextensions-apiserver: `pkg/apiserver/conversion/converter.go`).
+//! One such object makes listing its whole resource fail (kubernetes/kubernetes#142395). So does a
+//! custom resource whose version is missing from its CRD (kubernetes/apiextensions-apiserver:
+//! `pkg/apiserver/conversion/converter.go`).
 
 use crate::backends::{Backends, Service, problem};
 use crate::etcd::etcdctl;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use text::shell::ShellCommand;
 
-/// More than an API server could bear.
+/// More than an API server could handle.
 const MAX_CRDS: usize = 20_000;
 const MAX_VERSIONS: usize = 100;
 
@@ -25,12 +26,12 @@ const MAX_VERSIONS: usize = 100;
 struct Crd {
     name: String,
     is_namespaced: bool,
-    /// Its versions, and whether they are served.
+    /// Each version, and whether it is served.
     versions: Vec<(String, bool)>,
     storage: String,
     /// `status.storedVersions`.
     recorded: Vec<String>,
-    /// Whether a webhook converts its objects. Else an API server only changes their version.
+    /// Whether a webhook converts objects. Otherwise the API server only changes `apiVersion`.
     has_converter: bool,
     converter: Option<Service>,
     /// The objects in etcd, by version.
@@ -39,9 +40,9 @@ struct Crd {
 
 #[derive(Debug, Default)]
 pub(crate) struct StoredVersions {
-    /// By the names in the table.
+    /// By version and kind, as in the release table.
     built_in: BTreeMap<&'static str, Few>,
-    /// By the resource as keys name it.
+    /// By storage name.
     custom: BTreeMap<String, Crd>,
 }
 
@@ -116,14 +117,15 @@ impl StoredVersions {
     }
 }
 
-/// Whether API servers no longer look for objects of this kind (kubernetes/kubernetes: `pkg/registry/resource/rest` of 1.32).
+/// Returns whether the API server ignores objects of this kind (kubernetes/kubernetes:
+/// `pkg/registry/resource/rest` of 1.32).
 fn is_forgotten(name: &str, upgrade: &Upgrade) -> bool {
     name.ends_with(" PodSchedulingContext") && upgrade.from.minor >= 32
 }
 
-/// Deletes the keys of objects that no API server can delete.
+/// Returns etcdctl commands that delete objects which the API server cannot.
 fn deletions(resource: &str, objects: &Few, upgrade: &Upgrade, node: &str) -> Vec<String> {
-    // The keys of others begin in another way, or their etcdctl needs other certificates.
+    // Other distributions use different key prefixes or etcd certificates.
     if upgrade.distribution != (Distribution::Kubeadm { has_etcd: true }) {
         return Vec::new();
     }
@@ -207,8 +209,7 @@ fn built_in_finding(
     })
 }
 
-/// An object that is written as it is gets the version in which its resource is stored now.
-/// A command for a resource in all namespaces.
+/// Builds a command for a resource in all namespaces.
 fn for_all(program: &'static str, resource: &str, is_namespaced: bool) -> ShellCommand {
     ShellCommand::new(program)
         .arg(resource)
@@ -221,6 +222,7 @@ fn save(get: &'static str, resource: &str, is_namespaced: bool) -> ShellCommand 
         .redirect(format!("{resource}.yaml"))
 }
 
+/// Rewrites all objects unchanged, which stores them in the current storage version.
 fn rewrite(resource: &str, is_namespaced: bool) -> ShellCommand {
     for_all("kubectl get", resource, is_namespaced)
         .flag("-o json")
@@ -253,7 +255,7 @@ impl Crd {
         )
     }
 
-    /// Of objects in versions that the CRD no longer has.
+    /// Reports objects in versions that are missing from the CRD.
     fn lost_finding(&self, versions: &[&str]) -> Finding {
         let name = &self.name;
 
@@ -265,7 +267,7 @@ impl Crd {
                 "name": version, "served": false, "storage": false, "schema": {"openAPIV3Schema": schema},
             }})
 });
-        // The next one moves to the place of the one before it.
+        // Each removal shifts the next added version to this index.
         let first = self.versions.len();
         let removed = json!({"op": "remove", "path": format!("/spec/versions/{first}")});
         let patch = |operations: Vec<Value>| {
@@ -275,7 +277,7 @@ impl Crd {
                 .option("-p", Value::from(operations))
         };
         let mend = patch(added.collect())
-            // API servers need a moment for a changed CRD.
+            // Give the API servers time to pick up the changed CRD.
             .and(ShellCommand::new("sleep 10"))
             .and(rewrite(name, self.is_namespaced))
             .and(patch(vec![removed; versions.len()]));
@@ -315,7 +317,7 @@ impl Crd {
         }
     }
 
-    /// Of objects in a version that the CRD can lose.
+    /// Reports objects in a version that a CRD update may remove.
     fn old_finding(&self, version: &str, is_served: bool) -> Option<Finding> {
         let (name, storage) = (&self.name, &self.storage);
         let is_recorded = self.recorded.iter().any(|one| one == version);
@@ -355,7 +357,8 @@ impl Crd {
         })
     }
 
-    /// A conversion webhook is called only for objects in another version than the one that is asked for (kubernetes/apiextensions-apiserver:
+    /// Reports an unavailable conversion webhook. It is called only for objects that are not in the
+    /// requested version (kubernetes/apiextensions-apiserver:
     /// `pkg/apiserver/conversion/webhook_converter.go`).
     fn converter_finding(&self, backends: &Backends, out: &mut Vec<Finding>) {
         let others = self.stored.keys().any(|version| *version != self.storage);

@@ -1,13 +1,13 @@
-//! From where to where an upgrade goes, and which etcd it brings.
+//! Describes an upgrade: its current and target versions of Kubernetes and etcd.
 
 use crate::releases::releases;
 use crate::version::{EtcdVersion, Version};
 
-/// Who has put the cluster together, as its own data shows it.
+/// The Kubernetes distribution, as detected from the cluster's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Distribution {
     Kubeadm {
-        /// Whether it has set up etcd, too.
+        /// Whether kubeadm also manages etcd.
         has_etcd: bool,
     },
     K3s,
@@ -16,12 +16,12 @@ pub(crate) enum Distribution {
     Other,
 }
 
-/// Whether an upgrade brings a minor release of etcd.
+/// Whether an upgrade installs a given etcd minor release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Brings {
     Yes,
     No,
-    /// Which etcd the new version has is unknown.
+    /// The target's etcd version is unknown.
     Unknown,
 }
 
@@ -30,21 +30,20 @@ pub(crate) struct Upgrade {
     pub(crate) distribution: Distribution,
     pub(crate) from: Version,
     pub(crate) to: Version,
-    /// The minor release of the oldest kubelet. Nodes are often behind the control plane.
+    /// The minor release of the oldest kubelet, which often lags the control plane.
     pub(crate) oldest_kubelet: u32,
-    /// What the members run now.
     pub(crate) etcd: Option<EtcdVersion>,
-    /// The minor release that comes.
+    /// The etcd minor release after the upgrade.
     pub(crate) next_etcd: Option<(u32, u32)>,
 }
 
 impl Upgrade {
-    /// Whether a minor release comes with it. Each minor release between two others is installed, too.
+    /// Returns whether the upgrade installs a minor release, as its target or an intermediate step.
     pub(crate) fn passes(&self, minor: u32) -> bool {
         self.from.minor < minor && minor <= self.to.minor
     }
 
-    /// Whether a kubelet still has this minor release before it.
+    /// Like `passes`, but starting from the oldest kubelet.
     pub(crate) fn passes_kubelet(&self, minor: u32) -> bool {
         self.oldest_kubelet < minor && minor <= self.to.minor
     }
@@ -60,7 +59,7 @@ impl Upgrade {
     }
 }
 
-/// The etcd of a version. `None` if it is unknown.
+/// Returns the etcd minor release that ships with a Kubernetes version, if known.
 pub(crate) fn etcd_of(distribution: Distribution, version: Version) -> Option<(u32, u32)> {
     match distribution {
         Distribution::Kubeadm { has_etcd: true } => {

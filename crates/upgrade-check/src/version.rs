@@ -1,12 +1,12 @@
-//! Versions, as people and distributions write them.
+//! Parses Kubernetes and etcd versions, as users and distributions write them.
 
 use std::fmt::{Display, Formatter};
 use std::str::FromStr;
 
-/// OpenShift 4.N has Kubernetes 1.(N+13) (docs.redhat.com: release notes of each version).
+/// OpenShift 4.N ships Kubernetes 1.(N+13) (docs.redhat.com: release notes of each version).
 const OPENSHIFT_IS_BEHIND: u32 = 13;
 
-/// A version of Kubernetes 1.x. Without a patch release, the newest one is meant.
+/// A Kubernetes 1.x version. A missing patch number means the latest patch release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
     pub minor: u32,
@@ -14,7 +14,6 @@ pub struct Version {
 }
 
 impl Version {
-    /// The newest patch release of a minor release.
     #[must_use]
     pub fn of_minor(minor: u32) -> Self {
         Version { minor, patch: None }
@@ -34,7 +33,7 @@ impl Display for Version {
 impl FromStr for Version {
     type Err = String;
 
-    /// Reads `1.38`, `v1.33.11+rke2r1`, or `4.21` of OpenShift.
+    /// Parses `1.38`, `v1.33.11+rke2r1`, or an OpenShift version such as `4.21`.
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || {
             let text: String = text.chars().take(64).collect();
@@ -58,7 +57,6 @@ impl FromStr for Version {
     }
 }
 
-/// A version of etcd: all three numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EtcdVersion(pub(crate) [u32; 3]);
 
@@ -67,7 +65,7 @@ impl EtcdVersion {
         <[u32; 3]>::try_from(numbers(text)).ok().map(EtcdVersion)
     }
 
-    /// Such as `3.6`, as a pair that can be compared.
+    /// Returns the major and minor numbers.
     pub(crate) fn minor(self) -> (u32, u32) {
         let EtcdVersion([major, minor, _]) = self;
         (major, minor)
@@ -81,7 +79,7 @@ impl Display for EtcdVersion {
     }
 }
 
-/// The numbers of a version, without what a distribution adds. Empty if there is anything else.
+/// Returns the numbers of a version without any suffix, or nothing if it is malformed.
 fn numbers(text: &str) -> Vec<u32> {
     let text = text.trim();
     let text = text.strip_prefix('v').unwrap_or(text);

@@ -1,4 +1,4 @@
-//! Pods that cannot start again, because their volumes are of plugins that are gone.
+//! Finds pods that use removed volume plugins, and terminating claims that a drain would delete.
 
 use crate::finding::{Breaks, Certainty, Few, Finding, VOLUMES};
 use crate::seen::{Seen, list};
@@ -7,7 +7,8 @@ use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 use text::shell::ShellCommand;
 
-/// Volumes, the releases whose kubelets no longer mount them, and without what (kubernetes/kubernetes: `pkg/volume`, and `pkg/features/kube_features.go`).
+/// Each volume type, the releases whose kubelets stop mounting it, and any exception
+/// (kubernetes/kubernetes: `pkg/volume`, `pkg/features/kube_features.go`).
 const REMOVED: [(&str, &[(u32, &str)]); 3] = [
     ("rbd", &[(31, "")]),
     ("cephfs", &[(31, "")]),
@@ -24,10 +25,10 @@ const REMOVED: [(&str, &[(u32, &str)]); 3] = [
 ];
 
 const CLAIMS: &str = "persistentvolumeclaims";
-/// What holds a claim as long as a pod uses it.
+/// The finalizer that retains a claim while a pod uses it.
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 const MAX_DELETED: usize = 1000;
-/// A claim that no pod uses is gone sooner.
+/// An unused claim is deleted within this time.
 const DELETED_WITHIN: SignedDuration = SignedDuration::from_mins(5);
 
 /// kubernetes/kubernetes: `pkg/controller/volume/pvcprotection`.
@@ -54,9 +55,9 @@ fn deleted_claims(claims: &Few) -> Finding {
 
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
-    /// By the index in `REMOVED`.
+    /// By index into `REMOVED`.
     pods: BTreeMap<usize, Few>,
-    /// Claims that somebody has deleted, and that only their pods still hold, by the time of that.
+    /// Terminating claims that only their pods retain, with their deletion times.
     deleted: Vec<(Timestamp, String)>,
 }
 
@@ -69,7 +70,7 @@ impl Volumes {
 
     pub(crate) fn see(&mut self, seen: &Seen<'_>) {
         if seen.resource == CLAIMS && self.deleted.len() < MAX_DELETED {
-            // Others hold it for reasons of their own.
+            // Other finalizers retain a claim for unrelated reasons.
             let holders = seen.list("/metadata/finalizers");
             let is_in_use =
                 !holders.is_empty() && holders.iter().all(|holder| holder == PROTECTION);
@@ -94,7 +95,6 @@ impl Volumes {
         }
     }
 
-    /// `at` is the moment that the objects are of.
     pub(crate) fn findings(&self, upgrade: &Upgrade, at: Timestamp, out: &mut Vec<Finding>) {
         let deleted = Few::lasting(&self.deleted, at, DELETED_WITHIN);
         if deleted.count > 0 {

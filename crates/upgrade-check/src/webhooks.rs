@@ -1,7 +1,9 @@
-//! Webhooks and aggregated APIs that nothing answers, and that an upgrade needs.
+//! Finds unavailable webhooks and aggregated APIs that an upgrade depends on.
 //!
-//! An API server that starts writes the roles of its release, and exits if it cannot (kubernetes/kubernetes: `pkg/registry/rbac/rest/storage_rbac.go`). A kubelet that
-//! starts creates its node, also if it exists (`pkg/kubelet/kubelet_node_status.go`), and kubeadm waits for the pods of the control plane.
+//! At startup, an API server writes its release's RBAC roles and exits if it cannot
+//! (kubernetes/kubernetes: `pkg/registry/rbac/rest/storage_rbac.go`), and a kubelet tries to create
+//! its Node even if it exists (`pkg/kubelet/kubelet_node_status.go`). kubeadm waits for the
+//! control-plane pods.
 
 use crate::backends::{Backends, Service, State, problem};
 use crate::finding::{API_SERVICES, Breaks, Certainty, Finding, WEBHOOKS};
@@ -12,24 +14,23 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use text::shell::ShellCommand;
 
-/// More than an API server could bear.
+/// More than an API server could handle.
 const MAX_KEPT: usize = 10_000;
 const MAX_SELECTOR_BYTES: usize = 10_000;
-/// Something that restarts comes back sooner.
+/// A restarting backend is ready again within this time.
 pub(crate) const RESTARTS_WITHIN: SignedDuration = SignedDuration::from_hours(1);
-/// What is installed has a Service sooner.
+/// A component being installed has its Service within this time.
 const INSTALLS_WITHIN: SignedDuration = SignedDuration::from_mins(5);
 
-/// What an upgrade writes through the API server.
+/// A write that an upgrade makes through the API server.
 struct Needed {
     group: &'static str,
     resource: &'static str,
     operations: &'static [&'static str],
-    /// `None` if it is in no namespace.
+    /// `None` if the resource is cluster-scoped.
     namespace: Option<&'static str>,
-    /// What happens if it cannot be written.
+    /// What happens if the write is rejected.
     then: &'static str,
-    /// Whether only kubeadm writes it.
     by_kubeadm: bool,
 }
 
@@ -40,7 +41,8 @@ const PODS: &str = "New control-plane and network pods will be rejected";
 const LEASES: &str =
     "Controllers will be unable to acquire their leases, and nodes will be marked unreachable";
 
-/// kubernetes/kubernetes: `cmd/kubeadm/app/phases/{upgrade,uploadconfig,kubelet,addons,bootstraptoken}`.
+/// See kubernetes/kubernetes:
+/// `cmd/kubeadm/app/phases/{upgrade,uploadconfig,kubelet,addons,bootstraptoken}`.
 const KUBEADM: &str = "kubeadm will fail to update its configuration and add-ons, leaving the first node \
  partially upgraded";
 const HEALTH_CHECK: &str =
@@ -48,7 +50,7 @@ const HEALTH_CHECK: &str =
 
 const APPLICATIONS: &str = "New pods will be rejected in the namespaces that the webhook selects, so evicted pods will \
  not be replaced";
-/// Stands for all namespaces of applications.
+/// Stands for all application namespaces.
 const ANY: &str = "";
 
 const NEEDED: [Needed; 13] = [
@@ -114,21 +116,21 @@ const fn needed(group: &'static str, resource: &'static str, then: &'static str)
     }
 }
 
-/// A webhook that refuses what it should see, if it does not answer.
+/// A webhook that fails closed.
 #[derive(Debug, Clone)]
 struct Webhook {
     /// `validatingwebhookconfiguration` or `mutatingwebhookconfiguration`.
     kind: String,
     configuration: String,
     name: String,
-    /// Its place in the configuration.
+    /// The index in the configuration's `webhooks`.
     index: usize,
     service: Service,
-    /// Which namespaces it sees.
+    /// The `namespaceSelector`.
     selector: Value,
-    /// Whether it only sees requests that meet its conditions. What they say is not read.
+    /// Whether it has `matchConditions`, which are not evaluated.
     has_conditions: bool,
-    /// What it sees of `NEEDED`. Of what is in a namespace, this also depends on the selector.
+    /// Indexes into `NEEDED`. For namespaced writes, the selector must also match.
     covers: Vec<usize>,
 }
 
@@ -153,7 +155,8 @@ impl Webhooks {
             "namespaces" => {
                 let labels = seen.at("/metadata/labels").and_then(Value::as_object);
                 let mut labels = labels.cloned().unwrap_or_default();
-                // An API server adds it when it reads a namespace (kubernetes/kubernetes: `pkg/apis/core/v1/defaults.go`).
+                // The API server adds this label on read (kubernetes/kubernetes:
+                // `pkg/apis/core/v1/defaults.go`).
                 labels.insert("kubernetes.io/metadata.name".into(), seen.name.into());
                 self.labels.insert(seen.name.into(), labels.into());
             }
@@ -188,7 +191,7 @@ impl Webhooks {
         }
     }
 
-    /// Keeps only the webhooks that an upgrade needs, after all of them and the namespaces were seen.
+    /// Retains only the webhooks that affect an upgrade. Call it after the first pass.
     pub(crate) fn choose(&mut self, is_kubeadm: bool, backends: &mut Backends) {
         let labels = &self.labels;
         for hook in &mut self.all {
@@ -210,7 +213,6 @@ impl Webhooks {
         }
     }
 
-    /// `at` is the moment that the objects are of.
     pub(crate) fn findings(&self, backends: &Backends, at: Timestamp, out: &mut Vec<Finding>) {
         for hook in &self.all {
             let needed = hook.covers.first().and_then(|index| NEEDED.get(*index));
@@ -311,11 +313,11 @@ impl Webhooks {
 }
 
 impl Webhook {
-    /// `None` if it does not matter for an upgrade.
+    /// Returns `None` if the webhook cannot affect an upgrade.
     fn of(seen: &Seen<'_>, index: usize, hook: &Value) -> Option<Self> {
         let service = Service::of(hook.pointer("/clientConfig/service"))?;
         let has_conditions = !list(Some(hook), "/matchConditions").is_empty();
-        // Which labels the objects have is unknown. Most selectors leave out objects with a label.
+        // The objects' labels are unknown. Assume none, as most selectors only exclude labels.
         let sees_all = selects(&hook["objectSelector"], None);
         let selector = hook["namespaceSelector"].clone();
         if hook["failurePolicy"].as_str() != Some("Fail")
@@ -344,7 +346,7 @@ impl Webhook {
     }
 }
 
-/// Whether a rule is about the roles that a new API server writes.
+/// Returns whether a rule matches the RBAC roles that an upgraded API server writes.
 pub(crate) fn is_about_roles(rule: &Value) -> bool {
     let mut needed = NEEDED.iter().filter(|needed| needed.then == ROLES);
     needed.any(|needed| needed.is_in(rule))
@@ -360,7 +362,7 @@ impl Needed {
             Some(_) => "Namespaced",
             None => "Cluster",
         };
-        // No other version of them is served.
+        // These resources are served only as `v1`.
         has("/apiVersions", &["v1"])
             && has("/apiGroups", &[self.group])
             && has("/resources", &[self.resource, "*/*"])

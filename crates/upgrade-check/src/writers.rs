@@ -1,5 +1,6 @@
-//! Programs that write objects in a version of the API that ends. Reads leave no trace, and an object names at most ten programs that change it
-//! (kubernetes/apimachinery: `pkg/util/managedfields/internal/capmanagers.go`).
+//! Finds clients that write objects through an API version that the upgrade removes. Reads leave no
+//! trace, and an object records at most ten updating managers (kubernetes/apimachinery:
+//! `pkg/util/managedfields/internal/capmanagers.go`).
 
 use crate::finding::{Breaks, Certainty, Few, Finding, OLD_CLIENTS};
 use crate::releases::releases;
@@ -8,24 +9,24 @@ use crate::upgrade::Upgrade;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// What was written before can be of a program that was updated or removed.
+/// Older writes may come from a client that has since been updated or removed.
 const RECENT: SignedDuration = SignedDuration::from_hours(30 * 24);
 const MAX_WRITERS: usize = 1000;
 const MAX_VERSIONS: usize = 20;
 
 #[derive(Debug, Default)]
 struct Writer {
-    /// By the version that it wrote.
+    /// The time of the last write, by API version.
     last: BTreeMap<String, Timestamp>,
     objects: Few,
-    /// The object that was seen last. Each counts once.
+    /// The last object seen, so that each is counted once.
     latest: String,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Writers(BTreeMap<(String, String), Writer>);
 
-/// Whether a version of this kind ends with the upgrade.
+/// Returns whether the upgrade removes a version of this object's kind.
 pub(crate) fn wants(seen: &Seen<'_>, upgrade: &Upgrade) -> bool {
     let (group, _) = seen.api_version.split_once('/').unwrap_or_default();
     let mut ending = releases().unserved.iter();
@@ -48,7 +49,7 @@ impl Writers {
             let Ok(time) = time.parse::<Timestamp>() else {
                 continue;
             };
-            // The components of the cluster are upgraded with it.
+            // Cluster components are upgraded with the cluster.
             if by.starts_with("kube-") || by.starts_with("api-priority-and-fairness") {
                 continue;
             }
@@ -73,10 +74,9 @@ impl Writers {
         }
     }
 
-    /// `at` is the moment that the objects are of.
     pub(crate) fn findings(&self, upgrade: &Upgrade, at: Timestamp, out: &mut Vec<Finding>) {
         for ((kind, by), writer) in &self.0 {
-            // A newer version after that shows that the program was updated.
+            // Only the last write counts: a newer API version means that the client was updated.
             let Some((version, last)) = writer.last.iter().max_by_key(|(_, last)| **last) else {
                 continue;
             };

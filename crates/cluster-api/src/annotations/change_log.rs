@@ -1,15 +1,12 @@
-//! What the change log leaves out, by an annotation of `Backup/default`.
+//! Parses the `Backup/default` annotation that excludes kinds from the change log.
 
 use kubernetes_objects::selection::prefixes_of_kinds;
 use std::collections::BTreeMap;
 
-/// Annotation: kinds of which the nodes keep no changes, such as `secrets`.
+/// Annotation: the kinds to exclude, such as `secrets`.
 pub const CHANGES_WITHOUT: &str = "lifeboat.etcd.io/changes-without";
 
-/// What the keys of these kinds begin with.
-///
-/// # Errors
-/// The annotation has a value that cannot be used, and what to write instead.
+/// Returns the key prefixes of the excluded kinds.
 pub fn changes_without(annotations: &BTreeMap<String, String>) -> Result<Vec<String>, String> {
     let kinds = annotations.get(CHANGES_WITHOUT);
     let prefixes = prefixes_of_kinds(kinds.map_or("", String::as_str));

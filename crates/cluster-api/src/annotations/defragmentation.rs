@@ -1,15 +1,12 @@
-//! When servers may defragment etcd by themselves, by an annotation of `Backup/default`.
+//! Parses the `Backup/default` annotation that lets backup servers defragment etcd.
 
 use policy::schedule::defrag_window::Window;
 use std::collections::BTreeMap;
 
-/// Annotation: a part of the day, such as `02:00-05:00`, in the time zone of the `Backup`.
+/// Annotation: a daily window, such as `02:00-05:00`, in the time zone of the `Backup`.
 pub const DEFRAGMENT_BETWEEN: &str = "lifeboat.etcd.io/defragment-between";
 
-/// The part of the day. `None` if nobody wants it.
-///
-/// # Errors
-/// The annotation has a value that cannot be used, and what to write instead.
+/// Returns the window, or `None` if automatic defragmentation is off.
 pub fn defragment_between(
     annotations: &BTreeMap<String, String>,
 ) -> Result<Option<Window>, String> {

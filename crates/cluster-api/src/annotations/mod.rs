@@ -1,5 +1,5 @@
-//! Settings of `Backup/default` that are annotations, because the CRD has only the fields of
-//! OpenShift's `Backup`.
+//! Parses the settings of `Backup/default` that are annotations, because the CRD has only the
+//! fields of OpenShift's `Backup`. Each module covers one setting or a related group.
 
 pub mod change_log;
 pub mod defragmentation;

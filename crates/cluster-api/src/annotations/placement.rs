@@ -1,4 +1,4 @@
-//! Where the backups of `Backup/default` are, and which servers make them: annotations, because the CRD has the fields of `OpenShift`'s.
+//! Parses the `Backup/default` annotations that choose the storage and the kind of backup server.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,21 +9,20 @@ pub const STORAGE: &str = "lifeboat.etcd.io/storage";
 pub const STORAGE_CLASS: &str = "lifeboat.etcd.io/storage-class";
 /// Annotation: the size of each volume.
 pub const VOLUME_SIZE: &str = "lifeboat.etcd.io/volume-size";
-/// Annotation: which servers make the backups.
+/// Annotation: how backup servers are deployed.
 pub const SERVERS: &str = "lifeboat.etcd.io/servers";
 const SIDECAR: &str = "sidecar";
-/// The size of a volume, if nothing else is set.
 pub const DEFAULT_VOLUME_SIZE: &str = "20Gi";
 
-/// Where backups are stored. They are always on the disks of the nodes, too.
+/// Where backups are stored. Every mode includes the nodes' local disks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Storage {
-    /// What suits every cluster: the disks of the nodes.
+    /// Local disks only, which works on every cluster.
     #[default]
     Auto,
-    /// Also on volumes, where the cluster is in a cloud and has a default StorageClass.
+    /// Also on volumes, if the cluster runs in a cloud and has a default StorageClass.
     AutoPvc,
-    /// Only on the disks of the nodes.
+    /// Local disks only.
     HostPath,
     /// Also on a volume for each node.
     Pvc,
@@ -38,7 +37,7 @@ impl Storage {
         Storage::Pvc,
     ];
 
-    /// Its name in flags and annotations.
+    /// Returns the name used in flags and annotations.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -49,10 +48,6 @@ impl Storage {
         }
     }
 
-    /// Parses a name.
-    ///
-    /// # Errors
-    /// The name is unknown.
     pub fn parse(name: &str) -> Result<Self, String> {
         let mut all = Self::ALL.into_iter();
         all.find(|storage| storage.name() == name).ok_or_else(|| {
@@ -71,34 +66,26 @@ impl fmt::Display for Storage {
     }
 }
 
-/// Which servers make the backups.
+/// How backup servers are deployed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Servers {
-    /// The pods of a DaemonSet.
     #[default]
     DaemonSet,
-    /// Containers in the static pods of etcd, which a person has added.
+    /// Containers that an administrator has added to etcd's static pods.
     Sidecar,
 }
 
-/// What the annotations of `Backup/default` say.
+/// The parsed placement annotations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Placement {
-    /// Where backups are stored, if that is set.
     pub storage: Option<Storage>,
-    /// The StorageClass of the volumes; the default one if it is not set.
+    /// `None` selects the default StorageClass.
     pub storage_class: Option<String>,
-    /// The size of each volume, if it is set.
     pub volume_size: Option<String>,
-    /// Which servers make the backups.
     pub servers: Servers,
 }
 
 impl Placement {
-    /// Reads annotations.
-    ///
-    /// # Errors
-    /// Which annotation has a value that cannot be used, and what to write instead.
     pub fn read(annotations: &BTreeMap<String, String>) -> Result<Self, String> {
         let of = |key: &str| annotations.get(key).map(String::as_str);
         let servers = match of(SERVERS) {
@@ -130,7 +117,7 @@ impl Placement {
     }
 }
 
-/// Whether pods of the operator make the backups. If the annotation is wrong, they do.
+/// Returns whether the operator runs the backup servers. An invalid annotation counts as yes.
 #[must_use]
 pub fn has_server_pods(annotations: &BTreeMap<String, String>) -> bool {
     annotations
@@ -146,7 +133,6 @@ fn short(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// Checks the name of a StorageClass.
 pub fn storage_class(name: &str) -> Result<String, String> {
     if policy::metadata::is_origin(name) {
         return Ok(name.into());
@@ -157,7 +143,7 @@ pub fn storage_class(name: &str) -> Result<String, String> {
     ))
 }
 
-/// Checks the size of a volume: a whole number of Mi, Gi or Ti, of at least 100Mi.
+/// Validates a volume size: an integer in Mi, Gi or Ti, and at least 100Mi.
 pub fn volume_size(text: &str) -> Result<String, String> {
     const LEAST_MIB: u64 = 100;
     let wrong = || {
@@ -181,18 +167,18 @@ pub fn volume_size(text: &str) -> Result<String, String> {
     }
 }
 
-/// What decides about volumes beside the wish of a person.
+/// The properties of the cluster that decide whether backup volumes are provisioned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Surroundings {
-    /// The type of the infrastructure, as `OpenShift` names it. `None` elsewhere.
+    /// OpenShift's infrastructure type, or `None` on other distributions.
     pub infrastructure: Option<String>,
-    /// Whether the control plane is one node, as `OpenShift` says it.
+    /// Whether OpenShift reports a single-node control plane.
     pub single_node: bool,
-    /// The name of the default StorageClass, if there is one.
+    /// The name of the default StorageClass.
     pub default_class: Option<String>,
 }
 
-/// Types of infrastructure without a cloud below.
+/// Infrastructure types that are not backed by a cloud.
 const NO_CLOUD: [&str; 7] = [
     "",
     "None",
@@ -203,19 +189,16 @@ const NO_CLOUD: [&str; 7] = [
     "oVirt",
 ];
 
-/// Whether each node has a volume for its backups.
+/// Whether each node gets a backup volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Volumes {
-    /// No, and why.
+    /// No volumes, with the reason.
     None(String),
-    /// Yes: with this StorageClass.
+    /// Volumes of this StorageClass.
     Class(String),
 }
 
-/// Decides about volumes.
-///
-/// # Errors
-/// Volumes are wanted, but there is no StorageClass for them.
+/// Decides whether to provision volumes. Fails if [`Storage::Pvc`] has no StorageClass to use.
 pub fn volumes(
     wish: Storage,
     class: Option<&str>,

@@ -1,4 +1,4 @@
-//! The source of the servers' snapshots, set by an annotation of `Backup/default`.
+//! Parses the `Backup/default` annotation that selects the snapshot source.
 
 use policy::metadata::SnapshotSource;
 use std::collections::BTreeMap;
@@ -6,10 +6,7 @@ use std::collections::BTreeMap;
 /// Annotation: `stream`, `file` or `auto`, as for the `--source` flag.
 pub const SOURCE: &str = "lifeboat.etcd.io/source";
 
-/// The requested source, or `None` if there is no annotation.
-///
-/// # Errors
-/// The annotation has an unknown value. The message lists the valid ones.
+/// Returns the requested source, or `None` if the annotation is not set.
 pub fn source(annotations: &BTreeMap<String, String>) -> Result<Option<SnapshotSource>, String> {
     match annotations.get(SOURCE).map(String::as_str) {
         None => Ok(None),

@@ -1,17 +1,13 @@
-//! How much history `Backup/default` keeps: annotations, because the CRD has the fields of `OpenShift`'s.
+//! Parses the `Backup/default` annotations for tiered retention.
 
 use policy::retention::tiers::{History, MAX_PERIODS};
 use std::collections::BTreeMap;
 
-/// Annotation: of how many hours the first backup is kept.
+/// Annotation: the number of hours whose first backup is retained.
 pub const KEEP_HOURLY: &str = "lifeboat.etcd.io/keep-hourly";
-/// Annotation: of how many days the first backup is kept.
+/// Annotation: the number of days whose first backup is retained.
 pub const KEEP_DAILY: &str = "lifeboat.etcd.io/keep-daily";
 
-/// Reads the annotations.
-///
-/// # Errors
-/// Which annotation has a value that cannot be used, and what to write instead.
 pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, String> {
     let of = |key: &str| {
         let Some(text) = annotations.get(key) else {
@@ -32,7 +28,7 @@ pub fn history(annotations: &BTreeMap<String, String>) -> Result<History, String
     })
 }
 
-/// The flags of a backup server for it.
+/// Returns the backup server flags for these settings.
 #[must_use]
 pub fn history_flags(history: History) -> Vec<String> {
     let History::Kept { hourly, daily } = history else {
@@ -45,7 +41,7 @@ pub fn history_flags(history: History) -> Vec<String> {
     set.collect()
 }
 
-/// What such flags say.
+/// Parses the output of [`history_flags`].
 #[must_use]
 pub fn history_of_flags(flags: &[String]) -> History {
     let of = |name: &str| {

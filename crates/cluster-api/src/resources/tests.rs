@@ -1,3 +1,5 @@
+//! Tests the CRDs and their compatibility with other versions.
+
 use super::*;
 use serde_json::{Value, json};
 

@@ -1,9 +1,9 @@
-//! Every CRD is stored as `apiextensions.k8s.io/v1beta1`, which no API server serves any more. This makes the served form of it, as the API server
-//! does (kubernetes/apiextensions-apiserver: `pkg/apis/apiextensions/v1/conversion.go`).
+//! Converts CRDs from their storage version, `apiextensions.k8s.io/v1beta1`, to the served `v1`
+//! (kubernetes/apiextensions-apiserver: `pkg/apis/apiextensions/v1/conversion.go`).
 
 use serde_json::{Map, Value, json};
 
-/// What stood once for all versions, and stands in each of them now.
+/// Fields that are top-level in `v1beta1` and per-version in `v1`, by their names in each.
 const OF_EACH_VERSION: [(&str, &str); 4] = [
     ("validation", "schema"),
     ("subresources", "subresources"),
@@ -11,7 +11,7 @@ const OF_EACH_VERSION: [(&str, &str); 4] = [
     ("selectableFields", "selectableFields"),
 ];
 
-/// Changes a CRD of `v1beta1` to `v1`. Leaves everything else as it is.
+/// Converts a `v1beta1` CRD to `v1`. Leaves any other object unchanged.
 pub(super) fn convert(object: &mut Value) {
     let is = |field: &str, text: &str| object.get(field).and_then(Value::as_str) == Some(text);
     if !is("apiVersion", "apiextensions.k8s.io/v1beta1") || !is("kind", "CustomResourceDefinition")
@@ -66,7 +66,7 @@ pub(super) fn convert(object: &mut Value) {
             conversion.insert("webhook".into(), webhook.into());
         }
     }
-    // Its default is not shown.
+    // `v1` omits the default value.
     if spec.get("preserveUnknownFields") == Some(&Value::Bool(false)) {
         spec.remove("preserveUnknownFields");
     }

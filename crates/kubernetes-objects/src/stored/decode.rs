@@ -1,4 +1,4 @@
-//! From protobuf to JSON, as `kubectl get -o json` shows it, by the table of types.
+//! Decodes protobuf to the JSON that `kubectl get -o json` shows, using the type table.
 
 use super::special::special;
 use super::types::{Around, Field, Shape, Type, Types};
@@ -8,24 +8,23 @@ use etcd_file::wire::{Content, next, varint};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 
-/// Deeper than any type of Kubernetes.
+/// Deeper than any Kubernetes type.
 const MAX_DEPTH: usize = 64;
 
-/// A field that the table does not have. A newer version of Kubernetes has stored it.
+/// A field that is missing from the type table, written by a newer Kubernetes version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnknownField {
-    /// Where it is, such as `spec.template.spec`.
+    /// The path of the enclosing message, such as `spec.template.spec`.
     pub within: String,
     pub number: u64,
-    /// Its content as protobuf has it, in base64, or the number.
+    /// The raw protobuf content in base64, or a numeric value in decimal.
     pub content: String,
 }
 
-/// Reads one object.
 pub(super) struct Decoder<'t> {
     pub(super) types: &'t Types<'t>,
     pub(super) unknown: Vec<UnknownField>,
-    /// The names of the fields around the current one.
+    /// The names of the enclosing fields.
     path: Vec<String>,
 }
 
@@ -40,7 +39,6 @@ impl<'t> Decoder<'t> {
         }
     }
 
-    /// Reads a message into `out`.
     pub(super) fn message(
         &mut self,
         of: &'t Type<'t>,
@@ -83,7 +81,6 @@ impl<'t> Decoder<'t> {
         Ok(())
     }
 
-    /// A field that is not in the table.
     pub(super) fn add_unknown(&mut self, number: u64, content: Content<'_>) {
         self.unknown.push(UnknownField {
             within: self.path.join("."),
@@ -95,7 +92,7 @@ impl<'t> Decoder<'t> {
         });
     }
 
-    /// The type that a shape names, without what is around it.
+    /// Resolves the type inside a shape's pointers, lists and maps.
     fn type_of(&self, shape: Shape<'t>, within: &Type<'t>) -> Option<&'t Type<'t>> {
         let mut shape = shape;
         while let Some((_, inner)) = shape.outer() {
@@ -104,7 +101,7 @@ impl<'t> Decoder<'t> {
         self.types.named(shape.0, within)
     }
 
-    /// `None` if the field is left out.
+    /// Returns `None` if the field is omitted from the JSON.
     fn field(
         &mut self,
         field: &Field<'t>,
@@ -119,7 +116,7 @@ impl<'t> Decoder<'t> {
                 Value::Null => true,
                 _ => false,
             };
-            // Go leaves out only empty values that are no structs.
+            // Go's `omitempty` does not apply to structs.
             let is_struct = field
                 .shape
                 .0
@@ -228,7 +225,7 @@ impl<'t> Decoder<'t> {
         Ok(all)
     }
 
-    /// A value with nothing around it. Without contents it is zero.
+    /// Decodes a scalar or a message. Empty `contents` yield the zero value.
     fn value(
         &mut self,
         shape: Shape<'t>,
@@ -265,7 +262,7 @@ impl<'t> Decoder<'t> {
     }
 }
 
-/// A message that comes in several parts is their sum.
+/// Concatenates the parts of a message, which is how protobuf merges them.
 fn joined(contents: &[Content<'_>]) -> Vec<u8> {
     let parts = contents.iter().filter_map(|content| match content {
         Content::Bytes(bytes) => Some(*bytes),

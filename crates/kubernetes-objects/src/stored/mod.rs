@@ -1,4 +1,7 @@
-//! Objects as `kubectl get -o json` shows them, out of the values in etcd.
+//! Decodes etcd values into objects as `kubectl get -o json` shows them.
+//!
+//! - `decode`, `types`: protobuf decoding, and the type table that drives it.
+//! - `special`, `crd`: types with a custom JSON form, and CRD version conversion.
 
 mod crd;
 mod decode;
@@ -15,15 +18,13 @@ use types::Types;
 
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 
-/// An object that was read.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stored {
     pub object: Value,
-    /// What a newer version of Kubernetes has stored in it, and this program does not know.
+    /// Fields from a newer Kubernetes version than the type table covers.
     pub unknown: Vec<UnknownField>,
 }
 
-/// Why a value is not shown as an object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     #[error("the value is encrypted with {0}")]
@@ -34,14 +35,14 @@ pub enum Unreadable {
     Damaged(String),
 }
 
-/// Who has encrypted a value: `k8s:enc:PROVIDER:VERSION:KEY:`.
+/// The parsed `k8s:enc:PROVIDER:VERSION:KEY:` prefix of an encrypted value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Encryption {
     /// Such as `aescbc`.
     pub provider: String,
     /// The name of the key, or of the KMS plugin.
     pub key: String,
-    /// Where the encrypted bytes begin.
+    /// The offset of the ciphertext in the value.
     pub start: usize,
 }
 
@@ -51,14 +52,14 @@ impl std::fmt::Display for Encryption {
     }
 }
 
-/// Who has encrypted a value. `None` if it is not encrypted.
+/// Parses a value's encryption prefix. Returns `None` if the value is not encrypted.
 #[must_use]
 pub fn encryption_of(value: &[u8]) -> Option<Encryption> {
     let rest = value.strip_prefix(ENCRYPTED)?;
     let mut parts = rest.splitn(4, |byte| *byte == b':');
     let mut text = || {
         let part = parts.next().unwrap_or_default();
-        // Names are short.
+        // Limit each part to the maximum length of a name.
         let part = part.get(..part.len().min(253)).unwrap_or_default();
         String::from_utf8_lossy(part).into_owned()
     };
@@ -71,10 +72,7 @@ pub fn encryption_of(value: &[u8]) -> Option<Encryption> {
     })
 }
 
-/// Reads the value of a key that was changed at this revision.
-///
-/// # Errors
-/// It is encrypted, damaged, or not an object.
+/// Decodes a value. `revision` is its key's mod revision and becomes the `resourceVersion`.
 pub fn read(value: &[u8], revision: i64) -> Result<Stored, Unreadable> {
     if let Some(encryption) = encryption_of(value) {
         return Err(Unreadable::Encrypted(encryption));
@@ -83,7 +81,7 @@ pub fn read(value: &[u8], revision: i64) -> Result<Stored, Unreadable> {
         Some(message) => read_protobuf(message)?,
         None => read_json(value)?,
     };
-    // The API server leaves it out when it stores an object, and adds it when it reads it.
+    // The API server strips `resourceVersion` on write and fills it in on read.
     if let Some(metadata) = stored.object.get_mut("metadata") {
         if metadata.is_null() {
             *metadata = Map::new().into();
@@ -111,7 +109,8 @@ fn read_json(value: &[u8]) -> Result<Stored, Unreadable> {
     })
 }
 
-/// A message `runtime.Unknown`: the version and the kind, and the object (kubernetes/apimachinery: `pkg/runtime/generated.proto`).
+/// Decodes a `runtime.Unknown`, which wraps the object with its version and kind
+/// (kubernetes/apimachinery: `pkg/runtime/generated.proto`).
 fn read_protobuf(message: &[u8]) -> Result<Stored, Unreadable> {
     let text = |bytes: Option<&[u8]>| {
         let bytes = bytes.unwrap_or_default();
@@ -136,7 +135,7 @@ fn read_protobuf(message: &[u8]) -> Result<Stored, Unreadable> {
     })
 }
 
-/// Of a kind that the table does not have, only the metadata can be read: all kinds have it.
+/// Decodes only the metadata, which all kinds share, of a kind missing from the type table.
 fn read_unknown_kind(
     decoder: &mut Decoder<'static>,
     mut content: &[u8],

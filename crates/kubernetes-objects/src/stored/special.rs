@@ -1,10 +1,11 @@
-//! Types that have a form of their own in JSON (kubernetes/apimachinery: `pkg/apis/meta/v1`, `pkg/api/resource`, `pkg/util/intstr`, `pkg/runtime`).
+//! Decodes types that have a custom JSON form (kubernetes/apimachinery: `pkg/apis/meta/v1`,
+//! `pkg/api/resource`, `pkg/util/intstr`, `pkg/runtime`).
 
 use etcd_file::wire::{Content, first_field, next};
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// The value of a type that the table names by a word. `None` if it is another type.
+/// Returns `None` if `name` is not one of the special types.
 pub(super) fn special(name: &str, message: &[u8]) -> Option<Result<Value, String>> {
     Some(match name {
         "Time" => time(message, 1_000_000_000, "%Y-%m-%dT%H:%M:%SZ"),
@@ -27,7 +28,6 @@ pub(super) fn special(name: &str, message: &[u8]) -> Option<Result<Value, String
     })
 }
 
-/// Whether the type counts as empty without content.
 pub(super) fn is_empty(message: &[u8]) -> bool {
     message.is_empty()
 }
@@ -47,7 +47,7 @@ fn number(mut message: &[u8], wanted: u64) -> i64 {
     found
 }
 
-/// Seconds and nanoseconds. A time that was never set has neither.
+/// Formats a message of seconds and nanoseconds. An unset time has neither field.
 fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, String> {
     if is_empty(message) {
         return Ok(Value::Null);
@@ -59,7 +59,7 @@ fn time(message: &[u8], precision: i64, format: &str) -> Result<Value, String> {
     Ok(time.strftime(format).to_string().into())
 }
 
-/// As Go writes a duration: `1h0m0s`, `1.5s`, `20ms`.
+/// Formats a duration as Go does: `1h0m0s`, `1.5s`, `20ms`.
 fn duration(nanoseconds: i64) -> String {
     let sign = if nanoseconds < 0 { "-" } else { "" };
     let all = nanoseconds.unsigned_abs();

@@ -1,10 +1,11 @@
-//! The table of what is stored as protobuf. `cargo xtask types` makes it from the Go types of Kubernetes and OpenShift.
+//! Parses the table of protobuf types, which `cargo xtask types` generates from the Go types of
+//! Kubernetes and OpenShift.
 //!
 //! ```text
-//! = apps/v1 Deployment apps/v1.Deployment       a kind, and its type
+//! = apps/v1 Deployment apps/v1.Deployment    a kind and its type
 //!
-//! apps/v1.Deployment                            a type
-//! 2 spec .DeploymentSpec ?                      a field: its number, its name in JSON, its type, and when it is left out
+//! apps/v1.Deployment                         a type
+//! 2 spec .DeploymentSpec ?                   a field: number, JSON name, type, omit flags
 //! ```
 
 use std::collections::HashMap;
@@ -12,11 +13,10 @@ use std::sync::OnceLock;
 
 const TABLE: &str = include_str!("types.txt");
 
-/// The form of a field.
+/// A field's type as the table writes it, such as `[]string`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Shape<'t>(pub(super) &'t str);
 
-/// What is around the value of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Around {
     Pointer,
@@ -27,7 +27,7 @@ pub(super) enum Around {
 }
 
 impl<'t> Shape<'t> {
-    /// Takes the outermost part off.
+    /// Splits off the outermost pointer, list or map.
     pub(super) fn outer(self) -> Option<(Around, Shape<'t>)> {
         [
             ("*", Around::Pointer),
@@ -43,7 +43,7 @@ impl<'t> Shape<'t> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Field<'t> {
     pub(super) number: u64,
-    /// `None` if its own fields stand in its place.
+    /// The JSON name, or `None` for an inlined struct.
     pub(super) name: Option<&'t str>,
     pub(super) shape: Shape<'t>,
     /// `omitempty` in Go.
@@ -107,12 +107,11 @@ impl<'t> Types<'t> {
         all
     }
 
-    /// The type of a kind. `None` if the table does not have it.
     pub(super) fn of_kind(&self, api_version: &str, kind: &str) -> Option<&Type<'t>> {
         self.types.get(self.kinds.get(&(api_version, kind))?)
     }
 
-    /// The type that a field of another type names.
+    /// Resolves a type name. A leading dot refers to the package of `within`.
     pub(super) fn named(&self, name: &str, within: &Type<'t>) -> Option<&Type<'t>> {
         match name.strip_prefix('.') {
             Some(_) => self.types.get(&*[within.package, name].concat()),
@@ -120,7 +119,6 @@ impl<'t> Types<'t> {
         }
     }
 
-    /// What every object has.
     pub(super) fn metadata(&self) -> Option<&Type<'t>> {
         self.types.get("meta/v1.ObjectMeta")
     }

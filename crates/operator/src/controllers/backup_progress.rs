@@ -1,9 +1,10 @@
-//! The progress of a node's backups: which backup is the newest, and when the operator first saw it.
+//! Tracks a node's latest backup, and when the operator first saw it.
 
 use cluster_api::resources::NodeBackupEntry;
 use jiff::Timestamp;
 
-/// Identifies how new a backup is. The name is not enough: when the newest backup is removed, an older one becomes the newest.
+/// Identifies how recent a backup is. A changed name is not enough, because deleting the latest
+/// backup makes an older one the latest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BackupMark {
     sequence: i64,
@@ -36,25 +37,24 @@ impl BackupMark {
     }
 }
 
-/// The progress of a node's backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BackupProgress {
     pub(crate) highest: BackupMark,
-    /// The mark of the newest backup that exists now.
+    /// The mark of the latest backup that still exists.
     pub(crate) shown: BackupMark,
-    /// When this backup was first seen.
+    /// When that backup was first seen.
     pub(crate) at: Timestamp,
 }
 
 impl BackupProgress {
-    /// Updates the progress with the newest backup, seen at `now`.
+    /// Records the latest backup, as seen at `now`.
     pub(crate) fn update(&mut self, mark: BackupMark, now: Timestamp) {
         if mark.is_beyond(&self.highest) {
             self.highest = self.highest.max(&mark);
             self.at = now;
         } else {
-            // The newest backup was removed, and an older one is the newest now. Both times are by the
-            // node's clock, so their difference is the difference in age.
+            // The latest backup was deleted, exposing an older one. Both times are by the node's
+            // clock, so their difference is the difference in age.
             let older = self.shown.finished_at.duration_since(mark.finished_at);
             self.at = self
                 .at
@@ -91,13 +91,13 @@ mod tests {
         let next = mark(8, 800, 1300);
         progress.update(next, second(4900));
         assert_eq!(progress.at, second(4900));
-        // The newest backup is removed. The backup before it is as old as it was.
+        // Deleting the latest backup does not make the previous one look newer.
         progress.update(first, second(5000));
         assert_eq!(progress.at, second(4600));
-        // The removed backup comes back, for example from another disk.
+        // The deleted backup reappears, for example from another disk.
         progress.update(next, second(5100));
         assert_eq!(progress.at, second(4900));
-        // On a new disk, sequences begin at 1 again. A later time or a higher revision is enough.
+        // On a new disk, sequences restart at 1. A later time or a higher revision is enough.
         progress.update(mark(1, 900, 1200), second(5200));
         assert_eq!(progress.at, second(5200));
         progress.update(mark(2, 100, 1500), second(5300));

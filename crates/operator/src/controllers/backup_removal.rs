@@ -1,5 +1,5 @@
-//! Deletes an `EtcdBackup` when its Job was deleted. The garbage collector of Kubernetes does not do that, because an `EtcdBackup` is
-//! cluster-scoped and its owner is in a namespace.
+//! Deletes an `EtcdBackup` whose Job is gone. The Kubernetes garbage collector does not, because
+//! the `EtcdBackup` is cluster-scoped and its owner is namespaced.
 
 use super::on_change::{self, Answer};
 use crate::cache::Cache;
@@ -15,18 +15,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a Job that is not in the cache is taken to exist.
+/// How long to wait before rechecking a Job that is not in the cache.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
-/// A Job that an `EtcdBackup` names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct JobReference {
     name: String,
-    /// The uid, if the Job is an owner. The Job in the status has no uid.
+    /// Set for owners. The Job in the status has no UID.
     uid: Option<String>,
 }
 
-/// The Jobs of an `EtcdBackup`. If one does not exist, the `EtcdBackup` is deleted.
+/// Returns the Jobs that an `EtcdBackup` refers to. It is deleted if any of them is gone.
 fn job_references(request: &EtcdBackup) -> Vec<JobReference> {
     let owners = request.owner_references().iter();
     let mut named: Vec<_> = owners
@@ -61,7 +60,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     on_change::run(&context, &cache, NAME, act).await;
 }
 
-/// The `EtcdBackup`s that name a Job which is not in the cache, by their uid.
+/// Returns the `EtcdBackup`s that refer to a Job missing from the cache, sorted by UID.
 fn suspects(cache: &Cache) -> Vec<(Arc<EtcdBackup>, Vec<JobReference>)> {
     let jobs = cache.jobs.state();
     let names: BTreeSet<_> = jobs.iter().map(|job| job.name_any()).collect();
@@ -86,11 +85,11 @@ async fn remove(
     context: &Context,
     suspects: Vec<(Arc<EtcdBackup>, Vec<JobReference>)>,
 ) -> Result<(), kube::Error> {
-    // If the API server refuses something for one request, the other requests are still handled.
+    // An error for one request does not stop the others.
     let mut failed = None;
     for (request, jobs) in suspects {
         for missing in &jobs {
-            // A Job that is not in the cache can still exist: it has other labels, or it is too new.
+            // An uncached Job may still exist, if it has other labels or was just created.
             match job_exists(context, missing).await {
                 Ok(true) => continue,
                 Ok(false) => {}
@@ -109,7 +108,7 @@ async fn remove(
 }
 
 async fn job_exists(context: &Context, reference: &JobReference) -> Result<bool, kube::Error> {
-    // Anyone who can write the EtcdBackup can write any text here. No Job can have this name.
+    // The name is untrusted input. No Job can have an invalid one.
     if !is_origin(&reference.name) {
         return Ok(false);
     }

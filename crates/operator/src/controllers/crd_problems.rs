@@ -1,5 +1,5 @@
-//! Reports CRDs of another owner that lack what this operator writes: once as an event and in the log, and as a condition of
-//! `Backup/default` while it exists.
+//! Reports third-party CRDs that lack fields the operator writes: once as an event and in the log,
+//! and as a condition of `Backup/default` while it exists.
 
 use crate::cache::Cache;
 use crate::context::{Context, OtherFields};
@@ -12,12 +12,12 @@ use kube::runtime::reflector::ObjectRef;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The field manager of this condition.
 const MANAGER: &str = "etcd-lifeboat-operator-api";
 const CONDITION: ConditionType = ConditionType::ApiNotSupported;
 const TRY_AGAIN: Duration = Duration::from_secs(10);
 
-/// Reports once, and again for each `Backup/default`. A changed CRD ends the operator, so the problems stay the same here.
+/// Reports once, and again for each new `Backup/default`. The problems cannot change, because the
+/// operator exits when a CRD does.
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     let problems = &context.cluster.api_problems;
     context
@@ -77,7 +77,7 @@ async fn write_condition(context: &Context, cache: &Cache) -> Result<(), kube::E
     let conditions = backup.status.iter().flat_map(|status| &status.conditions);
     let was_reported = find_condition(conditions, CONDITION.name()).is_some();
     let problem = context.cluster.api_problems.etcd_backup.as_ref();
-    // Where all is well, the condition exists only if it was different before.
+    // Without a problem, write the condition only to clear an earlier report.
     if problem.is_none() && !was_reported {
         return Ok(());
     }

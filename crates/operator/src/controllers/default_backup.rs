@@ -1,5 +1,5 @@
-//! Creates `Backup/default` once and does not change it afterwards. A user who deletes it opts out, which a ConfigMap remembers.
-//! Deleting the CRD is not an opt-out.
+//! Creates `Backup/default` once and never modifies it. Deleting it is an opt-out, which is
+//! recorded in a ConfigMap. Deleting the CRD is not.
 
 use super::saved_backups;
 use crate::cache::Cache;
@@ -30,31 +30,28 @@ use std::time::Duration;
 
 const OPTED_OUT: &str = "optedOut";
 const TRY_AGAIN: Duration = Duration::from_secs(5);
-/// Whoever deletes the CRD to install another one has this time. While ours comes back, the API server can keep a `Backup/default` of ours for
-/// the other CRD.
+/// How long a user has to replace a deleted CRD. If ours were recreated meanwhile, the API server
+/// could keep our `Backup/default` under the replacement.
 const CRD_REPLACED_WITHIN: Duration = Duration::from_secs(10);
 
-/// The stored state: that `Backup/default` was created, and whether a user deleted it.
+/// Records that `Backup/default` was created, and whether a user deleted it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoredState {
-    /// The uid of the CRD at that time.
+    /// The UID of the CRD at that time.
     pub crd_uid: String,
-    /// Whether a user deleted `Backup/default`.
     pub opted_out: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClusterState {
-    /// The uid of the CRD, or `None` if it does not exist or is being deleted.
+    /// `None` if the CRD does not exist or is being deleted.
     pub crd_uid: Option<String>,
     pub exists: bool,
     pub memory: Option<StoredState>,
 }
 
-/// The next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Do nothing until something changes.
     Nothing,
     CreateCrd,
     Create,
@@ -81,17 +78,17 @@ pub(crate) fn decide(gate: bool, seen: &ClusterState) -> Decision {
         }
     };
     match &seen.memory {
-        // A user who creates it again opts in again.
+        // Recreating `Backup/default` opts back in.
         _ if seen.exists => remember(false),
         None => Decision::Create,
         Some(memory) if memory.opted_out => Decision::Nothing,
         Some(memory) if memory.crd_uid == *crd_uid => remember(true),
-        // The CRD was deleted, and with it an object that no user wanted to lose.
+        // `Backup/default` was deleted along with its CRD, which is not an opt-out.
         Some(_) => Decision::Create,
     }
 }
 
-/// Acts when `Backup/default` or its CRD was created or deleted.
+/// Reconciles whenever `Backup/default` or its CRD is created or deleted.
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     let crd = context.cluster.group.crd_name::<Backup>();
     let named = watcher::Config::default().fields(&format!("metadata.name={crd}"));
@@ -131,7 +128,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     }
 }
 
-/// Whether an event needs action. The objects of a list need it only when the list is complete.
+/// Returns false for the events of an incomplete list.
 fn needs_action<K>(event: watcher::Event<K>) -> bool {
     !matches!(event, watcher::Event::Init | watcher::Event::InitApply(_))
 }
@@ -145,7 +142,7 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
         match decision {
             Decision::Nothing => return Ok(()),
             Decision::CreateCrd => {
-                // Somebody deleted it, perhaps to install another one in its place.
+                // The CRD was deleted, possibly to install a replacement.
                 if seen.memory.is_some() {
                     tokio::time::sleep(CRD_REPLACED_WITHIN).await;
                     if read_state(context).await?.crd_uid.is_some() {
@@ -155,7 +152,7 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
                 context
                     .write(crds::apply_crds(&context.client, &context.cluster))
                     .await?;
-                // If the old CRD is still being deleted, that must end first.
+                // Wait in case the old CRD is still being deleted.
                 tokio::time::sleep(Duration::from_millis(500)).await;
             }
             Decision::Create => {
@@ -195,7 +192,7 @@ async fn reconcile(context: &Context) -> Result<(), kube::Error> {
     }
 }
 
-/// A reference to the CRD, for an event after `Backup/default` was deleted.
+/// Returns the target for events once `Backup/default` is gone.
 fn crd_reference(group: Group, seen: &ClusterState) -> ObjectReference {
     ObjectReference {
         api_version: Some("apiextensions.k8s.io/v1".into()),
@@ -225,9 +222,9 @@ async fn read_state(context: &Context) -> Result<ClusterState, kube::Error> {
             opted_out: data.get(OPTED_OUT).is_some_and(|value| value == "true"),
         })
     });
-    // Without the CRD there is no Backup, and the API server refuses the request.
+    // Without the CRD there is no Backup, and the request would fail.
     let exists = crd_uid.is_some() && backups.get_opt(DEFAULT_BACKUP).await?.is_some();
-    // It may have been deleted together with its CRD a moment ago, which is not an opt-out.
+    // The Backup may just have been deleted with its CRD, which is not an opt-out.
     if !exists && read_uid().await? != crd_uid {
         crd_uid = None;
     }
@@ -262,7 +259,7 @@ async fn create(context: &Context) -> Result<Option<Backup>, kube::Error> {
     };
     match context.write(creating).await {
         Ok(made) => Ok(Some(made)),
-        // The API server serves a CRD a moment after it was created.
+        // The API server takes a moment to serve a new CRD.
         Err(kube::Error::Api(status)) if status.code == 404 => {
             tokio::time::sleep(Duration::from_millis(200)).await;
             Ok(None)
@@ -272,8 +269,8 @@ async fn create(context: &Context) -> Result<Option<Backup>, kube::Error> {
     }
 }
 
-/// The request that creates a `Backup`, which the API server refuses if the CRD does not have all its fields. Another owner may replace the CRD
-/// at any moment, also after we have looked at it. The library cannot ask for this when it creates an object.
+/// Builds a create request that fails if the CRD lacks any of the fields, because a third party may
+/// replace the CRD at any time. kube-rs has no strict validation for creates.
 fn strict_creation(group: Group, backup: &Backup) -> Result<http::Request<Vec<u8>>, kube::Error> {
     let json = serde_json::to_vec(backup).map_err(kube::Error::SerdeError)?;
     http::Request::post(format!(

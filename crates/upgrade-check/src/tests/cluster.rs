@@ -1,4 +1,4 @@
-//! A cluster of three nodes that kubeadm has made, without a fault.
+//! Provides a healthy three-node kubeadm cluster for tests to modify.
 
 use crate::{Answer, Check, Etcd, Facts, Finding, Member, Seen, Survey};
 use jiff::Timestamp;
@@ -11,7 +11,6 @@ pub(super) fn time(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-/// An object with its key.
 #[derive(Clone)]
 pub(super) struct Stored {
     resource: String,
@@ -36,7 +35,6 @@ pub(super) fn members(learners: &[u64], ids: &[u64]) -> Option<Vec<Member>> {
 }
 
 impl Cluster {
-    /// It runs this version, with this etcd.
     pub(super) fn of(version: &str, etcd: &str) -> Self {
         let mut cluster = Cluster {
             facts: Facts {
@@ -85,7 +83,7 @@ impl Cluster {
         );
     }
 
-    /// Sets what kubeadm knows of the cluster.
+    /// Sets kubeadm's `ClusterConfiguration`.
     pub(super) fn kubeadm(&mut self, configuration: &str) {
         let data = json!({"ClusterConfiguration": configuration});
         self.add(
@@ -95,7 +93,7 @@ impl Cluster {
         );
     }
 
-    /// Adds an object, or replaces it.
+    /// Adds or replaces an object.
     pub(super) fn add(&mut self, resource: &str, name: &str, object: Value) {
         let stored = stored(resource, name, object);
         let path = "/metadata/name";
@@ -139,7 +137,7 @@ impl Cluster {
         check.answer(&files)
     }
 
-    /// The only finding.
+    /// Returns the only finding, and panics if there is not exactly one.
     pub(super) fn finding(&self) -> Finding {
         let findings = self.answer().findings;
         match findings.as_slice() {
@@ -154,7 +152,7 @@ impl Cluster {
     }
 }
 
-/// `name` can have a namespace before it.
+/// `name` may have the form `namespace/name`.
 pub(super) fn stored(resource: &str, name: &str, mut object: Value) -> Stored {
     let (namespace, name) = match name.split_once('/') {
         Some((namespace, name)) => (Some(namespace), name),

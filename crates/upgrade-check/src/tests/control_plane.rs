@@ -1,4 +1,4 @@
-//! etcd, flags, certificates, nodes.
+//! Tests the checks of etcd, flags, certificates and nodes.
 
 use super::cluster::{Cluster, members};
 use crate::{Breaks, Certainty};
@@ -60,7 +60,7 @@ fn removed_members_that_etcd_3_6_would_take_back_are_named() {
             r"sudo sed -i 's#/etcd:3[.]5[.][0-9]*-[0-9]*#/etcd:3.5.32-0#' /etc/kubernetes/manifests/etcd.yaml"
         ]
     );
-    // etcd 3.6 has believed this list already.
+    // etcd 3.6 already uses the stored list.
     cluster = Cluster::of("v1.34.4", "3.6.5");
     cluster.facts.etcd.stored = members(&[], &[1, 2, 3, 4]);
     cluster.is_well();
@@ -75,7 +75,7 @@ fn voters_that_are_stored_as_learners_are_found_if_there_are_two() {
     let finding = cluster.finding();
     assert_eq!(finding.check, "etcd-learners");
     assert!(finding.problem.contains("node-2, node-3"), "{finding:?}");
-    // A true learner is no fault.
+    // Actual learners are not a problem.
     cluster.facts.etcd.listed = members(&[2, 3], &[1, 2, 3]);
     cluster.is_well();
 }
@@ -96,7 +96,7 @@ fn etcd_that_is_too_old_for_3_7_and_a_downgrade_are_found() {
     let finding = cluster.finding();
     assert_eq!(finding.check, "etcd-patch-release");
     assert!(!finding.blocks && finding.certainty == Certainty::Possible);
-    // One member alone has nothing to agree on.
+    // A single member needs no rolling upgrade.
     cluster.facts.etcd.listed = members(&[], &[1]);
     cluster.facts.etcd.stored = members(&[], &[1]);
     cluster.is_well();
@@ -112,7 +112,7 @@ fn data_in_the_old_api_of_etcd_keeps_etcd_3_6_from_starting() {
     let finding = cluster.finding();
     assert_eq!((&*finding.check, finding.blocks), ("etcd-v2-data", true));
     assert!(finding.commands[0].contains("/v2/keys/"));
-    // It stays with 3.5.
+    // A patch upgrade stays on etcd 3.5.
     cluster.to = Some("1.33.9");
     cluster.is_well();
 }
@@ -212,7 +212,7 @@ fn flags_and_feature_gates_that_keep_a_component_from_starting_are_found_where_t
         gates.commands,
         ["kubectl -n kube-system edit configmap kubeadm-config"]
     );
-    // The older form of the same, and the kubelet.
+    // The older map form of `extraArgs`, then the kubelet.
     cluster.kubeadm("controllerManager: {extraArgs: {feature-gates: SidecarContainers=true}}");
     assert!(
         cluster
@@ -229,7 +229,7 @@ fn flags_and_feature_gates_that_keep_a_component_from_starting_are_found_where_t
             .problem
             .starts_with("The target version of kubelet")
     );
-    // It is known until then.
+    // The gate still exists in 1.36.
     cluster.to = Some("1.36.9");
     cluster.is_well();
 }
@@ -352,7 +352,7 @@ fn nodes_with_old_cgroups_are_refused_by_the_next_kubelet_or_by_kubeadm() {
     let file = "var/lib/kubelet/kubeadm-flags.env";
     let flags = "KUBELET_KUBEADM_ARGS=\"--fail-cgroupv1=false\"";
     cluster.files.insert(file.into(), flags.into());
-    // kubeadm does not ask whether the kubelet may.
+    // kubeadm ignores whether the kubelet allows cgroup v1.
     assert!(
         cluster
             .finding()
@@ -384,7 +384,7 @@ fn a_worker_that_is_behind_the_control_plane_still_has_old_cgroups_before_it() {
     let [of_kubeadm, of_its_file, of_kubelet] = problems[..] else {
         panic!("{findings:#?}");
     };
-    // The kubelet of node-1 has started with them, so its own file allows it.
+    // node-1's kubelet is running on cgroup v1, so its local configuration allows that.
     assert!(of_its_file.contains("The upgrade overwrites that file"));
     assert!(
         of_kubeadm.starts_with("Node node-1 uses")
@@ -393,7 +393,7 @@ fn a_worker_that_is_behind_the_control_plane_still_has_old_cgroups_before_it() {
     assert!(of_kubelet.starts_with("Node worker-1 uses cgroup v1"));
 }
 
-/// Of the name `x`, for one year.
+/// Issued to `x` and valid for one year.
 const CERTIFICATE: &str = include_str!("ends-2027-01-05.crt");
 
 #[test]

@@ -1,4 +1,4 @@
-//! Stored versions, and programs that write old ones.
+//! Tests the checks of stored versions, deprecated API clients and legacy CRDs.
 
 use super::cluster::Cluster;
 use crate::{Breaks, merged};
@@ -108,7 +108,7 @@ fn custom_resources_in_a_version_that_their_crd_has_lost_are_counted() {
     let both = json!([version("v1beta1", true, false), version("v1", true, true)]);
     cluster.add(CRD, NAME, crd(&both, &json!(["v1beta1", "v1"])));
     cluster.is_well();
-    // Somebody has trimmed the list.
+    // The version was removed from `storedVersions`.
     cluster.add(CRD, NAME, crd(&both, &json!(["v1"])));
     let finding = cluster.finding();
     assert_eq!(
@@ -118,14 +118,14 @@ fn custom_resources_in_a_version_that_their_crd_has_lost_are_counted() {
     assert!(finding.problem.starts_with(
         "1 widgets.example.com object is stored as v1beta1: shop/old (total across all versions: 2)"
     ));
-    // The second part would hide objects that the first one could not write.
+    // The patch runs only if the rewrite succeeds, or it would hide unmigrated objects.
     assert!(
         finding.commands.len() == 2
             && finding.commands[0].ends_with("> widgets.example.com.yaml")
             && finding.commands[1].contains("kubectl replace -f - && kubectl patch crd"),
         "{finding:?}"
     );
-    // And then the version.
+    // The version was also removed from the spec.
     let one = json!([version("v1", true, true)]);
     cluster.add(CRD, NAME, crd(&one, &json!(["v1"])));
     let finding = cluster.finding();
@@ -133,7 +133,7 @@ fn custom_resources_in_a_version_that_their_crd_has_lost_are_counted() {
         (&*finding.check, finding.blocks),
         ("unreadable-custom-resources", true)
     );
-    // Only the webhook knows how to convert them.
+    // Only the webhook can convert the objects.
     assert_eq!(finding.commands, [SAVE]);
 }
 
@@ -159,7 +159,7 @@ fn custom_resources_in_lost_versions_are_saved_before_the_api_server_writes_them
     assert_eq!(save, SAVE);
     let steps: Vec<_> = mend.split(" && ").collect();
     assert_eq!(steps.len(), 4, "{mend}");
-    // Both versions are there before the first object is read.
+    // Both versions are added before any object is read.
     assert!(steps[0].contains(r#""name":"v1alpha1""#) && steps[0].contains(r#""name":"v1beta1""#));
     assert!(steps[2].ends_with("kubectl replace -f -"));
     assert_eq!(steps[3].matches("/spec/versions/1").count(), 2);

@@ -1,9 +1,9 @@
-//! Objects can have anything where a check expects something.
+//! Tests that the checks tolerate malformed objects.
 
 use super::cluster::Cluster;
 use serde_json::{Value, json};
 
-/// The object with each of its parts replaced by each of these.
+/// Returns copies of the object, each with one field replaced by an unexpected value.
 fn mangled(object: &Value) -> Vec<Value> {
     let mut paths = vec![String::new()];
     let mut next = 0;

@@ -1,4 +1,4 @@
-//! Each fault is found, and a cluster without it has no finding.
+//! Tests that each problem is reported, and that a cluster without it has no findings.
 
 mod cluster;
 mod control_plane;

@@ -1,4 +1,4 @@
-//! Webhooks, aggregated APIs, disruption budgets and volumes.
+//! Tests the checks of webhooks, aggregated APIs, disruption budgets and volumes.
 
 use super::cluster::{Cluster, stored};
 use crate::Certainty;
@@ -53,7 +53,7 @@ fn a_webhook_that_keeps_the_next_api_server_from_starting_is_found_with_its_plac
     cluster.add("specs", "ops/hook", json!({}));
     cluster.add("endpointslices", "ops/hook-x", slice(false));
     assert!(cluster.finding().problem.contains("has no ready endpoints"));
-    // It only restarts.
+    // The webhook was ready recently, so it is only restarting.
     cluster
         .earlier
         .push(stored("endpointslices", "ops/hook-x", slice(true)));
@@ -150,7 +150,7 @@ fn a_webhook_that_an_upgrade_does_not_need_is_no_finding() {
         cluster.add(CONFIGURATIONS, "guard", harmless);
         cluster.is_well();
     }
-    // Each namespace has this label, also if it is stored without it.
+    // Every namespace has the name label, even if it is stored without it.
     cluster.add("namespaces", "kube-system", json!({}));
     cluster.add(CONFIGURATIONS, "guard", hook(&pods, not_system));
     let finding = cluster.finding();
@@ -204,7 +204,7 @@ fn an_api_that_nothing_serves_is_found_when_that_lasts() {
 
 const BUDGETS: &str = "poddisruptionbudgets";
 
-/// Of two pods, `desired` have to stay.
+/// Builds a budget for two pods, of which `desired` must stay available.
 fn budget(desired: u32, allowed: u32) -> Value {
     json!({"status": {"disruptionsAllowed": allowed, "expectedPods": 2, "currentHealthy": 2, "desiredHealthy": desired}})
 }
@@ -220,7 +220,7 @@ fn a_disruption_budget_that_never_lets_a_node_drain_is_found() {
         let finding = cluster.finding();
         assert!(finding.blocks && finding.commands[0].starts_with("kubectl patch pdb web -n shop"));
     }
-    // Some pods are not ready. That may be over soon.
+    // Some pods are not ready, which may be transient.
     let since = |time: &str| {
         let mut budget = budget(1, 0);
         budget["status"]["conditions"] =
@@ -302,7 +302,7 @@ fn pods_with_volumes_that_the_next_kubelet_does_not_mount_are_found() {
     );
     cluster.to = Some("1.35.13");
     cluster.is_well();
-    // A worker is behind, and its kubelet still has to pass that release.
+    // A lagging worker's kubelet has yet to reach the release that disables gitRepo.
     cluster.node("worker-1", "v1.32.13");
     assert!(cluster.finding().problem.contains("Kubelet 1.33 and later"));
 }
