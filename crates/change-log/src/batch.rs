@@ -1,5 +1,5 @@
-//! A batch is the set of consecutive changes that becomes one segment. Changes read from a database and
-//! changes received from a watch both pass through it, so both produce the same records.
+//! Collects the consecutive changes that become one segment. Changes from a database and from a
+//! watch both pass through a batch, so they produce the same records.
 
 use crate::Position;
 use crate::database::{Database, EdgeError, append_stored};
@@ -17,7 +17,7 @@ use std::ops::Range;
 
 /// The memory that one batch may use.
 pub(crate) const MAX_BATCH_BYTES: usize = 6 << 20;
-/// The memory that a change needs in addition to its record, allowing for the growth of a vector.
+/// The memory overhead of one change, allowing for vector growth.
 const ITEM_BYTES: usize = 2 * size_of::<Item>();
 
 /// One change in a batch. The ranges refer to `Batch::bytes`.
@@ -37,27 +37,26 @@ pub struct Writing<'w> {
     pub level: i32,
 }
 
-/// The parts of a segment's head that the changes themselves do not determine.
+/// The header fields that the changes themselves do not determine.
 pub(crate) struct Origin {
     pub(crate) life: Life,
     pub(crate) marks: Vec<Mark>,
     pub(crate) progress: Progress,
 }
 
-/// Supplies what a segment contains in addition to its changes.
+/// Supplies the previous records and lease TTLs that a segment stores along with its changes.
 pub(crate) trait Lookup {
-    /// The record that `key` had at `revision`, if it is still available.
+    /// Returns the record that `key` had at `revision`, if it is still available.
     fn record(
         &mut self,
         key: &[u8],
         revision: Revision,
     ) -> Result<Option<(Kind, Vec<u8>)>, EdgeError>;
 
-    /// The TTLs of these leases in seconds, omitting leases that no longer exist.
+    /// Returns the TTLs of these leases in seconds, omitting leases that no longer exist.
     fn lease_ttls(&self, ids: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, EdgeError>;
 }
 
-/// The changes that go into one segment.
 pub(crate) struct Batch {
     after: Position,
     to: Position,
@@ -81,9 +80,8 @@ impl Batch {
         }
     }
 
-    /// Reads as many changes after a position as fit in one segment, or `None` if there are none.
-    /// Records are ordered by revision, so the work depends on the changes and not on the size of the
-    /// database.
+    /// Reads as many changes after a position as fit in one segment, or returns `None` if there are
+    /// none. Records are ordered by revision, so the cost does not depend on the database size.
     pub(crate) fn from_database(
         database: &Database<'_>,
         after: Position,
@@ -170,8 +168,8 @@ impl Batch {
         }
     }
 
-    /// Writes the segment. `places` must cover everything before the batch, and covers the batch too
-    /// afterwards.
+    /// Writes the segment. `places` must cover everything before the batch, and is updated to
+    /// include it.
     pub(crate) fn write(
         mut self,
         origin: Origin,
@@ -246,7 +244,7 @@ fn write_previous(
     Ok(true)
 }
 
-/// Whether `record` is the version of the same key immediately before `next`.
+/// Returns whether `record` is the version of the same key immediately before `next`.
 fn precedes(record: &Record<'_>, next: &Record<'_>) -> bool {
     let version = record.content().version;
     record.key == next.key

@@ -9,8 +9,8 @@ use crate::error::SegmentError;
 use crate::record::{Record, RecordPlace};
 use crate::segment::{Segment, UNREADABLE_RECORD};
 
-/// The largest window size at which the windows of all segments fit in a budget. Small segments
-/// leave more to the others.
+/// Returns the largest window size at which all segments fit in the budget. Small segments leave
+/// more for the others.
 pub(crate) fn window_bytes(segments: &[&Segment<'_>], mut budget_bytes: usize) -> usize {
     let mut needs: Vec<_> = segments.iter().map(|one| one.max_block_bytes()).collect();
     needs.sort_unstable();
@@ -24,11 +24,11 @@ pub(crate) fn window_bytes(segments: &[&Segment<'_>], mut budget_bytes: usize) -
     usize::MAX
 }
 
-/// What the windows of all segments have in common.
+/// State shared by the windows of all segments.
 pub(crate) struct Shared {
     prefix: Box<[u8]>,
     window_bytes: usize,
-    /// The block that was decompressed last, and the indexes of its segment and of itself.
+    /// The most recently decompressed block. `block_of` holds its segment index and block index.
     block: Vec<u8>,
     block_of: Option<(usize, usize)>,
 }
@@ -55,7 +55,7 @@ impl Shared {
     }
 }
 
-/// Where the current record is.
+/// The location of the current record.
 enum Current {
     InWindow(RecordPlace),
     /// In the block with this index, because it is larger than the window.
@@ -66,7 +66,7 @@ enum Current {
 pub(crate) struct Window<'s, 'f> {
     segment: &'s Segment<'f>,
     index: usize,
-    /// Whole records, copied from a block.
+    /// Complete records, copied from a block.
     bytes: Vec<u8>,
     current: Option<Current>,
     /// The block, and the offset in it, of the first record after the window. `None` if there is
@@ -75,7 +75,7 @@ pub(crate) struct Window<'s, 'f> {
 }
 
 impl<'s, 'f> Window<'s, 'f> {
-    /// A cursor before the first record. `index` is unique among the segments that use `shared`.
+    /// Creates a cursor before the first record. `index` is unique among the users of `shared`.
     pub(crate) fn new(segment: &'s Segment<'f>, index: usize, shared: &Shared) -> Self {
         Window {
             segment,
@@ -86,7 +86,6 @@ impl<'s, 'f> Window<'s, 'f> {
         }
     }
 
-    /// The current record. `None` at the end.
     pub(crate) fn current<'r>(
         &'r self,
         shared: &'r mut Shared,
@@ -117,7 +116,7 @@ impl<'s, 'f> Window<'s, 'f> {
         Ok(())
     }
 
-    /// Takes as many records of the loaded block as fit.
+    /// Copies as many records from the loaded block as fit in the window.
     fn fill(&mut self, shared: &Shared, block: usize, offset: usize) -> Result<(), SegmentError> {
         let bytes = shared.block.as_slice();
         let (mut start, mut end, mut is_last) = (offset, offset, false);
@@ -147,8 +146,8 @@ impl<'s, 'f> Window<'s, 'f> {
             Some((block + 1, 0))
         };
         if let Some(records) = bytes.get(start..end).filter(|records| !records.is_empty()) {
-            // A buffer that grows a little with each refill leaves holes that are too small for the
-            // next one, so a window that will be refilled gets its full size at once.
+            // A buffer that grows a little with each refill fragments the heap, so a window that
+            // will be refilled gets its full size at once.
             let capacity = match self.rest {
                 Some(_) => shared.window_bytes.min(self.segment.max_block_bytes()),
                 None => records.len(),

@@ -1,4 +1,5 @@
-//! Which segments are merged, thinned and removed. Only their names decide, and no clock: one that jumps must not remove history.
+//! Decides which segments to merge, thin and remove. The decision uses segment names and never the
+//! current time, so that a clock jump cannot delete history.
 
 use crate::SegmentName;
 use jiff::SignedDuration;
@@ -7,25 +8,25 @@ use std::ops::Range;
 
 /// Merging needs a block of each segment in memory.
 const MAX_MERGED: usize = 12;
-/// A watch produces one segment a minute, so this period has as many as one merge takes.
+/// A watch produces one segment a minute, so this period fills exactly one merge.
 const SHORT_PERIOD_S: i64 = MAX_MERGED as i64 * 60;
-/// Backups alone produce up to three segments in that period. These are not worth compressing twice.
+/// Backups alone produce up to three segments per short period, too few to be worth recompressing.
 const MIN_MERGED_EARLY: usize = 4;
 const HOUR_S: i64 = 3600;
 const DAY_S: i64 = 24 * HOUR_S;
-/// Segments are complete for at least so many days.
+/// Segments are not thinned for at least this many days.
 const COMPLETE_DAYS: i64 = 2;
-/// A segment counts as no longer than this for the age of others: a clock may have jumped.
+/// Caps how much one segment adds to the age of older ones, in case the clock jumped.
 const MAX_SPAN: SignedDuration = SignedDuration::from_hours(25);
 
-/// A segment on the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stored {
     pub name: SegmentName,
     pub bytes: u64,
 }
 
-/// Orders segments, and splits off those whose changes another one has, too: a crash can leave them after a merge.
+/// Sorts the segments and splits off those that another one covers, which a crash during a merge
+/// can leave behind. Returns `(kept, replaced)`.
 #[must_use]
 pub fn without_replaced(mut all: Vec<Stored>) -> (Vec<Stored>, Vec<Stored>) {
     all.sort_by_key(|Stored { name, .. }| {
@@ -41,17 +42,17 @@ pub fn without_replaced(mut all: Vec<Stored>) -> (Vec<Stored>, Vec<Stored>) {
     })
 }
 
-/// Segments that become one.
+/// A range of segments to merge into one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Merge {
-    /// Their indexes.
     pub segments: Range<usize>,
-    /// Whether objects that are of no use later are left out.
+    /// Whether to omit objects that have no long-term value.
     pub thins: bool,
 }
 
-/// The next segments to merge, if there are any: those of 12 minutes that are over, then of an hour, then of a day. `stored` has the order of the names. The
-/// result has at most `max_bytes`, so that removing one segment does not remove all history.
+/// Returns the next merge: first within a finished 12-minute period, then an hour, then a day.
+/// `stored` must be sorted. A merged segment is at most `max_bytes`, so that removing one never
+/// removes all history.
 #[must_use]
 pub fn next_merge(stored: &[Stored], max_bytes: u64) -> Option<Merge> {
     let newest = stored.last()?.name.until.as_second();
@@ -96,8 +97,8 @@ pub fn next_merge(stored: &[Stored], max_bytes: u64) -> Option<Merge> {
     None
 }
 
-/// How many of the oldest segments are removed, so that the others have at most `max_bytes`, and begin at most `max_age` before the newest one. That
-/// one always stays: the log goes on from it.
+/// Returns how many of the oldest segments to remove so that the rest fit in `max_bytes` and
+/// `max_age`. The newest is always retained, because the log continues from it.
 #[must_use]
 pub fn expired(stored: &[Stored], max_bytes: u64, max_age: SignedDuration) -> usize {
     let (mut bytes, mut age) = (0u64, SignedDuration::ZERO);
@@ -119,7 +120,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Segments of five minutes, which follow one another. Each has 1 MiB.
+    /// Returns contiguous five-minute segments of 1 MiB each.
     fn segments(minutes: std::ops::Range<i64>) -> Vec<Stored> {
         let life = Life {
             number: 1,
@@ -142,7 +143,7 @@ mod tests {
             .collect()
     }
 
-    /// Merges until nothing is left to merge, in names alone.
+    /// Simulates merges until none is left.
     fn settled(mut stored: Vec<Stored>, max_bytes: u64) -> Vec<Stored> {
         while let Some(Merge { segments, thins }) = next_merge(&stored, max_bytes) {
             let merged = stored[segments.clone()].to_vec();
@@ -171,7 +172,7 @@ mod tests {
         for (one, next) in all.iter().zip(&all[1..]) {
             assert!(one.name.is_followed_by(&next.name));
         }
-        // So the end of one segment is not the end of all.
+        // The size cap keeps one removal from deleting all history.
         let small = settled(segments(0..WEEK), 100 * MIB);
         assert!(small.iter().all(|one| one.bytes <= 100 * MIB));
     }

@@ -1,9 +1,9 @@
-//! How far the log reaches without a gap, by the names of its segments alone.
+//! Determines from segment names alone how far the log extends without a gap.
 
 use crate::{Position, SegmentName};
 
-/// The last revision up to which every change after `revision` is in the log: `revision` itself if the next one is missing. `names` are those of one
-/// life of a cluster, in their order.
+/// Returns the last revision up to which the log has every change after `revision`, or `revision`
+/// itself if the next change is missing. `names` must be sorted and from one incarnation.
 #[must_use]
 pub fn known_to(names: &[SegmentName], revision: i64) -> i64 {
     let after = Position::end_of(revision);

@@ -1,4 +1,5 @@
-//! A database of etcd, as the log reads it: single records, and what tells one life of a cluster from another.
+//! Reads records from an etcd database, and checks whether it is from the same incarnation of the
+//! cluster as the log.
 
 use crate::Position;
 use crate::error::SegmentError;
@@ -16,7 +17,7 @@ use std::io;
 const KEY_BUCKET: &[u8] = b"key";
 const LEASE_BUCKET: &[u8] = b"lease";
 const META_BUCKET: &[u8] = b"meta";
-/// What is read of it. Users can write nothing there, but a file can be damaged.
+/// The only keys read from the `meta` bucket. Users cannot write there, but a file can be corrupt.
 const META_KEYS: [&[u8]; 4] = [
     b"term",
     b"consistent_index",
@@ -24,7 +25,7 @@ const META_KEYS: [&[u8]; 4] = [
     b"finishedCompactRev",
 ];
 
-/// Why the newest changes of a database cannot be read.
+/// An error from reading changes out of a database or writing them to the log.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EdgeError {
@@ -47,7 +48,7 @@ pub enum EdgeError {
 }
 
 impl EdgeError {
-    /// Whether the database has other content than etcd writes, so that it will be the same at the next reading.
+    /// Returns whether the database is corrupt, in which case retrying will not help.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
@@ -68,15 +69,15 @@ impl From<Failure> for EdgeError {
     }
 }
 
-/// A database from which changes are read.
+/// An etcd database from which changes are read.
 pub struct Database<'f> {
     bolt: Bolt<'f>,
-    /// The revision up to which history is compacted: earlier changes are missing.
+    /// The compaction revision. Earlier changes are missing.
     compacted: i64,
     progress: Progress,
 }
 
-/// Appends a record as etcd stored it. Without its value if that is too long.
+/// Appends a record as etcd stored it, omitting the value if it is too large.
 pub(crate) fn append_stored(
     value: &mut Value<'_>,
     is_deletion: bool,
@@ -100,8 +101,6 @@ pub(crate) fn append_stored(
 }
 
 impl<'f> Database<'f> {
-    /// # Errors
-    /// The file is not a database, or its bucket `meta` cannot be read.
     pub fn open(file: &'f dyn ReadAt) -> Result<Self, EdgeError> {
         let bolt = Bolt::open(file)?;
         let mut meta = BTreeMap::new();
@@ -132,7 +131,7 @@ impl<'f> Database<'f> {
         })
     }
 
-    /// A cursor over all records, ordered by revision.
+    /// Returns a cursor over all records, ordered by revision.
     pub(crate) fn records(&self) -> Result<Option<Cursor<'_, 'f>>, EdgeError> {
         Ok(self.bolt.cursor(KEY_BUCKET)?)
     }
@@ -142,7 +141,8 @@ impl<'f> Database<'f> {
         self.progress
     }
 
-    /// Changes up to here are missing, except the newest one of each key that exists.
+    /// Returns the compaction position. Up to there, only the newest change of each live key
+    /// remains.
     #[must_use]
     pub fn compacted(&self) -> Position {
         Position::end_of(self.compacted)
@@ -154,20 +154,14 @@ impl<'f> Database<'f> {
         Ok(last.map(|last| last.revision))
     }
 
-    /// The newest revision.
-    ///
-    /// # Errors
-    /// The database cannot be read.
+    /// Returns the newest revision.
     pub fn revision(&self) -> Result<i64, EdgeError> {
         let last = self.last()?.map_or(1, |last| last.main);
         Ok(last.max(self.compacted))
     }
 
-    /// Whether this database is an earlier state of the cluster whose log has these two segments, one after the other, and not of another life. Its
-    /// newest revision must be in the second one.
-    ///
-    /// # Errors
-    /// The database or the segment cannot be read.
+    /// Returns whether this database is an earlier state of the incarnation that logged these two
+    /// consecutive segments. Its newest revision must be in the second one.
     pub fn is_earlier(
         &self,
         before: Option<&Head>,
@@ -204,21 +198,17 @@ impl<'f> Database<'f> {
         Ok(false)
     }
 
-    /// Whether this database continues what was logged up to a segment with this head, and is not of another life of the cluster.
-    ///
-    /// # Errors
-    /// The database cannot be read.
+    /// Returns whether this database continues the log that ends with `head`, in the same
+    /// incarnation.
     pub fn continues(&self, head: &Head) -> Result<bool, EdgeError> {
         let (before, now) = (head.progress, self.progress);
-        // Raft never goes back.
+        // The Raft term and index never decrease.
         let is_later = before.term <= now.term && before.index <= now.index;
         Ok(self.has_last_of(head)?.unwrap_or(is_later))
     }
 
-    /// Whether the last record of a segment with this head is in this database. `None` if a compaction can have removed it.
-    ///
-    /// # Errors
-    /// The database cannot be read.
+    /// Returns whether this database has the segment's last record, or `None` if it may be
+    /// compacted.
     pub fn has_last_of(&self, head: &Head) -> Result<Option<bool>, EdgeError> {
         let LastRecord {
             revision,
@@ -239,8 +229,8 @@ impl<'f> Database<'f> {
         })
     }
 
-    /// Whether raft says that this database can be of the same life as a segment with this head: it never goes back, and each of its entries makes one revision
-    /// at most.
+    /// Returns whether the Raft index allows this database and the segment to be from one
+    /// incarnation. The index never decreases, and each entry creates at most one revision.
     #[must_use]
     pub fn fits(&self, head: &Head) -> bool {
         let entries = i128::from(head.progress.index) - i128::from(self.progress.index);
@@ -251,7 +241,6 @@ impl<'f> Database<'f> {
         (least..=entries.abs() + 1).contains(&revisions)
     }
 
-    /// The record of a revision.
     pub(crate) fn record(
         &self,
         records: &mut Cursor<'_, 'f>,
@@ -270,7 +259,7 @@ impl<'f> Database<'f> {
         Ok(Some((kind, stored)))
     }
 
-    /// Passes the key of each record between two positions, ordered by revision.
+    /// Calls `each` with the key of every record between two positions, in revision order.
     pub(crate) fn each_key(
         &self,
         after: Option<Position>,
@@ -303,10 +292,7 @@ impl<'f> Database<'f> {
         Ok(())
     }
 
-    /// The TTLs in seconds of those of these leases that exist.
-    ///
-    /// # Errors
-    /// The database cannot be read.
+    /// Returns the TTLs of these leases in seconds, omitting leases that do not exist.
     pub fn leases(&self, ids: impl Iterator<Item = i64>) -> Result<BTreeMap<i64, i64>, EdgeError> {
         let mut leases = BTreeMap::new();
         let Some(mut bucket) = self.bolt.cursor(LEASE_BUCKET)? else {
@@ -326,7 +312,7 @@ impl<'f> Database<'f> {
     }
 }
 
-/// The time to live of a lease (etcd-io/etcd: `server/lease/leasepb/lease.proto`): its second number.
+/// Reads a lease's TTL, which is field 2 (etcd-io/etcd: `server/lease/leasepb/lease.proto`).
 fn ttl_s(lease: &[u8]) -> Option<i64> {
     first_number(lease, 2).map(u64::cast_signed)
 }

@@ -1,34 +1,35 @@
-//! How much of the disk the log can have. This follows what the disk had over days, and not what is free at a moment: a backup that is being made
-//! takes much space for some minutes, and other programs do so, too. That must not cost history.
+//! Decides how much disk space the log may use. The budget follows the free space over several
+//! days, so that a brief shortage, caused by a backup run or another program, does not cost
+//! history.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The log has at most this part of what is free above the reserve, together with what it has.
+/// The log may use a tenth of the free space above the reserve, counting its own size as free.
 const PART_OF_FREE: u64 = 10;
 const MAX_BYTES: u64 = 4 << 30;
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// Less space costs history if it lasts for more than two days.
+/// A shortage costs history only if it lasts more than two days.
 const DAYS: usize = 3;
 
-/// What the log could have by the space of this moment.
+/// Returns the budget that the current free space alone would allow.
 #[must_use]
 pub fn limit_now(free_above_reserve_bytes: u64, own_bytes: u64) -> u64 {
     let usable = free_above_reserve_bytes.saturating_add(own_bytes);
     (usable / PART_OF_FREE).min(MAX_BYTES)
 }
 
-/// The highest limit of each of the last days.
+/// The log's disk budget, tracked as the highest limit on each of the last few days.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// When the newest of these days began. It can begin at any hour.
+    /// The start of the newest day, which can be at any hour.
     since: Timestamp,
     /// In bytes, the newest day first.
     highest: Vec<u64>,
 }
 
 impl Limits {
-    /// Of a log that has no others yet: what it has was allowed until now, and it grows a little before more is known.
+    /// Creates the initial budget, which allows the log's current size plus a little growth.
     #[must_use]
     pub fn first(own_bytes: u64) -> Self {
         Limits {
@@ -37,7 +38,8 @@ impl Limits {
         }
     }
 
-    /// The same after a look at the disk. A clock that jumps forward costs a day of them, and one that is set back costs nothing.
+    /// Returns the budget updated with a new sample. A forward clock jump drops one day of samples,
+    /// and a backward jump drops none.
     #[must_use]
     pub fn seen(&self, at: Timestamp, limit_now: u64) -> Self {
         let mut seen = self.clone();
@@ -54,7 +56,6 @@ impl Limits {
         seen
     }
 
-    /// What the log can have, in bytes.
     #[must_use]
     pub fn max_bytes(&self) -> u64 {
         let highest = self.highest.iter().copied().max();
@@ -74,7 +75,7 @@ mod tests {
 
     #[test]
     fn a_shortage_of_a_day_costs_no_history_and_one_that_lasts_does() {
-        // What was free above the reserve, and for how many hours.
+        // The length of the shortage in hours, and the expected budget in MiB.
         for (shortage_h, wanted) in [(0, 100), (1, 100), (24, 100), (47, 100), (72, 1)] {
             let mut limits = Limits::first(0);
             for at in 0..30 {
@@ -100,7 +101,7 @@ mod tests {
             limits = limits.seen(hour(at), MIB);
         }
         assert_eq!(limits.max_bytes(), 100 * MIB);
-        // It can go down again: a time of the far future does not stay.
+        // The budget can still shrink, because a far-future timestamp does not persist.
         for at in 3..80 {
             limits = limits.seen(hour(at), MIB);
         }

@@ -1,8 +1,7 @@
-//! Why a part of the log cannot be read or written.
+//! Defines the errors from reading a segment.
 
 use std::io;
 
-/// Why a segment cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SegmentError {

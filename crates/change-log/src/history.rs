@@ -1,4 +1,4 @@
-//! What the log knows about keys: every version, every deletion, and the state at a revision.
+//! Queries the log for the versions and deletions of keys, and for their state at a revision.
 
 use crate::marks::Marks;
 use crate::merged_segments::{InSegment, Merged};
@@ -9,44 +9,44 @@ use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// A version of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Version<'r> {
     pub record: Record<'r>,
-    /// The key did not change until here, or until its next version. After it, something is missing from the log.
+    /// The version is valid until the next one, or at most until this position, where coverage
+    /// ends.
     pub known_until: Position,
 }
 
 /// The state of a key at a revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
-    /// It had a value: the record as etcd stored it, and its revision. `None` if the value was too long for the log.
+    /// The key had a value. `stored` is etcd's record, or `None` if it was too large for the log.
     Exists {
         revision: i64,
         stored: Option<Vec<u8>>,
     },
-    /// It was deleted at this revision.
+    /// The key was deleted at this revision.
     Deleted { revision: i64 },
-    /// It was created later.
+    /// The key was created later.
     NotCreated,
-    /// It did not change until the end of the log: its state is that of a backup between this revision and the end.
+    /// The key is unchanged up to the end of the log, so any backup in that range has its state.
     NotChanged,
-    /// Something is missing from the log, and the key may have changed there.
+    /// The key may have changed during a gap in the log.
     Unknown,
 }
 
-/// The two readings around a moment.
+/// The two marks that bracket a revision or a point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Around {
-    /// The last reading before it.
+    /// The last mark before it.
     pub after: Option<Mark>,
-    /// The first reading that is not before it.
+    /// The first mark at or after it.
     pub until: Option<Mark>,
 }
 
 impl Around {
-    /// The second in which the change between the two marks was made, if they are as close together as
-    /// those of a watch.
+    /// Returns the second in which the change was made, if the marks are as close as those of a
+    /// watch.
     #[must_use]
     pub fn second(&self) -> Option<Timestamp> {
         let (after, until) = self.after.zip(self.until)?;
@@ -55,21 +55,21 @@ impl Around {
     }
 }
 
-/// The log of one life of a cluster.
+/// The log of one incarnation of a cluster.
 pub struct History<'f> {
     names: Vec<SegmentName>,
-    /// With trimmed heads.
+    /// The segments, with trimmed headers.
     segments: Vec<Segment<'f>>,
-    /// For each segment, the index of the last one that follows it without a gap and leaves out the
-    /// same keys.
+    /// For each segment, the index of the last one that follows it without a gap and omits the same
+    /// keys.
     alike_until: Vec<usize>,
     marks: Marks,
 }
 
 impl<'f> History<'f> {
-    /// Takes segments of one life of a cluster. Those that cannot be read are missing, and count as a gap.
+    /// Combines the segments of one incarnation. Missing segments count as gaps.
     ///
-    /// A head can be large, so open each segment only when the iterator is asked for it.
+    /// A header can be large, so the iterator should open each segment lazily.
     #[must_use]
     pub fn of(segments: impl IntoIterator<Item = Segment<'f>>) -> Self {
         let mut marks = Vec::new();
@@ -96,22 +96,19 @@ impl<'f> History<'f> {
         }
     }
 
-    /// The names of the segments, in their order. Where one is not followed by the next, changes are missing.
+    /// Returns the segment names in order. There may be gaps between them.
     #[must_use]
     pub fn segments(&self) -> &[SegmentName] {
         &self.names
     }
 
-    /// The segments that can be read, with their names, in their order.
     pub(crate) fn opened(&self) -> impl Iterator<Item = (&SegmentName, &Segment<'f>)> {
         self.names.iter().zip(&self.segments)
     }
 
-    /// Passes the versions of all keys that begin with `prefix`, ordered by key and then by revision: of each key the newest one up to and with
-    /// revision `after`, and all later ones up to and with revision `to`. Deletions are versions, too.
-    ///
-    /// # Errors
-    /// A segment is damaged.
+    /// Calls `each` with the versions, including deletions, of all keys with `prefix`, ordered by
+    /// key and revision. For each key, these are the newest version at or before `after` and all
+    /// later ones up to and including `to`.
     pub fn versions(
         &self,
         prefix: &[u8],
@@ -149,14 +146,11 @@ impl<'f> History<'f> {
         Ok(())
     }
 
-    /// The state of a key at a revision.
-    ///
-    /// # Errors
-    /// A segment is damaged.
+    /// Returns the state of a key at a revision.
     pub fn state(&self, key: &[u8], revision: i64) -> Result<State, InSegment> {
         let mut found = None;
         self.states(key, revision, &mut |one, state| {
-            // The first key with this prefix is the key itself, or it is not in the log.
+            // If the key is in the log, it is the first one with this prefix.
             found = (one == key).then_some(state);
             ControlFlow::Break(())
         })?;
@@ -167,10 +161,7 @@ impl<'f> History<'f> {
         }))
     }
 
-    /// Passes the states at a revision of all keys in the log that begin with `prefix`, ordered by key.
-    ///
-    /// # Errors
-    /// A segment is damaged.
+    /// Calls `each` with the state at `revision` of every logged key with `prefix`, in key order.
     pub fn states(
         &self,
         prefix: &[u8],
@@ -189,12 +180,12 @@ impl<'f> History<'f> {
         })
     }
 
-    /// The state of a key, of which this is the first version that matters.
+    /// Derives a key's state from its first relevant version.
     fn state_of(&self, version: &Version<'_>, revision: i64) -> State {
         let record = version.record;
         let main = record.revision.main;
         if main > revision {
-            // One that creates the key shows that it did not exist before.
+            // A version that creates the key shows that it did not exist before.
             let creates = record.kind != Kind::Deletion && record.content().version == 1;
             let is_known = creates && self.is_complete(record.key, revision, main);
             return if is_known {
@@ -220,7 +211,7 @@ impl<'f> History<'f> {
         left_out.is_some_and(|all| all.iter().any(|prefix| key.starts_with(prefix.as_bytes())))
     }
 
-    /// Up to where each change of a key is known, if the segment has it.
+    /// Returns the position up to which every change of `key` is logged, starting from `segment`.
     fn known_until(&self, key: &[u8], segment: usize) -> Position {
         let mut last = segment;
         while let Some([one, next]) = self.names.get(last..last + 2)
@@ -234,7 +225,7 @@ impl<'f> History<'f> {
         last.map_or(Position::end_of(0), |name| name.to)
     }
 
-    /// Whether the log has every change of a key between two revisions.
+    /// Returns whether the log has every change of a key between two revisions.
     fn is_complete(&self, key: &[u8], after: i64, to: i64) -> bool {
         let after = Position::end_of(after);
         let first = self.names.iter().position(|name| name.to >= after);
@@ -246,7 +237,7 @@ impl<'f> History<'f> {
         })
     }
 
-    /// The keys whose changes between two revisions are left out of the log. Each begins with one of these.
+    /// Returns the key prefixes that the log omits between two revisions.
     #[must_use]
     pub fn left_out(&self, after: i64, to: i64) -> BTreeSet<&str> {
         let (after, to) = (Position::end_of(after), Position::end_of(to));
@@ -257,11 +248,8 @@ impl<'f> History<'f> {
         prefixes.map(String::as_str).collect()
     }
 
-    /// The CRC-32C of the first record of a revision. Two lives of a cluster that have the same one had the same state then. `None` if the log does not
-    /// have it.
-    ///
-    /// # Errors
-    /// A segment is damaged.
+    /// Returns the CRC-32C of a revision's first record, if it is logged. Two incarnations with the
+    /// same checksum had the same state at that revision.
     pub fn record_of(&self, revision: i64) -> Result<Option<u32>, InSegment> {
         let wanted = Revision {
             main: revision,
@@ -283,14 +271,14 @@ impl<'f> History<'f> {
         Ok(None)
     }
 
-    /// When a revision was made: between two readings of the database.
+    /// Returns the marks between which a revision was created.
     #[must_use]
     pub fn time_of(&self, revision: i64) -> Around {
         let (after, until) = self.marks.around_revision(revision);
         Around { after, until }
     }
 
-    /// The revisions around a time. If the clock was set back and showed the time twice, the later moment counts.
+    /// Returns the marks around a time. If the clock was set back, the later occurrence is used.
     #[must_use]
     pub fn revisions_at(&self, time: Timestamp) -> Around {
         let (after, until) = self.marks.around_time(time);
@@ -298,7 +286,7 @@ impl<'f> History<'f> {
     }
 }
 
-/// A record that waits until it is known whether it is the newest one.
+/// An owned record, held until it is known to be the newest one.
 struct Owned {
     revision: etcd_file::mvcc::Revision,
     kind: Kind,

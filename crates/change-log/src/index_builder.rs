@@ -1,4 +1,4 @@
-//! Makes the table of places in one pass over a database, with bounded memory: sorted runs in a scratch file, merged.
+//! Builds the key index in one pass over a database, using an external merge sort to bound memory.
 
 use crate::Position;
 use crate::database::{Database, EdgeError};
@@ -10,14 +10,11 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io::{self, Write};
 
-/// Entries in memory: 8 MiB.
+/// The number of entries that are sorted in memory (8 MiB).
 const RUN: usize = 1 << 18;
 const CHUNK: usize = 400;
 
-/// Writes the places of all records of a database up to a position.
-///
-/// # Errors
-/// The database cannot be read, or the table cannot be written.
+/// Writes the key index for all records of a database up to a position.
 pub fn build_places(
     database: &Database<'_>,
     life: Life,
@@ -61,7 +58,7 @@ pub fn build_places(
     Ok(())
 }
 
-/// Sorts entries, and keeps the newest of each key. They come ordered by revision.
+/// Sorts the entries by hash and keeps the newest of each key. `run` must be in revision order.
 fn newest_of(run: &mut Vec<Entry>) -> impl Iterator<Item = Entry> {
     run.sort_by_key(|entry| entry.hash);
     let mut entries = run.drain(..).peekable();
@@ -78,7 +75,7 @@ fn newest_of(run: &mut Vec<Entry>) -> impl Iterator<Item = Entry> {
 struct Runs {
     file: Option<Box<dyn Scratch>>,
     bytes: u64,
-    /// Where each run is in the file.
+    /// The byte range of each run in the file.
     places: Vec<std::ops::Range<u64>>,
 }
 
@@ -103,7 +100,7 @@ impl Runs {
         Ok(())
     }
 
-    /// Passes the newest entry of each key, in the order of their hashes.
+    /// Writes the newest entry of each key, in hash order.
     fn merge(self, write: &mut dyn FnMut(Entry) -> io::Result<()>) -> Result<(), PlacesError> {
         let Some(file) = self.file else { return Ok(()) };
         let mut readers: Vec<_> = self
@@ -114,7 +111,7 @@ impl Runs {
                 chunk: Vec::new(),
             })
             .collect();
-        // Of two entries of a key, the one of the later run is newer, and comes first.
+        // For equal hashes, the entry from the later run is newer and is popped first.
         let mut heads = BinaryHeap::new();
         for (index, reader) in readers.iter_mut().enumerate() {
             if let Some(entry) = reader.next(&*file)? {
@@ -137,7 +134,7 @@ impl Runs {
 
 struct RunReader {
     rest: std::ops::Range<u64>,
-    /// The next entries, the first one last.
+    /// Buffered entries, in reverse order.
     chunk: Vec<Entry>,
 }
 

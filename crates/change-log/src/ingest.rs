@@ -1,4 +1,4 @@
-//! From a database into segments: whether it continues the log, where its new changes begin, and all of them.
+//! Finds where a database continues the log, and writes its new changes as segments.
 
 use crate::batch::{Batch, Lookup, Origin, Writing};
 use crate::database::{Database, EdgeError};
@@ -14,21 +14,19 @@ use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
-/// Where the log continues.
+/// The point from which the log continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Start {
     pub life: Life,
     /// Everything up to here is in the log, or was compacted before it was read.
     pub after: Position,
-    /// When everything up to `after` had been read. `None` if it was compacted.
+    /// The mark at which everything up to `after` had been read. `None` after a compaction gap.
     pub(crate) before: Option<Mark>,
 }
 
 impl Start {
-    /// Compares a database with the newest segment.
-    ///
-    /// # Errors
-    /// The database cannot be read.
+    /// Compares a database with the newest segment. Starts a new incarnation if it does not
+    /// continue it.
     pub fn of(
         database: &Database<'_>,
         cluster_id: u64,
@@ -57,7 +55,7 @@ impl Start {
         })
     }
 
-    /// The start of the segment that follows this one.
+    /// Returns the start of the segment that follows this one.
     #[must_use]
     pub fn after_segment(name: &SegmentName, head: &Head) -> Self {
         Start {
@@ -67,24 +65,21 @@ impl Start {
         }
     }
 
-    /// The same start, given that etcd had no further changes when it was at `revision` at time `at`.
+    /// Notes that etcd was still at `revision` at time `at`, unless the start already has a mark.
     #[must_use]
     pub fn unchanged_at(self, revision: i64, at: Timestamp) -> Self {
         let before = self.before.or(Some(Mark::new(revision, at)));
         Start { before, ..self }
     }
 
-    /// Whether these places can be used: they belong to this life, and know nothing that is not in the log.
+    /// Returns whether the key index is from this incarnation and is not ahead of the log.
     #[must_use]
     pub fn fits(&self, places: &Places<'_>) -> bool {
         places.life() == self.life && places.up_to() <= self.after
     }
 
-    /// Writes all changes of a database since the start, each segment to a file that `create` returns,
-    /// and returns their heads. `taken_at` is when the snapshot of the database was taken.
-    ///
-    /// # Errors
-    /// The database cannot be read, or a segment cannot be written.
+    /// Writes the database's changes since this start, one segment per file from `create`, and
+    /// returns the headers. `taken_at` is when the snapshot was taken.
     pub fn take<W: Write>(
         &self,
         (database, taken_at): (&Database<'_>, Timestamp),

@@ -1,15 +1,16 @@
-//! The change log: every change of every key, as etcd stored it, on the disk of the node.
+//! Reads and writes the change log, an on-disk record of every change to every key.
 //!
-//! etcd keeps each version of a key until a compaction, and the API server compacts every five minutes. A program that reads the newest changes
-//! often enough has the whole history. This crate has the format, and reads and writes it; others open the files. `docs/reference/backup-format.md` describes the format
-//! byte by byte.
+//! etcd keeps each version of a key until it is compacted, which the API server does every five
+//! minutes, so reading the newest changes often enough captures the complete history. This crate
+//! implements the format (see `docs/reference/backup-format.md`); callers open the files.
 //!
-//! - [`Database`], [`Start`]: the newest changes of a database. [`key_index`]: where the record from before a change is.
-//! - [`WatchBatch`], [`Continuity`]: the same changes from the events of a watch.
-//! - [`Segment`], [`merge`]: a part of the log, and several as one.
-//! - [`History`]: what the log knows about a key.
-//! - [`Changes`]: what leads from a database to a later revision. [`known_to`]: up to which one.
-//! - [`compaction`]: which segments are merged, thinned and removed. [`Limits`]: how much of the disk all of them can have.
+//! - [`Database`], [`Start`]: ingest the newest changes of a database.
+//! - [`WatchBatch`], [`Continuity`]: ingest the same changes from a watch.
+//! - [`key_index`]: finds the record that a change replaced.
+//! - [`Segment`], [`merge`]: read and merge the files of the log.
+//! - [`History`]: queries the versions of keys.
+//! - [`Changes`], [`known_to`]: roll a database forward to a later revision.
+//! - [`compaction`], [`Limits`]: decide what to merge, thin and remove, and the disk budget.
 
 mod batch;
 mod bounded_reader;

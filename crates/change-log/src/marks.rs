@@ -1,5 +1,5 @@
-//! The marks of a history, delta-encoded. A busy cluster has one for each second, so a week has
-//! 604,800. Each takes about 3 bytes here instead of 24.
+//! Stores the marks of a history, delta-encoded. A busy cluster has one per second, or 604,800 a
+//! week. Each takes about 3 bytes here instead of 24.
 
 use crate::Mark;
 use etcd_file::wire::{varint, write_varint};
@@ -88,7 +88,7 @@ impl Marks {
         })
     }
 
-    /// The last mark below a revision, and the mark after it.
+    /// Returns the last mark below a revision, and the mark after it.
     pub(crate) fn around_revision(&self, revision: i64) -> (Option<Mark>, Option<Mark>) {
         let is_below = |chunk: &Chunk| chunk.first.revision < revision;
         let chunk = self.chunks.partition_point(is_below).saturating_sub(1);
@@ -102,8 +102,8 @@ impl Marks {
         (before, None)
     }
 
-    /// The last mark at or before a time, and the mark after it. Times are not ordered, because a
-    /// clock can be set back.
+    /// Returns the last mark at or before a time, and the mark after it. Times are not ordered,
+    /// because a clock can be set back.
     pub(crate) fn around_time(&self, time: Timestamp) -> (Option<Mark>, Option<Mark>) {
         let (mut before, mut next) = (None, None);
         let chunks = self.chunks.partition_point(|chunk| chunk.earliest <= time);

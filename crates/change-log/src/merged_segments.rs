@@ -1,4 +1,4 @@
-//! The records of several segments as if they were one.
+//! Reads several segments as one ordered stream of records, and merges them into a new segment.
 
 use crate::bounded_reader::{Shared, Window, window_bytes};
 use crate::error::SegmentError;
@@ -14,11 +14,11 @@ use std::io::{self, Write};
 /// Memory for the records of all segments that are read at once.
 const BUDGET_BYTES: usize = 16 << 20;
 
-/// One of several segments cannot be read.
+/// An error in one of several segments.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct InSegment {
-    /// Its index.
+    /// The index of the segment that failed.
     pub index: usize,
     pub error: SegmentError,
 }
@@ -27,7 +27,8 @@ fn in_segment(index: usize) -> impl Fn(SegmentError) -> InSegment {
     move |error| InSegment { index, error }
 }
 
-/// Goes through the records of several segments of one life of a cluster, ordered by key and then by revision. Each record comes once.
+/// A cursor over several segments of one incarnation. Yields each record once, ordered by key and
+/// then by revision.
 pub struct Merged<'s, 'f> {
     /// In the order of the segments.
     windows: Vec<Window<'s, 'f>>,
@@ -45,11 +46,8 @@ struct Next {
 }
 
 impl<'s, 'f> Merged<'s, 'f> {
-    /// The records whose key begins with `prefix`. Needs 16 MiB of memory and one block at most,
+    /// Opens a cursor over the keys with `prefix`. Uses at most 16 MiB plus one block of memory,
     /// for any number of segments.
-    ///
-    /// # Errors
-    /// A segment cannot be read, or is damaged.
     pub fn of(
         segments: impl Iterator<Item = &'s Segment<'f>>,
         prefix: &[u8],
@@ -99,10 +97,7 @@ impl<'s, 'f> Merged<'s, 'f> {
         Ok(())
     }
 
-    /// The next record, and the index of the newest segment that has it.
-    ///
-    /// # Errors
-    /// A segment cannot be read, or is damaged.
+    /// Returns the next record and the index of the newest segment that has it.
     // Not an iterator: the record is in a block that the next call may replace.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<(Record<'_>, usize)>, InSegment> {
@@ -132,7 +127,6 @@ impl<'s, 'f> Merged<'s, 'f> {
     }
 }
 
-/// Why segments cannot be merged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MergeError {
@@ -140,15 +134,12 @@ pub enum MergeError {
     Segment(#[from] InSegment),
     #[error(transparent)]
     Write(#[from] io::Error),
-    /// Something is missing between them, or there is none.
+    /// There is a gap between the segments, or there are no segments.
     #[error("the segments are not contiguous")]
     Apart,
 }
 
-/// Writes segments that follow one another as one. Keys that begin with one of `left_out` are left out.
-///
-/// # Errors
-/// See [`MergeError`].
+/// Merges contiguous segments into one, omitting keys with a prefix in `left_out`.
 pub fn merge(
     segments: &[Segment<'_>],
     left_out: &[&str],
@@ -179,7 +170,7 @@ pub fn merge(
     Ok(head)
 }
 
-/// The head of all segments together.
+/// Combines the headers. Returns `None` if the segments are not contiguous.
 fn joined(segments: &[Segment<'_>]) -> Option<Head> {
     let heads = || segments.iter().map(Segment::head);
     let follow = heads().zip(heads().skip(1)).all(|(one, next)| {
@@ -218,7 +209,7 @@ mod tests {
 
     type Records = BTreeMap<(String, i64), usize>;
 
-    /// A segment with values of the given lengths.
+    /// Builds a segment with values of the given lengths.
     fn segment(records: &Records) -> Segment<'static> {
         let mut file = Vec::new();
         let mut writer = SegmentWriter::new(&mut file, 1).unwrap();

@@ -1,15 +1,16 @@
-//! How far changes were read.
+//! Defines positions in the sequence of etcd's changes.
 
 use etcd_file::mvcc::Revision;
 use std::fmt;
 use std::str::FromStr;
 
-/// The last change that was read: usually the last one of a revision. A transaction with more changes than fit in memory is read in parts.
+/// The last change that was read. This is usually the end of a revision, but a transaction that
+/// does not fit in memory is read in parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position(Revision);
 
 impl Position {
-    /// Everything up to and with this revision.
+    /// Returns the position after all changes of a revision.
     #[must_use]
     pub fn end_of(main: i64) -> Self {
         Position(Revision {
@@ -18,19 +19,18 @@ impl Position {
         })
     }
 
-    /// Everything up to and with this change of a revision.
+    /// Returns the position just after this change.
     #[must_use]
     pub fn at(revision: Revision) -> Self {
         Position(revision)
     }
 
-    /// The revision that it is in, or at the end of.
     #[must_use]
     pub fn main(self) -> i64 {
         self.0.main
     }
 
-    /// The last revision of which everything is before it, or at it.
+    /// Returns the last revision that is included completely.
     #[must_use]
     pub fn complete(self) -> i64 {
         match self.0.sub {
@@ -39,18 +39,17 @@ impl Position {
         }
     }
 
-    /// The last change, with the highest number in its revision if it is the end of that.
+    /// Returns the last included change. Its sub-revision is `i64::MAX` at the end of a revision.
     pub(crate) fn revision(self) -> Revision {
         self.0
     }
 
-    /// Whether this change is not after it.
     #[must_use]
     pub fn includes(self, revision: Revision) -> bool {
         revision <= self.0
     }
 
-    /// The first revision that can be after it.
+    /// Returns the first revision that can follow this position.
     #[must_use]
     pub fn next(self) -> Revision {
         match self.0.sub.checked_add(1) {
@@ -75,7 +74,6 @@ impl fmt::Display for Position {
     }
 }
 
-/// The text is not a position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected a revision such as 12345 or 12345.6")]
 pub struct NotAPosition;

@@ -1,52 +1,50 @@
-//! One change of one key, as etcd stored it.
+//! Encodes and decodes log records, each of which is one change to one key.
 
 use etcd_file::bolt::Value;
 use etcd_file::mvcc::{KeyValue, Revision};
 use etcd_file::wire::{length_prefixed, varint, write_varint};
 use std::ops::Range;
 
-/// A longer record is stored without its value, so that memory has a limit. etcd accepts requests of 1.5 MiB by default.
+/// Larger records are stored without their value, to bound memory. etcd's default request limit is
+/// 1.5 MiB.
 pub const MAX_RECORD_BYTES: usize = 8 << 20;
 
-/// What a change did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Put,
     Deletion,
-    /// A put whose value was too long for the log.
+    /// A put whose value was too large for the log.
     PutWithoutValue,
 }
 
-/// One change of one key.
+/// One change to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Record<'r> {
     pub revision: Revision,
     pub kind: Kind,
-    /// The key.
     pub key: &'r [u8],
-    /// The record as etcd stored it: a message `mvccpb.KeyValue`.
+    /// The `mvccpb.KeyValue` message as etcd stored it.
     pub stored: &'r [u8],
 }
 
-/// In a block, how the revision of a record is stored.
+/// Record tags in a block. Only `PUT` takes its revision from the stored record.
 const PUT: u64 = 0;
 const PUT_WITH_REVISION: u64 = 1;
 const DELETION: u64 = 2;
 const PUT_WITHOUT_VALUE: u64 = 3;
 
-/// A part of a record. It is always within it.
+/// Slices a record. The range comes from decoding it, so it is always in bounds.
 fn part(bytes: &[u8], range: Range<u64>) -> &[u8] {
     let range = range.start as usize..range.end as usize;
     bytes.get(range).unwrap_or_default()
 }
 
-/// The content of a record as etcd stored it, without its value.
 fn decode(stored: &[u8]) -> Option<KeyValue> {
     KeyValue::decode(&mut Value::whole(stored)).ok()
 }
 
 impl<'r> Record<'r> {
-    /// Takes a record of the database. `None` if it is damaged.
+    /// Parses a record from the database. Returns `None` if it is corrupt.
     #[must_use]
     pub fn of(revision: Revision, is_deletion: bool, stored: &'r [u8]) -> Option<Self> {
         Some(Record {
@@ -60,24 +58,24 @@ impl<'r> Record<'r> {
         })
     }
 
-    /// Its numbers, and where its value is in `stored`.
+    /// Decodes the numeric fields and the location of the value in `stored`.
     #[must_use]
     pub fn content(&self) -> KeyValue {
         decode(self.stored).unwrap_or_default()
     }
 
-    /// The value of the key. `None` after a deletion, and if it was too long for the log.
+    /// Returns the value, or `None` for a deletion or a value that was too large for the log.
     #[must_use]
     pub fn value(&self) -> Option<&'r [u8]> {
         (self.kind == Kind::Put).then(|| part(self.stored, self.content().value))
     }
 
-    /// Whether the key existed before this change.
+    /// Returns whether the key existed before this change.
     pub(crate) fn has_predecessor(&self) -> bool {
         self.kind == Kind::Deletion || self.content().version > 1
     }
 
-    /// The order in a segment.
+    /// Returns the record's sort key within a segment.
     pub(crate) fn order(&self) -> (&'r [u8], Revision) {
         (self.key, self.revision)
     }
@@ -99,18 +97,18 @@ impl<'r> Record<'r> {
     }
 }
 
-/// Where the parts of a record are in a block.
+/// The location of a record's fields in a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RecordPlace {
     revision: Revision,
     kind: Kind,
     key: Range<usize>,
-    /// The record ends with it.
+    /// The last field of the record.
     stored: Range<usize>,
 }
 
 impl RecordPlace {
-    /// Finds the record that begins at `start`.
+    /// Parses the record that starts at `start`.
     pub(crate) fn at(block: &[u8], start: usize) -> Option<Self> {
         let bytes = block.get(start..)?;
         let (head, rest) = varint(bytes)?;
@@ -151,7 +149,7 @@ impl RecordPlace {
     }
 }
 
-/// A record as etcd would store it with an empty value.
+/// Encodes a record as etcd would store it with an empty value.
 pub(crate) fn without_value(key: &[u8], content: &KeyValue) -> Vec<u8> {
     let mut out = vec![1 << 3 | 2];
     write_varint(&mut out, key.len() as u64);
@@ -187,7 +185,7 @@ mod tests {
         let records = [
             Record::of(revision(7, 3), false, &put).unwrap(),
             Record::of(revision(8, 0), true, &deletion).unwrap(),
-            // The marker that raises revisions is empty.
+            // The marker record of a revision bump is empty.
             Record::of(revision(1_000_000_000, 0), false, b"").unwrap(),
             Record {
                 kind: Kind::PutWithoutValue,

@@ -1,6 +1,7 @@
-//! What leads from a database to a later revision: the changes of the log between them, in the order in which etcd made them.
+//! Collects the logged changes that roll a database forward to a later revision, in commit order.
 //!
-//! Mostly, only the newest change of each key has its value. The others are there because etcd counts the changes of a key when it starts.
+//! Usually only the newest change of each key keeps its value. The others are needed because etcd
+//! counts each key's changes at startup.
 
 use crate::coverage::known_to;
 use crate::database::{Database, EdgeError};
@@ -14,16 +15,16 @@ use etcd_file::{Progress, ScratchSource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// So many records that are the same in the database show that the log is of its life of the cluster.
+/// This many matching records show that the log and the database are from the same incarnation.
 const COMPARED: usize = 1000;
-/// Segments that are read at once. Each needs a block in memory. A change that is replaced in a later group keeps its value.
+/// How many segments are read at once. Each needs a block in memory. A change that is superseded
+/// only in a later group keeps its value.
 const MAX_MERGED: usize = 24;
-/// That of an etcd without any change (etcd: `server/storage/mvcc/kvstore.go`, `NewStore`).
+/// The revision of an empty etcd (etcd: `server/storage/mvcc/kvstore.go`, `NewStore`).
 const FIRST_REVISION: i64 = 1;
-/// More leases than a database can have that is changed here.
+/// More leases than a database that is rolled forward can have.
 const MAX_LEASES: usize = 1 << 19;
 
-/// Why the log does not lead to a later revision.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangesError {
@@ -54,7 +55,7 @@ pub enum ChangesError {
     Stopped,
 }
 
-/// Changes, ordered by revision.
+/// The changes that roll a database forward, ordered by revision.
 pub struct Changes {
     sorted: Sorted,
     after: Revision,
@@ -63,7 +64,7 @@ pub struct Changes {
     left_out: Vec<String>,
 }
 
-/// A record that waits until it is known whether another one replaces it.
+/// An owned record, held until it is known whether a later one supersedes it.
 struct Waiting {
     key: RecordKey,
     kind: Kind,
@@ -98,7 +99,7 @@ fn in_segment(error: SegmentError) -> ChangesError {
     ChangesError::Segment(InSegment { index: 0, error })
 }
 
-/// Whether a database has a record. Unknown if a compaction can have removed it.
+/// Returns whether the database has the record, or `None` if it may have been compacted.
 fn has(database: &Database<'_>, record: &Record<'_>) -> Result<Option<bool>, EdgeError> {
     let Some(mut records) = database.records()? else {
         return Ok(Some(false));
@@ -111,11 +112,8 @@ fn has(database: &Database<'_>, record: &Record<'_>) -> Result<Option<bool>, Edg
 }
 
 impl History<'_> {
-    /// Whether a database is an earlier state of the life of the cluster that this log has. What the log has from before the end of the database must
-    /// be in it.
-    ///
-    /// # Errors
-    /// The database or the log cannot be read.
+    /// Returns whether a database is an earlier state of this log's incarnation. The records that
+    /// were logged up to the database's revision must match it.
     pub fn continues(&self, database: &Database<'_>) -> Result<bool, ChangesError> {
         let revision = database.revision()?;
         let end = Position::end_of(revision);
@@ -124,7 +122,7 @@ impl History<'_> {
         let mut near = self
             .opened()
             .filter(|(name, _)| name.to >= end && name.after <= end);
-        // Every cluster began with nothing, so there is nothing to compare.
+        // Every cluster starts empty, so there is nothing to compare.
         if revision == FIRST_REVISION {
             return Ok(near.next().is_some());
         }
@@ -160,11 +158,7 @@ impl History<'_> {
         Ok(compared > 0)
     }
 
-    /// The revision of a logged change that a database should have, but lacks or has with other
-    /// content.
-    ///
-    /// # Errors
-    /// The database or the log cannot be read.
+    /// Returns the revision of a logged change that is missing from the database or differs in it.
     pub fn contradiction(&self, database: &Database<'_>) -> Result<Option<i64>, ChangesError> {
         let (compacted, revision) = (database.compacted(), database.revision()?);
         let Some(mut stored) = database.records()? else {
@@ -186,10 +180,7 @@ impl History<'_> {
         Ok(None)
     }
 
-    /// The changes after the end of a database, up to and with revision `to`.
-    ///
-    /// # Errors
-    /// See [`ChangesError`].
+    /// Returns the changes after the database's revision, up to and including `to`.
     pub fn changes(
         &self,
         database: &Database<'_>,
@@ -210,7 +201,7 @@ impl History<'_> {
             .opened()
             .filter(|(name, _)| name.to > start && name.after < end);
         let between: Vec<_> = between.collect();
-        // What one segment leaves out cannot be continued from the others.
+        // Keys that any one segment omits cannot be rolled forward.
         let left_out = between.iter().flat_map(|(_, one)| &one.head().left_out);
         let left_out: BTreeSet<_> = left_out.cloned().collect();
         let is_left_out = |key: &[u8]| {
@@ -232,7 +223,7 @@ impl History<'_> {
                 if progress(record.stored.len() as u64).is_break() {
                     return Err(ChangesError::Stopped);
                 }
-                // Segments also have records from before their changes.
+                // Segments also hold the records that their changes replaced.
                 let is_change = !start.includes(record.revision) && end.includes(record.revision);
                 if !is_change || is_left_out(record.key) {
                     continue;
@@ -257,11 +248,8 @@ impl History<'_> {
         })
     }
 
-    /// The TTLs of leases in seconds, by ID. Those that had ended when the log was read are
-    /// missing.
-    ///
-    /// # Errors
-    /// A segment cannot be read.
+    /// Returns the TTLs in seconds by lease ID, omitting leases that had expired when they were
+    /// logged.
     pub fn ttls_s(&self, leases: &BTreeSet<i64>) -> Result<BTreeMap<i64, i64>, InSegment> {
         let mut found = BTreeMap::new();
         for (index, (_, segment)) in self.opened().enumerate() {
@@ -281,7 +269,7 @@ impl History<'_> {
 
 struct Sorting<'s> {
     sorter: Sorter<'s>,
-    /// Those of keys that exist at the end.
+    /// The leases of keys that exist at the target revision.
     leases: BTreeSet<i64>,
 }
 
@@ -313,10 +301,7 @@ impl Sorting<'_> {
 }
 
 impl Changes {
-    /// The next change, as etcd stored it.
-    ///
-    /// # Errors
-    /// The temporary file cannot be read, or a change is missing.
+    /// Returns the next change as etcd stored it. Fails if a change is missing.
     // Not an iterator: the record is in a buffer that the next call replaces.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<(RecordKey, &[u8])>, ChangesError> {
@@ -331,7 +316,7 @@ impl Changes {
             };
         };
         let key = RecordKey::parse(key).map_err(io::Error::other)?;
-        // A transaction takes a revision only if it changes something, and its changes count from 0.
+        // Revisions are consecutive, as only writes consume one, and sub-revisions start at 0.
         let follows = Position::at(self.after).next() == key.revision
             || key.revision.sub == 0 && self.after.main.checked_add(1) == Some(key.revision.main);
         if is_complete && !follows {
@@ -341,13 +326,13 @@ impl Changes {
         Ok(Some((key, stored)))
     }
 
-    /// The leases of the keys that exist at the end and were changed.
+    /// Returns the leases of the changed keys that exist at the target revision.
     #[must_use]
     pub fn leases(&self) -> &BTreeSet<i64> {
         &self.leases
     }
 
-    /// Keys that begin with one of these are not in the log any more, so they stay as they are in the database.
+    /// Returns the key prefixes that the log omits. These keys keep their state from the database.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         &self.left_out

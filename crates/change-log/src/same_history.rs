@@ -1,19 +1,17 @@
-//! Whether two databases are of one life of a cluster.
+//! Determines whether two databases are from the same incarnation of a cluster.
 
 use crate::database::{Database, EdgeError};
 use etcd_file::mvcc::{KeyValue, RecordKey, Revision};
 use std::collections::BTreeMap;
 
-/// So many keys that were created at the same revisions are no accident.
+/// This many keys with the same create revisions are no coincidence.
 const TELLING: usize = 32;
-/// So many keys are compared.
 const COMPARED: usize = 64;
 
-/// Whether two databases can be of the same life of a cluster: the newest record of the later one, up to the revision of the earlier one, must be in that one,
-/// too. If there is none, because all keys were changed since and a compaction has removed what they were, its keys must be. `None` if nothing tells them apart.
+/// Returns whether two databases can be from the same incarnation, or `None` if it cannot be told.
 ///
-/// # Errors
-/// One of them cannot be read.
+/// The later database's newest record at or before the earlier one's revision must be in both. If
+/// compaction has removed all such records, the keys' create revisions are compared instead.
 pub fn has_same_past(one: &Database<'_>, other: &Database<'_>) -> Result<Option<bool>, EdgeError> {
     let (own, others) = (one.revision()?, other.revision()?);
     let (later, earlier, revision) = match own < others {
@@ -51,19 +49,20 @@ fn has_same_record(
     let found = earlier.record(&mut earlier_records, last.revision)?;
     Ok(match (own, found) {
         (Some((_, own)), Some((_, found))) => Some(own == found),
-        // Some versions of etcd remove a deletion with a compaction, and others keep it.
+        // Only some versions of etcd remove a tombstone when they compact.
         _ if last.tombstone && last.revision.main <= earlier.compacted().main() => None,
         _ => Some(false),
     })
 }
 
-/// Whether the earlier database has the keys of the later one that were created up to its revision. `None` if there are few.
+/// Returns whether `earlier` has the keys of `later` that were created up to `revision`, or `None`
+/// if there are too few to tell.
 fn has_same_keys(
     later: &Database<'_>,
     earlier: &Database<'_>,
     revision: i64,
 ) -> Result<Option<bool>, EdgeError> {
-    // The newest ones: what began again from older data has the oldest keys, too.
+    // Use the newest keys, because a cluster restored from older data shares the oldest ones.
     let mut wanted: BTreeMap<i64, Vec<u8>> = BTreeMap::new();
     each_put(later, &mut |key, created| {
         if created <= revision {
@@ -84,12 +83,12 @@ fn has_same_keys(
     })?;
     Ok(match wanted.is_empty() {
         false => Some(false),
-        // A cluster that was built in the same way has some of the same ones.
+        // Clusters that were set up in the same way share a few keys.
         true => (count >= TELLING).then_some(true),
     })
 }
 
-/// Passes each key that was written, and at which revision it was created.
+/// Calls `each` with the key and create revision of every put.
 fn each_put(database: &Database<'_>, each: &mut dyn FnMut(Vec<u8>, i64)) -> Result<(), EdgeError> {
     let Some(mut records) = database.records()? else {
         return Ok(());

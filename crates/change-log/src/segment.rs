@@ -1,4 +1,4 @@
-//! Reads a segment: its head, and its records from a key on.
+//! Reads a segment's header and records.
 
 use crate::SegmentName;
 use crate::error::SegmentError;
@@ -9,12 +9,12 @@ use etcd_file::ReadAt;
 use etcd_file::wire::{length_prefixed, varint};
 use std::collections::BTreeMap;
 
-/// Limits the memory that a damaged or hostile segment can ask for.
+/// Limits the memory that a corrupt or malicious segment can demand.
 const MAX_INDEX_BYTES: usize = 32 << 20;
 const MAX_BLOCK_BYTES: u64 = MAX_RECORD_BYTES as u64 + (4 << 20);
 pub(crate) const UNREADABLE_RECORD: SegmentError = SegmentError::Damaged("unreadable record");
 
-/// A frame of a segment.
+/// The location of one zstd frame in a segment.
 #[derive(Debug, Clone)]
 struct Block {
     offset: u64,
@@ -24,7 +24,7 @@ struct Block {
     first_key: Box<[u8]>,
 }
 
-/// A segment that can be read.
+/// An open segment file of the change log.
 pub struct Segment<'f> {
     file: Box<dyn ReadAt + 'f>,
     head: Head,
@@ -53,7 +53,7 @@ fn unpack(
     crc32c: u32,
 ) -> Result<Vec<u8>, SegmentError> {
     let packed = read_packed(file, offset, packed_bytes, crc32c)?;
-    // The whole capacity counts against a limit on the data segment, even if it is never touched.
+    // The whole capacity counts against `RLIMIT_DATA`, even if it is never touched.
     let declared = zstd::zstd_safe::get_frame_content_size(&packed)
         .ok()
         .flatten();
@@ -63,10 +63,7 @@ fn unpack(
 }
 
 impl<'f> Segment<'f> {
-    /// Reads what a segment with this name says about itself, and where its blocks are.
-    ///
-    /// # Errors
-    /// It cannot be read, is damaged, or has another name.
+    /// Reads the header and the block table. Fails if the header does not match `name`.
     pub fn open(name: &SegmentName, file: Box<dyn ReadAt + 'f>) -> Result<Self, SegmentError> {
         let (head, blocks) = Self::read_index(&*file)?;
         if head.name().as_ref() != Some(name) {
@@ -117,8 +114,8 @@ impl<'f> Segment<'f> {
         &self.head
     }
 
-    /// Reduces the head to a constant size, and returns all its marks. It keeps the first and the
-    /// last one, which are part of its name, and no leases.
+    /// Reduces the header to a constant size and returns all its marks. Drops the leases, and keeps
+    /// only the first and last marks, which are part of the name.
     pub(crate) fn trim_head(&mut self) -> Vec<Mark> {
         let marks = &mut self.head.marks;
         let ends = marks.first().into_iter().chain(marks.last()).copied();
@@ -127,7 +124,7 @@ impl<'f> Segment<'f> {
         std::mem::replace(marks, ends)
     }
 
-    /// Reads the leases of the head from the file.
+    /// Rereads the header's leases from the file.
     pub(crate) fn read_leases(&self) -> Result<BTreeMap<i64, i64>, SegmentError> {
         Ok(Self::read_index(&*self.file)?.0.leases)
     }
@@ -141,24 +138,21 @@ impl<'f> Segment<'f> {
         sizes.max().unwrap_or_default()
     }
 
-    /// The first block that can have a key with this prefix: the one before the first block that
-    /// begins with such a key.
+    /// Returns the first block that can hold a key with this prefix, which is the one before the
+    /// first block that starts with such a key.
     pub(crate) fn first_block_of(&self, prefix: &[u8]) -> usize {
         let is_before = |block: &Block| &*block.first_key < prefix;
         self.blocks.partition_point(is_before).saturating_sub(1)
     }
 
-    /// Compares the checksums of all blocks, without decompressing them.
-    ///
-    /// # Errors
-    /// The segment cannot be read, or is corrupt.
+    /// Verifies the checksums of all blocks without decompressing them.
     pub fn verify(&self) -> Result<(), SegmentError> {
         self.blocks.iter().try_for_each(|block| {
             read_packed(&*self.file, block.offset, block.packed_bytes, block.crc32c).map(drop)
         })
     }
 
-    /// Decompresses a block. It is empty after the last one.
+    /// Decompresses a block. Returns no bytes if `index` is past the end.
     pub(crate) fn read_block(&self, index: usize) -> Result<Vec<u8>, SegmentError> {
         let Some(block) = self.blocks.get(index) else {
             return Ok(Vec::new());
@@ -167,10 +161,7 @@ impl<'f> Segment<'f> {
         unpack(&*self.file, offset, block.packed_bytes, bytes, block.crc32c)
     }
 
-    /// The records whose key begins with `prefix`.
-    ///
-    /// # Errors
-    /// The segment cannot be read, or is damaged.
+    /// Returns a cursor over the records whose key starts with `prefix`.
     pub fn records(&self, prefix: &[u8]) -> Result<Records<'_, 'f>, SegmentError> {
         let mut records = Records {
             segment: self,
@@ -184,7 +175,7 @@ impl<'f> Segment<'f> {
     }
 }
 
-/// The version of a format of the future, which has only this in common with that of today.
+/// Returns the version of a newer format. The magic is all that formats have in common.
 fn later_version(magic: &[u8; 8]) -> Option<u32> {
     let (digit, name) = magic.split_last()?;
     let is_other = MAGIC.starts_with(name) && *magic != MAGIC;
@@ -232,27 +223,22 @@ fn read_blocks(mut table: &[u8], end: u64) -> Option<Vec<Block>> {
     (offset == end).then_some(blocks)
 }
 
-/// Goes through the records of a segment. Needs one block in memory, and none at the end.
+/// A cursor over a segment's records. Holds one block in memory, and none once exhausted.
 pub struct Records<'s, 'f> {
     segment: &'s Segment<'f>,
     prefix: Box<[u8]>,
     next_block: usize,
     block: Vec<u8>,
-    /// Where the current record is in the block.
     place: Option<RecordPlace>,
 }
 
 impl Records<'_, '_> {
-    /// The current record. `None` at the end.
+    /// Returns the current record, or `None` at the end.
     #[must_use]
     pub fn current(&self) -> Option<Record<'_>> {
         self.place.as_ref()?.record(&self.block)
     }
 
-    /// Goes to the next record.
-    ///
-    /// # Errors
-    /// The segment cannot be read, or is damaged.
     pub fn advance(&mut self) -> Result<(), SegmentError> {
         loop {
             self.step()?;
@@ -278,7 +264,7 @@ impl Records<'_, '_> {
     fn step(&mut self) -> Result<(), SegmentError> {
         let mut at = self.place.take().map_or(0, |place| place.end());
         while at >= self.block.len() {
-            // First, so that two blocks are never in memory.
+            // Freed first, so that two blocks are never in memory.
             self.block = Vec::new();
             if self.next_block >= self.segment.block_count() {
                 return Ok(());

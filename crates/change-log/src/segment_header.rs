@@ -1,4 +1,4 @@
-//! What a segment says about itself.
+//! Defines the JSON header of a segment.
 
 use crate::segment_name::Life;
 use crate::{Position, SegmentName};
@@ -6,10 +6,10 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The version of the format.
+/// The segment format version.
 pub(crate) const VERSION: u32 = 1;
 
-/// When the database was read, and its newest revision then.
+/// A time at which the database was observed, and its newest revision at that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Mark {
     pub revision: i64,
@@ -17,14 +17,14 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// To the second, as in the names of segments.
+    /// Truncates the time to the second, as in segment names.
     pub(crate) fn new(revision: i64, at: Timestamp) -> Self {
         let at = Timestamp::from_second(at.as_second()).unwrap_or(at);
         Mark { revision, at }
     }
 }
 
-/// The last record of a segment. Another life of the cluster has another one at this revision.
+/// Identifies a segment's last record. Another incarnation has a different one at this revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRecord {
     pub revision: i64,
@@ -33,44 +33,41 @@ pub struct LastRecord {
     pub crc32c: u32,
 }
 
-/// What raft says about a database. It never goes back in one life of a cluster.
+/// A database's Raft term and index, which never decrease within an incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Progress {
     pub term: u64,
     pub index: u64,
 }
 
-/// What a segment says about itself.
+/// The header of a segment. `life`, `cluster_id`, `after` and `to` match the segment's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     pub version: u32,
-    /// As in the name of the segment.
     pub life: u64,
-    /// As in the name of the segment: 16 hexadecimal digits.
+    /// 16 hex digits.
     pub cluster_id: String,
-    /// As in the name of the segment.
     pub after: String,
-    /// As in the name of the segment.
     pub to: String,
-    /// The moments at which the database was read, also the last one before the segment, if nothing is missing between.
+    /// The times at which the database was observed. Includes the last one before the segment,
+    /// unless there is a gap.
     pub marks: Vec<Mark>,
     pub last: LastRecord,
     pub progress: Progress,
-    /// Number of records.
     pub records: u64,
-    /// Number of changed keys whose record from before the change is missing, although they existed.
+    /// The number of changed keys that existed before but whose previous record is missing.
     #[serde(default)]
     pub without_base: u64,
-    /// Keys that begin with one of these are left out.
+    /// The key prefixes that are omitted.
     #[serde(default)]
     pub left_out: Vec<String>,
-    /// How long the leases of the records live, in seconds, by their IDs. Those that had ended are missing.
+    /// The TTLs of the records' leases in seconds, by ID. Expired leases are missing.
     #[serde(default)]
     pub leases: BTreeMap<i64, i64>,
 }
 
 impl Head {
-    /// The name of the segment. `None` if it has no time.
+    /// Returns the segment's name, or `None` if the header has no marks or is invalid.
     #[must_use]
     pub fn name(&self) -> Option<SegmentName> {
         let position = |text: &str| text.parse::<Position>().ok();

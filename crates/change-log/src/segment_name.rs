@@ -1,4 +1,4 @@
-//! The names of segments: from which revisions and times each has changes.
+//! Formats and parses segment file names, which encode the revisions and times that each covers.
 
 use crate::Position;
 use jiff::Timestamp;
@@ -10,39 +10,39 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const WHOLE: &str = "changes";
 const THINNED: &str = "thinned";
 
-/// One life of a cluster: until it is restored or emptied.
+/// Identifies an incarnation of a cluster: the span between two resets or restores of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Life {
-    /// Counts the lives that this log has seen, from 1.
+    /// Counts the incarnations that this log has seen, starting at 1.
     pub number: u64,
-    /// The ID of the cluster.
     pub cluster_id: u64,
 }
 
-/// What the name of a segment says.
+/// A parsed segment file name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentName {
     pub life: Life,
-    /// The segment has every change after this one,
+    /// The exclusive start of the covered changes.
     pub after: Position,
-    /// up to and with this one.
+    /// The inclusive end of the covered changes.
     pub to: Position,
     /// When everything up to `after` had been read. The same as `until` if that is unknown.
     pub since: Timestamp,
     /// When everything up to `to` had been read.
     pub until: Timestamp,
-    /// Whether objects that are of no use later are left out.
+    /// Whether objects that have no long-term value are omitted.
     pub is_thinned: bool,
 }
 
 impl SegmentName {
-    /// The order in which segments were read.
+    /// Returns a key that sorts segments in the order in which they were logged.
     #[must_use]
     pub fn order(&self) -> (Life, Position, Position) {
         (self.life, self.after, self.to)
     }
 
-    /// Whether nothing is missing between this segment and the next one. Both can have some changes, if this one could not be read for a while.
+    /// Returns whether there is no gap before `next`. The two can overlap if this segment was
+    /// temporarily unreadable.
     #[must_use]
     pub fn is_followed_by(&self, next: &SegmentName) -> bool {
         self.life == next.life && self.to >= next.after
@@ -66,7 +66,6 @@ impl fmt::Display for SegmentName {
     }
 }
 
-/// The text is not the name of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid segment name")]
 pub struct NotASegment;
@@ -76,7 +75,7 @@ impl FromStr for SegmentName {
 
     fn from_str(text: &str) -> Result<Self, NotASegment> {
         parse(text)
-            // So each name has one meaning, and each meaning has one name.
+            // Accept only the canonical spelling.
             .filter(|name| name.to_string() == text && name.after < name.to)
             .ok_or(NotASegment)
     }

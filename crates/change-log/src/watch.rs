@@ -1,11 +1,11 @@
 //! Turns the events of an etcd watch on all keys into segments.
 //!
-//! An event carries the record that etcd stored, with three exceptions that this module makes up for:
+//! An event carries the record that etcd stored, with three exceptions that this module handles:
 //!
-//! - The sub-revision is not sent. It is the event's position within its revision, because the watch
-//!   covers all keys (etcd: `server/storage/mvcc/kvstore_txn.go`).
-//! - The event for a deletion has a `mod_revision`, but the stored tombstone has only the key (etcd:
-//!   `server/storage/mvcc/watchable_store_txn.go`).
+//! - The sub-revision is not sent. It is the event's position within its revision, because the
+//!   watch covers all keys (etcd: `server/storage/mvcc/kvstore_txn.go`).
+//! - The event for a deletion has a `mod_revision`, but the stored tombstone has only the key
+//!   (etcd: `server/storage/mvcc/watchable_store_txn.go`).
 //! - The previous record and the lease's TTL are not sent. The caller looks them up when
 //!   [`WatchBatch`] asks for them.
 
@@ -30,7 +30,6 @@ const SECOND: SignedDuration = SignedDuration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchedChange {
     pub revision: Revision,
-    /// Whether this is the last change of its revision.
     pub ends_revision: bool,
     pub is_deletion: bool,
     /// The record as etcd stored it.
@@ -57,10 +56,8 @@ pub struct WatchResponse {
 }
 
 impl WatchResponse {
-    /// Converts events, each given as whether it is a deletion and its encoded `mvccpb.KeyValue`.
-    ///
-    /// # Errors
-    /// An event is invalid. Earlier events have been passed to `each` by then.
+    /// Converts events, given as `(is_deletion, encoded mvccpb.KeyValue)`. On an invalid event, the
+    /// earlier ones may already have been passed to `each`.
     pub fn decode<'e>(
         &self,
         events: impl Iterator<Item = (bool, &'e [u8])>,
@@ -68,7 +65,7 @@ impl WatchResponse {
     ) -> Result<(), InvalidEvent> {
         let mut previous: Option<WatchedChange> = None;
         let mut is_live = None;
-        // Rounding down would let a restore to a given time include changes that were made after it.
+        // Rounding down would let a point-in-time restore include changes made after that time.
         let end_of_second = self.received_at.checked_add(SECOND);
         let end_of_second = end_of_second.unwrap_or(self.received_at);
         for (is_deletion, encoded) in events {
@@ -100,8 +97,8 @@ impl WatchResponse {
                     encoded.to_vec()
                 },
                 seen: Mark::new(self.revision.max(main), end_of_second),
-                // A watcher that is in sync gets one response for each revision, with that revision in
-                // the header (etcd: `notify` in `server/storage/mvcc/watchable_store.go`).
+                // A synced watcher gets one response per revision, with that revision in the header
+                // (etcd: `notify` in `server/storage/mvcc/watchable_store.go`).
                 is_live: *is_live
                     .get_or_insert(main == self.revision && main > self.created_at_revision),
             });
@@ -112,7 +109,7 @@ impl WatchResponse {
 }
 
 impl WatchedChange {
-    /// The position of the log once it has this change.
+    /// Returns the position of the log once it has this change.
     #[must_use]
     pub fn position(&self) -> Position {
         if self.ends_revision {
@@ -138,7 +135,7 @@ pub struct Continuity {
 pub struct Discontinuity(Position);
 
 impl Continuity {
-    /// For a watch that replays etcd's history from the revision of the log's last record.
+    /// Creates a check for a watch that replays etcd's history from the log's last record.
     #[must_use]
     pub fn replaying(last: LastRecord, position: Position) -> Self {
         Continuity {
@@ -147,7 +144,7 @@ impl Continuity {
         }
     }
 
-    /// For a watch that was already open when the snapshot with this revision was taken.
+    /// Creates a check for a watch that was already open when the snapshot at `revision` was taken.
     #[must_use]
     pub fn after_snapshot(revision: i64) -> Self {
         Continuity {
@@ -156,16 +153,13 @@ impl Continuity {
         }
     }
 
-    /// Whether every change up to and including `revision` has been accepted.
+    /// Returns whether every change up to and including `revision` has been accepted.
     #[must_use]
     pub fn has_reached(&self, revision: i64) -> bool {
         self.unconfirmed.is_none() && self.position.complete() >= revision
     }
 
-    /// Returns whether `change` is new, and not one that the log already has.
-    ///
-    /// # Errors
-    /// The change does not continue the log.
+    /// Returns true if `change` is new, and false if the log already has it.
     pub fn accept(&mut self, change: &WatchedChange) -> Result<bool, Discontinuity> {
         let broken = Discontinuity(self.position);
         let Revision { main, sub } = change.revision;
@@ -198,7 +192,6 @@ pub struct WatchBatch {
     start: Start,
     batch: Batch,
     marks: Vec<Mark>,
-    /// Whether the last change was live.
     was_live: bool,
     lookups: Lookups,
 }
@@ -240,13 +233,13 @@ impl WatchBatch {
         self.batch.is_empty()
     }
 
-    /// Whether the batch has to be written before another change is added.
+    /// Returns whether the batch has to be written before another change is added.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.batch.memory_bytes() + self.lookups.memory_bytes >= MAX_BATCH_BYTES
     }
 
-    /// The key whose record from before this change has to be passed to [`Self::push`], if any.
+    /// Returns the key whose previous record has to be passed to [`Self::push`], if any.
     #[must_use]
     pub fn needs_previous<'c>(&self, change: &'c WatchedChange) -> Option<&'c [u8]> {
         let record = Record::of(change.revision, change.is_deletion, &change.stored)?;
@@ -254,11 +247,8 @@ impl WatchBatch {
         (is_first && record.has_predecessor()).then_some(record.key)
     }
 
-    /// Adds a change that [`Continuity::accept`] has accepted. Returns its lease if the TTL has to be
-    /// passed to [`Self::set_lease_ttl`].
-    ///
-    /// # Errors
-    /// The record cannot be decoded.
+    /// Adds a change that [`Continuity::accept`] has accepted. Returns its lease if the TTL has to
+    /// be passed to [`Self::set_lease_ttl`].
     pub fn push(
         &mut self,
         change: &WatchedChange,
@@ -288,13 +278,13 @@ impl WatchBatch {
         Ok(Some(lease))
     }
 
-    /// Keeps one mark at the end of each second with changes. A live change also gets one at the start
-    /// of its second, so that the two marks around it date it to the second.
+    /// Keeps one mark at the end of each second with changes. A live change also gets one at the
+    /// start of its second, so that the two marks date it to the second.
     fn mark(&mut self, change: &WatchedChange) {
         let seen = change.seen;
         // The first mark also ends the previous segment, so it must not change.
         let is_own = self.marks.len() > usize::from(self.start.before.is_some());
-        // Delayed changes share one mark, because the time at which they arrive says little about them.
+        // Delayed changes share one mark, because their arrival time means little.
         let is_delayed = !std::mem::replace(&mut self.was_live, change.is_live) && !change.is_live;
         match self.marks.last_mut() {
             Some(last) if is_own && (last.at == seen.at || is_delayed) => {
@@ -318,7 +308,7 @@ impl WatchBatch {
         self.lookups.leases.insert(lease, ttl);
     }
 
-    /// The leases whose TTL has not been supplied yet.
+    /// Returns the leases whose TTL has not been supplied yet.
     #[must_use]
     pub fn unknown_leases(&self) -> Vec<i64> {
         let leases = self.lookups.leases.iter();
@@ -328,9 +318,6 @@ impl WatchBatch {
 
     /// Writes the segment. `progress` is the Raft state that the member reported together with
     /// `revision`. `places` must end exactly where the batch starts.
-    ///
-    /// # Errors
-    /// The places cannot be read, or the segment cannot be written.
     pub fn write(
         mut self,
         (revision, progress): (i64, Progress),

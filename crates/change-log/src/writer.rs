@@ -1,4 +1,4 @@
-//! Writes a segment. `docs/reference/backup-format.md` has the format.
+//! Writes a segment in the format described in `docs/reference/backup-format.md`.
 
 use crate::record::{Kind, Record};
 use crate::segment_header::Head;
@@ -9,18 +9,18 @@ use zstd::bulk::Compressor;
 
 /// A block ends with the record that reaches this size.
 const BLOCK_BYTES: usize = 512 << 10;
-/// The end of a segment: a frame that every program for zstd skips.
+/// The footer is a zstd skippable frame, so standard tools ignore it.
 pub(crate) const FOOTER_BYTES: usize = 24;
 pub(crate) const FOOTER_HEAD: [u8; 8] = [0x50, 0x2a, 0x4d, 0x18, 16, 0, 0, 0];
 pub(crate) const MAGIC: [u8; 8] = *b"LBchang1";
 
-/// Writes records, which come ordered by key and then by revision.
+/// Writes a segment. Records must be pushed in order of key and then revision.
 pub struct SegmentWriter<'w> {
     out: &'w mut dyn Write,
     zstd: Compressor<'static>,
     block: Vec<u8>,
     first_key: Vec<u8>,
-    /// The table of blocks.
+    /// The encoded block table.
     blocks: Vec<u8>,
     packed_bytes: u64,
     records: u64,
@@ -28,8 +28,6 @@ pub struct SegmentWriter<'w> {
 }
 
 impl<'w> SegmentWriter<'w> {
-    /// # Errors
-    /// There is not enough memory.
     pub fn new(out: &'w mut dyn Write, level: i32) -> io::Result<Self> {
         Ok(SegmentWriter {
             out,
@@ -43,10 +41,6 @@ impl<'w> SegmentWriter<'w> {
         })
     }
 
-    /// Adds a record.
-    ///
-    /// # Errors
-    /// It cannot be written.
     pub fn push(&mut self, record: &Record<'_>) -> io::Result<()> {
         if self.block.is_empty() {
             self.first_key.clear();
@@ -77,21 +71,18 @@ impl<'w> SegmentWriter<'w> {
         write_varint(&mut self.blocks, self.first_key.len() as u64);
         self.blocks.extend_from_slice(&self.first_key);
         self.block.clear();
-        // A long record must not take its memory until the end.
+        // Release the memory that a large record needed.
         self.block.shrink_to(2 * BLOCK_BYTES);
         Ok(())
     }
 
-    /// The leases of the records so far.
+    /// Returns the leases of the records pushed so far.
     #[must_use]
     pub fn leases(&self) -> &BTreeSet<i64> {
         &self.leases
     }
 
-    /// Writes the rest. Returns the size of the segment in bytes.
-    ///
-    /// # Errors
-    /// It cannot be written.
+    /// Writes the last block, the index and the footer. Returns the segment's size in bytes.
     pub fn finish(mut self, head: &mut Head) -> io::Result<u64> {
         self.end_block()?;
         head.records = self.records;

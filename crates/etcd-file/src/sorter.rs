@@ -1,7 +1,7 @@
-//! Sorts records with bounded memory: sorted runs in scratch files, merged.
+//! Sorts key-value records in bounded memory with an external merge sort.
 //!
-//! A record is a key and a value, both any bytes. Runs that were merged equally often are a level, and have one scratch file. When a level is full,
-//! its runs become one of the next level. So no record is written more often than there are levels.
+//! Runs that have been merged the same number of times form a level and share a scratch file. A
+//! full level is merged into one run of the next, so each record is written at most once per level.
 
 use crate::{Scratch, ScratchSource};
 use std::cmp::Reverse;
@@ -9,28 +9,27 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 use std::ops::Range;
 
-/// Records in memory, in bytes.
+/// The size of the in-memory run.
 const RUN_BYTES: usize = 6 << 20;
 /// Up to this many bytes of records need no scratch file, so small inputs can be sorted on a full
 /// or read-only disk.
 const MAX_UNSPILLED_BYTES: usize = 1 << 20;
-/// Runs that are merged at once. Each needs a buffer, and its next key in memory.
+/// The merge fan-in. Each run needs a buffer and its next key in memory.
 const MAX_RUNS: usize = 128;
 const BUFFER_BYTES: usize = 16 << 10;
-/// Before each record: the length of its key and of its value.
+/// Each record starts with the lengths of its key and value.
 const HEAD_BYTES: usize = 4 + 4;
 
-/// Takes records in any order.
+/// Collects records in any order and sorts them by key.
 pub struct Sorter<'s> {
     scratch: &'s dyn ScratchSource,
     limits: Limits,
     only_newest: bool,
     bytes: Vec<u8>,
-    /// Where the records are in `bytes`.
     records: Vec<InMemory>,
     /// The longest record so far, in bytes.
     longest: usize,
-    /// By the number of merges. Runs that were merged more often are older.
+    /// Keyed by the number of merges. Higher levels are older.
     levels: BTreeMap<usize, Level>,
 }
 
@@ -45,20 +44,20 @@ struct InMemory {
     end: usize,
 }
 
-/// Runs in a scratch file, one after the other, older ones first.
+/// Consecutive runs in one scratch file, oldest first.
 struct Level {
     file: Box<dyn Scratch>,
     runs: Vec<Range<u64>>,
 }
 
 impl<'s> Sorter<'s> {
-    /// Keeps all records. Those with the same key stay in the order in which they came.
+    /// Creates a stable sorter that keeps all records.
     #[must_use]
     pub fn of_all(scratch: &'s dyn ScratchSource) -> Self {
         Self::new(scratch, false)
     }
 
-    /// Keeps only the last record that came with a key.
+    /// Creates a sorter that keeps only the last record pushed for each key.
     #[must_use]
     pub fn of_newest(scratch: &'s dyn ScratchSource) -> Self {
         Self::new(scratch, true)
@@ -79,17 +78,13 @@ impl<'s> Sorter<'s> {
         }
     }
 
-    /// Takes a record.
-    ///
-    /// # Errors
-    /// The scratch file cannot be written or read.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let bytes = HEAD_BYTES + key.len() + value.len();
         if !self.records.is_empty() && self.bytes.len() + bytes > self.limits.run_bytes {
             self.end_run()?;
         }
         let start = self.bytes.len();
-        // Doubling must not go beyond the size of a run.
+        // Grow by doubling, but not beyond the size of a run.
         if start + bytes > self.bytes.capacity() {
             let doubled = (2 * start).min(self.limits.run_bytes);
             self.bytes.reserve_exact(doubled.max(start + bytes) - start);
@@ -134,7 +129,7 @@ impl<'s> Sorter<'s> {
         Ok(())
     }
 
-    /// Makes one run of the next level out of a level.
+    /// Merges a level into one run of the next level.
     fn merge(&mut self, depth: usize) -> io::Result<()> {
         let Some(level) = self.levels.remove(&depth) else {
             return Ok(());
@@ -149,10 +144,6 @@ impl<'s> Sorter<'s> {
         run.end()
     }
 
-    /// Ends the records.
-    ///
-    /// # Errors
-    /// The scratch file cannot be written or read.
     pub fn finish(mut self) -> io::Result<Sorted> {
         if self.levels.is_empty() && self.bytes.len() <= MAX_UNSPILLED_BYTES {
             let file = Box::new(Vec::<u8>::new());
@@ -177,7 +168,7 @@ impl<'s> Sorter<'s> {
     }
 }
 
-/// A sort key that puts higher numbers first.
+/// Returns a sort key that puts higher numbers first.
 #[must_use]
 pub fn descending(number: i64) -> [u8; 8] {
     (number ^ i64::MAX).to_be_bytes()
@@ -195,7 +186,7 @@ fn head_of(key: &[u8], value: &[u8]) -> io::Result<[u8; HEAD_BYTES]> {
     Ok(head.to_le_bytes())
 }
 
-/// Writes a run at the end of a level.
+/// Appends a run to a level.
 struct RunWriter<'l> {
     level: &'l mut Level,
     start: u64,
@@ -243,10 +234,10 @@ impl<'l> RunWriter<'l> {
     }
 }
 
-/// The records, ordered by key.
+/// A cursor over the sorted records.
 pub struct Sorted {
     files: Vec<Box<dyn Scratch>>,
-    /// Older ones first.
+    /// Oldest first.
     runs: Vec<RunReader>,
     /// The next record of each run.
     next: BinaryHeap<Reverse<Next>>,
@@ -256,7 +247,7 @@ pub struct Sorted {
     value: Vec<u8>,
 }
 
-/// Of records with the same key, the one of the older run comes first.
+/// Ordered so that, for equal keys, the older run comes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Next {
     key: Vec<u8>,
@@ -296,7 +287,7 @@ impl Sorted {
         Ok(sorted)
     }
 
-    /// Reads the next key of a run into a buffer.
+    /// Queues the next record of a run. `key` is a buffer to reuse.
     fn look_at(&mut self, run: usize, mut key: Vec<u8>) -> io::Result<()> {
         let Some(reader) = self.runs.get_mut(run).filter(|run| !run.is_at_end()) else {
             return Ok(());
@@ -321,10 +312,7 @@ impl Sorted {
         Ok(())
     }
 
-    /// The key and the value of the next record.
-    ///
-    /// # Errors
-    /// The scratch file cannot be read.
+    /// Returns the next key and value.
     // Not an iterator: the record is in a buffer that the next call replaces.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> io::Result<Option<(&[u8], &[u8])>> {
@@ -349,9 +337,9 @@ impl Sorted {
 }
 
 struct RunReader {
-    /// The index of its file.
+    /// An index into `Sorted::files`.
     file: usize,
-    /// What is not in the buffer yet.
+    /// The file range that has not been buffered yet.
     rest: Range<u64>,
     buffer: Vec<u8>,
     at: usize,

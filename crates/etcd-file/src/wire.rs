@@ -1,32 +1,33 @@
-//! Reads small protobuf messages as strictly as the strictest version of etcd: 3.4 to 3.6 refuse a known field with the wrong
-//! type, and 3.7 refuses numbers that the others accept. Our own formats have the same numbers of variable length.
+//! Parses small protobuf messages as strictly as any version of etcd: 3.4 to 3.6 reject a known
+//! field with the wrong wire type, and 3.7 rejects numbers that the others accept. etcd-lifeboat's
+//! own formats use the same varints.
 
-/// The largest number that a field can have.
 pub(crate) const MAX_FIELD: u64 = (1 << 29) - 1;
 
-/// The type of a known field.
+/// The expected type of a known field.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Field {
-    /// A number of any kind, a bool or an enumeration.
+    /// An integer, bool or enum.
     Number,
-    /// Bytes or text.
+    /// Bytes or a string.
     Bytes,
     /// A message with these fields, which are numbered from 1.
     Message(&'static [Field]),
 }
 
-/// A field's content.
+/// A field's value, by wire type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Content<'b> {
-    /// A number of any length.
+    /// A varint.
     Number(u64),
-    /// Bytes, text or a message.
+    /// Bytes, a string or a nested message.
     Bytes(&'b [u8]),
-    /// A number of a fixed size, such as a floating-point number.
+    /// A 32-bit or 64-bit value, such as a float.
     Fixed(u64),
 }
 
-/// Reads a message with these fields, which are numbered from 1. Passes its own known fields to `on_field`, and skips unknown ones.
+/// Parses a message whose `fields` are numbered from 1. Calls `on_field` for each known top-level
+/// field and skips unknown ones.
 pub(crate) fn read<'b>(
     mut bytes: &'b [u8],
     fields: &[Field],
@@ -54,7 +55,6 @@ pub(crate) fn read<'b>(
     Ok(())
 }
 
-/// Whether a message has a field.
 pub(crate) fn has_field(mut bytes: &[u8], wanted: u64) -> Result<bool, &'static str> {
     while !bytes.is_empty() {
         let (number, _, rest) = next(bytes)?;
@@ -66,13 +66,13 @@ pub(crate) fn has_field(mut bytes: &[u8], wanted: u64) -> Result<bool, &'static 
     Ok(false)
 }
 
-/// The content of the first field with this number, if it is bytes. A message that is not valid has none behind the error.
+/// Returns the first length-delimited field with this number. Stops at the first invalid field.
 #[must_use]
 pub fn first_field(bytes: &[u8], wanted: u64) -> Option<&[u8]> {
     fields(bytes, wanted).next()
 }
 
-/// The first field with this number, if it is a number.
+/// Returns the first varint field with this number.
 #[must_use]
 pub fn first_number(mut bytes: &[u8], wanted: u64) -> Option<u64> {
     while !bytes.is_empty() {
@@ -85,7 +85,7 @@ pub fn first_number(mut bytes: &[u8], wanted: u64) -> Option<u64> {
     None
 }
 
-/// The contents of all fields with this number that are bytes.
+/// Returns all length-delimited fields with this number.
 pub fn fields(mut bytes: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         while !bytes.is_empty() {
@@ -99,10 +99,7 @@ pub fn fields(mut bytes: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// The number and the content of the first field, and the bytes after it.
-///
-/// # Errors
-/// What is wrong with the field.
+/// Parses one field, and returns its number, its value and the remaining bytes.
 pub fn next(bytes: &[u8]) -> Result<(u64, Content<'_>, &[u8]), &'static str> {
     const NUMBER: u64 = 0;
     const FIXED64: u64 = 1;
@@ -139,7 +136,7 @@ fn split_at(bytes: &[u8], len: u64) -> Result<(&[u8], &[u8]), &'static str> {
     split.ok_or("field extends past the end of the message")
 }
 
-/// A message whose fields are all numbers. Those that are zero are left out.
+/// Encodes a message of varint fields, omitting zeros.
 pub(crate) fn write_numbers(numbers: &[u64]) -> Vec<u8> {
     let mut message = Vec::new();
     for (field, number) in (1..).zip(numbers).filter(|(_, number)| **number != 0) {
@@ -149,7 +146,7 @@ pub(crate) fn write_numbers(numbers: &[u64]) -> Vec<u8> {
     message
 }
 
-/// Reads a message whose fields are all numbers.
+/// Parses a message of varint fields.
 pub(crate) fn numbers<const N: usize>(bytes: &[u8]) -> Result<[u64; N], &'static str> {
     let mut numbers = [0; N];
     read(bytes, &[Field::Number; N], &mut |field, content| {
@@ -163,7 +160,7 @@ pub(crate) fn numbers<const N: usize>(bytes: &[u8]) -> Result<[u64; N], &'static
     Ok(numbers)
 }
 
-/// Writes a varint: seven bits a byte, the lowest first.
+/// Writes a varint: seven bits per byte, least significant first.
 pub fn write_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -190,7 +187,7 @@ pub fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     None
 }
 
-/// The next bytes, whose length comes first as a varint, and those after them.
+/// Splits off bytes that are prefixed with a varint length, and returns them and the rest.
 #[must_use]
 pub fn length_prefixed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = varint(bytes)?;

@@ -1,12 +1,11 @@
-//! Which volumes are attached to which nodes.
+//! Finds out which volumes are attached to which nodes.
 
 use crate::values::attached;
 use etcd_file::ReadAt;
 use etcd_file::keyspace::{KeyspaceError, Wanted, newest};
 use std::collections::BTreeSet;
 
-/// Which volumes are attached to which nodes: the `VolumeAttachment`s, with the names of those whose node has no `Node`. At most 100,000
-/// objects are read.
+/// Returns the `VolumeAttachment`s in a database. Reads at most 100,000 objects.
 pub fn volume_attachments(database: &dyn ReadAt) -> Result<Vec<VolumeAttachment>, KeyspaceError> {
     let is_wanted = |key: &[u8]| {
         let resource = resource_and_name(key).map(|(resource, _)| resource);
@@ -37,18 +36,18 @@ pub fn volume_attachments(database: &dyn ReadAt) -> Result<Vec<VolumeAttachment>
     Ok(attachments.collect())
 }
 
-/// What binds a volume to a node.
+/// A Kubernetes `VolumeAttachment`, which binds a volume to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeAttachment {
     pub name: String,
     pub node: String,
-    /// The `PersistentVolume`. `None` for a volume that is in the pod itself.
+    /// The `PersistentVolume`, or `None` for an inline volume.
     pub volume: Option<String>,
-    /// Whether there is a `Node` of this name.
+    /// Whether a `Node` with this name exists.
     pub node_is_known: bool,
 }
 
-/// Of an object without a namespace, such as `/registry/minions/node1`.
+/// Parses the key of a cluster-scoped object, such as `/registry/minions/node1`.
 fn resource_and_name(key: &[u8]) -> Option<(&str, &str)> {
     let key = std::str::from_utf8(key).ok()?.strip_prefix('/')?;
     let mut parts = key.split('/').skip(1);

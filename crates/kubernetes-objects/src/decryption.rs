@@ -1,4 +1,5 @@
-//! Decrypts what the API server has encrypted with keys of its own (kubernetes/apiserver: `pkg/storage/value/encrypt`). Keys of a KMS are not here.
+//! Decrypts values that the API server encrypted with local keys (kubernetes/apiserver:
+//! `pkg/storage/value/encrypt`). KMS providers are not supported.
 
 use crate::kind::PROTOBUF;
 use crate::or_default;
@@ -15,13 +16,13 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 
-/// What every `EncryptionConfiguration` contains.
+/// A string that every `EncryptionConfiguration` file contains.
 pub const MARKER: &str = "EncryptionConfiguration";
 
-/// More keys than all configurations of a cluster have together.
+/// Far more keys than all of a cluster's configurations have.
 const MAX_KEYS: usize = 1000;
 
-/// The keys of some `EncryptionConfiguration`s.
+/// The keys from one or more `EncryptionConfiguration`s.
 #[derive(Default)]
 pub struct Keys(Vec<Key>);
 
@@ -57,7 +58,7 @@ struct NamedKey {
 }
 
 impl Keys {
-    /// Adds the keys of a configuration. Says whether it is one.
+    /// Adds the keys from a configuration. Returns false if `text` cannot be parsed as one.
     pub fn add(&mut self, text: &str) -> bool {
         let Ok(configuration) = serde_saphyr::from_str::<Configuration>(text) else {
             return false;
@@ -83,7 +84,7 @@ impl Keys {
         true
     }
 
-    /// The value of a key, decrypted. `None` if it is not encrypted, or its key is not here.
+    /// Decrypts the value of an etcd key. Returns `None` if it is not encrypted or no key matches.
     #[must_use]
     pub fn decrypt(&self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let encryption = encryption_of(value)?;
@@ -92,7 +93,7 @@ impl Keys {
             .0
             .iter()
             .filter(|known| known.provider == encryption.provider && known.name == encryption.key);
-        // Two groups of resources can have different keys with the same name, and so can a key and the one that replaced it.
+        // Key names are not unique across resource groups or key rotations.
         fitting
             .filter_map(|known| match known.provider.as_str() {
                 "aescbc" => aes_cbc(&known.secret, content),
@@ -104,7 +105,8 @@ impl Keys {
     }
 }
 
-/// Whether an API server stores this. `aescbc` has no checksum: a wrong key can have a result, too.
+/// Returns whether `plain` looks like a stored object. `aescbc` is unauthenticated, so a wrong key
+/// can appear to succeed.
 fn is_stored(plain: &[u8]) -> bool {
     let is_json = || serde_json::from_slice::<IgnoredAny>(plain).is_ok();
     plain.starts_with(PROTOBUF) || (plain.starts_with(b"{") && is_json())
@@ -127,7 +129,7 @@ fn aes_cbc(secret: &[u8], content: &[u8]) -> Option<Vec<u8>> {
     plain.ok().map(<[u8]>::to_vec)
 }
 
-/// The key in etcd is authenticated, too.
+/// Decrypts AES-GCM, with the etcd key as additional authenticated data.
 fn aes_gcm(secret: &[u8], key: &[u8], content: &[u8]) -> Option<Vec<u8>> {
     let algorithm = match secret.len() {
         16 => &AES_128_GCM,
@@ -141,7 +143,7 @@ fn aes_gcm(secret: &[u8], key: &[u8], content: &[u8]) -> Option<Vec<u8>> {
     plain.ok().map(|plain| plain.to_vec())
 }
 
-/// As NaCl does it: the first 32 bytes of the stream are the key of the checksum.
+/// Opens a NaCl secretbox. The first 32 bytes of the keystream are the Poly1305 key.
 fn secret_box(secret: &[u8], content: &[u8]) -> Option<Vec<u8>> {
     let (nonce, content) = content.split_at_checked(24)?;
     let (checksum, content) = content.split_at_checked(16)?;
@@ -166,7 +168,7 @@ mod tests {
         pairs.map(byte).collect()
     }
 
-    /// Made with the Python packages `cryptography` and `pynacl`.
+    /// The test vectors were generated with the Python packages `cryptography` and `pynacl`.
     #[test]
     fn values_are_decrypted_with_the_keys_of_the_configuration() {
         let mut keys = Keys::default();
@@ -220,7 +222,7 @@ mod tests {
             secret[..2].copy_from_slice(&number.to_le_bytes());
             secret
         });
-        // The padding is right by chance.
+        // Find wrong keys that yield valid padding by chance.
         let wrong: Vec<_> = wrong
             .filter(|secret| aes_cbc(secret, &content).is_some())
             .take(3)

@@ -1,13 +1,14 @@
-//! How the API server encrypts what it stores: the names of providers and keys, never the keys themselves (kubernetes/kubernetes:
-//! `staging/src/k8s.io/apiserver/pkg/apis/apiserver/v1/types_encryption.go`).
+//! Reads the provider and key names, never the keys, from an `EncryptionConfiguration`. A restored
+//! cluster cannot read its objects without these keys, so a backup's metadata names them.
 //!
-//! The objects of a restored cluster cannot be read without these keys, so the record of a backup names them.
+//! See `staging/src/k8s.io/apiserver/pkg/apis/apiserver/v1/types_encryption.go` in
+//! kubernetes/kubernetes.
 
 use crate::or_default;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// More resources, providers and keys than anybody has.
+/// Far more resources, providers and keys than any real configuration has.
 const MAX_NAMES: usize = 1000;
 const MAX_NAME_BYTES: usize = 253;
 
@@ -15,16 +16,15 @@ const MAX_NAME_BYTES: usize = 253;
 pub struct EncryptedResources {
     /// The resources, such as `secrets`.
     pub resources: Vec<String>,
-    /// The first one encrypts what is written. All of them are tried when it is read.
+    /// The first provider encrypts writes. Reads try all of them.
     pub providers: Vec<EncryptionProvider>,
 }
 
-/// One way of encryption.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptionProvider {
     /// Such as `aescbc`, `kms`, or `identity` for no encryption.
     pub provider: String,
-    /// The names of its keys.
+    /// Key names only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
     /// The name of a KMS plugin.
@@ -57,10 +57,7 @@ struct Key {
     name: String,
 }
 
-/// Reads an `EncryptionConfiguration`.
-///
-/// # Errors
-/// Where the text is not one. Its content is not repeated.
+/// Parses an `EncryptionConfiguration`. Errors never quote the text, which contains secrets.
 pub fn parse(text: &str) -> Result<Vec<EncryptedResources>, String> {
     let configuration: Configuration =
         serde_saphyr::from_str(text).map_err(|error| match error.location() {

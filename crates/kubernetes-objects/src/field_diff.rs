@@ -1,33 +1,32 @@
-//! What has changed between two states of an object, field by field.
+//! Compares two versions of an object field by field.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-/// What changes with every write, and says nothing to people.
+/// Fields that change with every write and mean nothing to users.
 const BOOKKEEPING: [&str; 4] = [
     "metadata.managedFields",
     "metadata.resourceVersion",
     "metadata.generation",
     "status.observedGeneration",
 ];
-/// One object names the entries of a list by one of these.
+/// Fields that can identify the entries of a list.
 const NAMES: [&str; 4] = ["name", "type", "ip", "uid"];
 
-/// A field that has changed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FieldChange {
     /// Such as `spec.template.spec.containers[web].image`.
     pub field: String,
-    /// `None` if it did not exist.
+    /// `None` if the field was added.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<Value>,
-    /// `None` if it does not exist any more.
+    /// `None` if the field was removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<Value>,
 }
 
-/// The fields in which two states of an object differ, without what changes with every write.
+/// Returns the fields that differ between two versions of an object, ignoring bookkeeping fields.
 #[must_use]
 pub fn difference(from: &Value, to: &Value) -> Vec<FieldChange> {
     let mut all = Vec::new();
@@ -57,7 +56,7 @@ fn compare(path: &str, from: Option<&Value>, to: Option<&Value>, all: &mut Vec<F
                     );
                 }
             }
-            // They have no names, or only their order has changed.
+            // The entries have no names, or only their order changed.
             if all.len() == before {
                 all.push(FieldChange {
                     field: path.into(),
@@ -74,13 +73,12 @@ fn compare(path: &str, from: Option<&Value>, to: Option<&Value>, all: &mut Vec<F
     }
 }
 
-/// The names that one of them has.
 fn names_of<'o>(from: &'o Map<String, Value>, to: &'o Map<String, Value>) -> BTreeSet<&'o String> {
     from.keys().chain(to.keys()).collect()
 }
 
 pub fn below(path: &str, name: &str) -> String {
-    // Names of labels and files have dots.
+    // Label keys and file names can contain dots.
     let name = match name.contains(['.', '/', '[', ' ']) {
         true => format!("[{name}]"),
         false if path.is_empty() => name.into(),
@@ -89,7 +87,7 @@ pub fn below(path: &str, name: &str) -> String {
     format!("{path}{name}")
 }
 
-/// The entries of a list by their names. `None` if they have none, or two have the same.
+/// Indexes a list's entries by name. Returns `None` if names are missing or not unique.
 fn named(list: &[Value]) -> Option<Map<String, Value>> {
     let field = NAMES.iter().find(|field| {
         let has_name = |entry: &Value| entry.get(**field).is_some_and(Value::is_string);

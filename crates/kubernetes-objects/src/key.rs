@@ -1,4 +1,5 @@
-//! Which object a key has, and its root: what an API server puts before all of its keys.
+//! Parses etcd keys into Kubernetes object names and roots. A root is the prefix of all keys of one
+//! API server.
 
 use crate::resource::is_in_namespaces;
 use etcd_file::ReadAt;
@@ -10,19 +11,19 @@ use std::collections::BTreeSet;
 const KUBERNETES: &str = "/registry/";
 const OPENSHIFT: &str = "/kubernetes.io/";
 
-/// The roots of API servers for which nobody has chosen one: the two of OpenShift, and that of all others. In their order.
+/// The default roots, sorted: two for OpenShift and one for all other API servers.
 pub const USUAL_ROOTS: [&str; 3] = [OPENSHIFT, "/openshift.io/", KUBERNETES];
 
-/// A root has fewer parts than this, and fewer bytes.
+/// Limits on the number of path segments and bytes in a root.
 const MAX_PARTS: usize = 8;
 const MAX_ROOT_BYTES: usize = 512;
-/// More API servers than one etcd can have.
+/// Far more API servers than can share one etcd.
 const MAX_ROOTS: usize = 10_000;
-/// Among the oldest records of an API server are objects that it made when it first started.
+/// An API server's oldest records include the objects that it created on its first start.
 const OLDEST: usize = 1000;
 
-/// The root that follows from the flag `--etcd-prefix` of an API server (kubernetes/apiserver: `pkg/storage/etcd3/store.go`): it has a slash at both ends,
-/// whatever the flag has.
+/// Normalizes an API server's `--etcd-prefix` to a root, which starts and ends with a slash
+/// (kubernetes/apiserver: `pkg/storage/etcd3/store.go`).
 #[must_use]
 pub fn root_of_flag(prefix: &str) -> String {
     let mut parts = Vec::new();
@@ -37,19 +38,19 @@ pub fn root_of_flag(prefix: &str) -> String {
     format!("/{}", parts.collect::<String>())
 }
 
-/// The key of the namespace that each cluster has, and whose uid names the cluster.
+/// Returns the key of the `kube-system` namespace, whose UID identifies the cluster.
 #[must_use]
 pub fn cluster_namespace_key(prefix: &str) -> String {
     format!("{}namespaces/kube-system", root_of_flag(prefix))
 }
 
-/// The same for a cluster of which nothing else is known.
+/// Returns the possible `kube-system` keys of a cluster whose prefix is unknown.
 #[must_use]
 pub fn cluster_namespace_keys() -> [String; 2] {
     [KUBERNETES, OPENSHIFT].map(cluster_namespace_key)
 }
 
-/// An object of Kubernetes, as its key names it.
+/// The identity of a Kubernetes object, parsed from its key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Object {
     /// Such as `ConfigMap`. `None` if the value is encrypted.
@@ -57,18 +58,19 @@ pub struct Object {
     pub kind: Option<String>,
     /// Such as `configmaps`, or `example.com/widgets`.
     pub resource: String,
-    /// `None` if the object is in no namespace.
+    /// `None` for a cluster-scoped object.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     pub name: String,
 }
 
-/// Reads the key of an object: `/registry/[group/]resource/[namespace/]name`. A group has a dot, and `services` has two resources.
+/// Parses a key of the form `/registry/[group/]resource/[namespace/]name`. A group contains a dot,
+/// and `services` holds two resources.
 #[must_use]
 pub fn object_of(key: &[u8], kind: &str) -> Option<Object> {
     let path = match root_of(key) {
         Some(root) => key.get(root.len()..)?,
-        // A kind that is not known, below a root of one part.
+        // For an unknown resource, assume a root of one segment.
         None => {
             let path = key.strip_prefix(b"/")?;
             let end = path.iter().position(|byte| *byte == b'/')?;
@@ -78,7 +80,7 @@ pub fn object_of(key: &[u8], kind: &str) -> Option<Object> {
     object_below(path, kind)
 }
 
-/// The same for what follows the root.
+/// Like [`object_of`], for the part of a key after its root.
 pub(crate) fn object_below(path: &[u8], kind: &str) -> Option<Object> {
     let path = Path::of(std::str::from_utf8(path).ok()?)?;
     Some(Object {
@@ -91,7 +93,7 @@ pub(crate) fn object_below(path: &[u8], kind: &str) -> Option<Object> {
     })
 }
 
-/// What follows the root in a key.
+/// The part of a key after its root.
 struct Path<'k> {
     resource: &'k str,
     namespace: Option<&'k str>,
@@ -121,7 +123,7 @@ impl<'k> Path<'k> {
         })
     }
 
-    /// Whether every API server can have this object.
+    /// Returns whether this is a well-formed path of a built-in resource.
     fn is_built_in(&self) -> bool {
         let is_whole = !self.name.is_empty() && !self.name.contains('/');
         is_whole && is_in_namespaces(self.resource) == Some(self.namespace.is_some())
@@ -132,7 +134,7 @@ impl<'k> Path<'k> {
     }
 }
 
-/// The shortest beginning of a key after which comes such an object.
+/// Returns the shortest prefix of `key` whose remainder satisfies `is_object`.
 fn root_where(key: &[u8], is_object: impl Fn(&str, &Path<'_>) -> bool) -> Option<&str> {
     let key = std::str::from_utf8(key).ok()?;
     let key = key.starts_with('/').then_some(key)?;
@@ -143,7 +145,7 @@ fn root_where(key: &[u8], is_object: impl Fn(&str, &Path<'_>) -> bool) -> Option
     found.map(|(root, _)| root)
 }
 
-/// The root of an object's key, as far as the key alone shows it.
+/// Infers the root from an object's key alone.
 #[must_use]
 pub fn root_of(key: &[u8]) -> Option<&str> {
     root_where(key, |root, path| {
@@ -151,14 +153,14 @@ pub fn root_of(key: &[u8]) -> Option<&str> {
     })
 }
 
-/// The roots under which API servers store objects in some data.
+/// Collects the API server roots that occur in a set of keys.
 #[derive(Debug, Default)]
 pub struct Roots(BTreeSet<String>);
 
 impl Roots {
-    /// Takes a key of the data.
     pub fn see(&mut self, key: &[u8]) {
-        // Custom resources, and programs such as Calico, have names of built-in ones below their group, but no namespaces.
+        // Custom resources and programs such as Calico reuse built-in resource names under their
+        // group, but never `namespaces`.
         let is_clear = |root: &str, path: &Path<'_>| {
             path.is_built_in() && (!ends_with_group(root) || path.resource == "namespaces")
         };
@@ -171,21 +173,20 @@ impl Roots {
         }
     }
 
-    /// In their order.
     #[must_use]
     pub fn all(self) -> Vec<String> {
         self.0.into_iter().collect()
     }
 }
 
-/// Whether the last of several parts can be the group of a resource.
+/// Returns whether a root has several segments and the last one could be an API group.
 fn ends_with_group(root: &str) -> bool {
     let parts = root.trim_end_matches('/').rsplit_once('/');
     parts.is_some_and(|(before, last)| !before.is_empty() && last.contains('.'))
 }
 
-/// Whether the oldest records of a database are of an API server with a usual root. This takes no time, however large the database is. What cannot be
-/// read here is no answer: who reads the objects says why.
+/// Returns whether the oldest records of a database have a default root. Takes constant time. Read
+/// errors yield false, and are reported later when the objects are read.
 #[must_use]
 pub fn begins_with_usual_root(database: &dyn ReadAt) -> bool {
     let look = || {

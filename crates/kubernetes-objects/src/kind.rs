@@ -1,5 +1,7 @@
-//! The kind of an object, from the start of its value (kubernetes/kubernetes:
-//! `staging/src/k8s.io/apimachinery/pkg/runtime/serializer/protobuf`, `staging/src/k8s.io/apiserver/pkg/storage/value`).
+//! Reads an object's kind from the start of its value.
+//!
+//! See `staging/src/k8s.io/apimachinery/pkg/runtime/serializer/protobuf` and
+//! `staging/src/k8s.io/apiserver/pkg/storage/value` in kubernetes/kubernetes.
 
 use etcd_file::wire::first_field;
 
@@ -7,8 +9,8 @@ pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 const MAX_KIND_BYTES: usize = 63;
 
-/// The kind of the object in a value, such as `ConfigMap`, from its first bytes. Empty if it is encrypted, or not at its start. `None` if the value
-/// is not an object of Kubernetes.
+/// Returns the kind, such as `ConfigMap`, from the first bytes of a value. The kind is empty if the
+/// value is encrypted or does not start with it. Returns `None` if it is not a Kubernetes object.
 #[must_use]
 pub fn label_of(prefix: &[u8]) -> Option<&str> {
     if prefix.starts_with(ENCRYPTED) {
@@ -31,8 +33,8 @@ pub fn label_of(prefix: &[u8]) -> Option<&str> {
     Some(kind.filter(is_name).unwrap_or_default())
 }
 
-/// The version in which an object is stored, such as `apps/v1`, and its kind, from the first bytes of its value. `None` if it is encrypted, or not an object of
-/// Kubernetes.
+/// Returns the stored API version, such as `apps/v1`, and the kind from the first bytes of a value.
+/// Returns `None` if the value is encrypted or is not a Kubernetes object.
 #[must_use]
 pub fn type_of(prefix: &[u8]) -> Option<(&str, &str)> {
     let Some(message) = prefix.strip_prefix(PROTOBUF) else {
@@ -44,7 +46,7 @@ pub fn type_of(prefix: &[u8]) -> Option<(&str, &str)> {
     text(1).zip(text(2))
 }
 
-/// The version of an object and its kind, if JSON begins with them. The API server writes both first.
+/// Reads `apiVersion` and `kind` from the start of a JSON object, where the API server writes them.
 fn first_members(prefix: &[u8]) -> Option<(Option<&str>, Option<&str>)> {
     let mut rest = prefix.strip_prefix(b"{")?;
     let (mut version, mut kind) = (None, None);
@@ -61,7 +63,7 @@ fn first_members(prefix: &[u8]) -> Option<(Option<&str>, Option<&str>)> {
     Some((version, kind))
 }
 
-/// A text in quotes, without escapes, and what follows.
+/// Splits off a quoted string without escapes, and returns it and the rest.
 fn quoted(bytes: &[u8]) -> Option<(&str, &[u8])> {
     let text = bytes.trim_ascii_start().strip_prefix(b"\"")?;
     let end = text.iter().position(|byte| matches!(byte, b'"' | b'\\'))?;

@@ -1,11 +1,12 @@
-//! The backups that this node can see.
+//! Finds the backups that are stored on this node.
 
 use policy::metadata::ClusterMember;
 use repository::directory::{Entry, Repository};
 use restore::latest;
 use std::path::Path;
 
-/// The proven backup that has the most of the data of this node's cluster. `cluster_uid` reads the uid of the cluster in the data of a backup.
+/// Returns the verified backup with the most recent data of this node's cluster. `cluster_uid`
+/// reads the cluster's UID from a backup.
 pub(super) fn best_backup(
     backup_path: &Path,
     is_of_cluster: impl Fn(&Path) -> bool,
@@ -15,14 +16,14 @@ pub(super) fn best_backup(
     latest.ok().flatten().map(|latest| latest.entry)
 }
 
-/// The member of this node, as its newest backup has it.
+/// Returns this node's member as recorded in its newest backup.
 pub(super) fn recorded_member(backup_path: &Path) -> Option<ClusterMember> {
     let entries = Repository::open(backup_path).and_then(|all| all.entries());
     let entries = entries.ok()?;
     let records = entries
         .iter()
         .filter_map(|entry| Some((entry.record()?, entry)));
-    // An imported backup describes this node only if it has made none, as on a new machine.
+    // Use an imported backup only if this node has taken none, as on a new machine.
     let (newest, _) = records
         .max_by_key(|(record, entry)| (!entry.is_secondary, record.sequence, &entry.name))?;
     let mut members = newest.members.iter();

@@ -1,4 +1,5 @@
-//! A machine on which nothing of the control plane is left: it joins the nodes that work, or gets the files of a lost node from a backup.
+//! Builds instructions for a machine that has no control-plane files. It can either join the
+//! healthy nodes or take over a lost node's files from a backup.
 
 use crate::control_plane::STATE_DIR;
 use crate::error::Result;
@@ -12,7 +13,7 @@ use text::escape::one_line;
 use text::instruction::numbered;
 use text::shell::ShellCommand;
 
-/// Where packages and people put the program.
+/// The usual install locations of kubeadm.
 const KUBEADM: [&str; 3] = [
     "/usr/bin/kubeadm",
     "/usr/local/bin/kubeadm",
@@ -35,9 +36,11 @@ pub(super) fn instructions(backups: &Path, wanted: Option<&str>) -> Result<Vec<S
     Ok(lines)
 }
 
-/// How the files of the control plane come back from a backup, on a node that has lost them, or on a new machine in its place. Manifests
-/// of pods go to where `cluster-restore` keeps those that are stopped: in their folder, the kubelet would start an empty etcd. A backup that was made
-/// while a restore waited for a person has the journal of that restore, which is of no use any more.
+/// Returns the instructions for extracting the control-plane files from a backup.
+///
+/// Manifests are extracted to the directory for stopped pods, because the kubelet would otherwise
+/// start an empty etcd. Journals are skipped: a backup taken during a paused restore has a stale
+/// one.
 fn lost_files(backups: &Path, wanted: Option<&str>) -> Result<Vec<String>> {
     let path = match wanted {
         Some(wanted) => choose(wanted, backups)?.path,

@@ -1,4 +1,4 @@
-//! The node: what runs its control plane, its member, and what was begun here.
+//! Describes the local node: its control plane, its etcd member and any unfinished operation.
 
 use super::platform_tools::{has_own_tools, is_openshift, platform_without_etcd};
 use crate::control_plane::{JournalFile, Manifests, MemberDirs, NodeError, Parts, STATE_DIR};
@@ -18,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
-/// Nothing answers there.
+/// A placeholder endpoint for a node on which etcd is gone.
 const NO_ENDPOINT: &str = "https://127.0.0.1:2379";
 const MICROSHIFT: &str = "/etc/microshift";
 
@@ -26,24 +26,23 @@ const MICROSHIFT: &str = "/etc/microshift";
 pub struct Node {
     found: FoundEtcd,
     user: Option<User>,
-    /// Its control plane, whether it is stopped or not.
+    /// Includes stopped components.
     pub(crate) control_plane: ControlPlane,
-    /// What was begun here and is not ended.
+    /// The unfinished operation, if any.
     pub(crate) journal: Option<Journal>,
-    /// Where `--rollback` led from there when the node was read.
+    /// What `--rollback` would have done when the node was loaded.
     way_back_seen: Option<WayBack>,
     pub(crate) journal_file: JournalFile,
     pub(crate) parts: Parts,
-    /// The directory of the backups.
     pub backup_path: PathBuf,
 }
 
-/// The directory of the manifests that were moved away.
+/// Returns the directory that holds the manifests of stopped static pods.
 fn stopped_dir() -> PathBuf {
     Path::new("/").join(STATE_DIR).join("manifests")
 }
 
-/// The files of the node. Manifests that were moved away are still found in their folder.
+/// A view of the node's files in which stopped manifests still appear at their original paths.
 struct WithStopped;
 
 impl WithStopped {
@@ -78,7 +77,7 @@ impl NodeFiles for WithStopped {
         let mut names = Self::root().names(path);
         if let Some(moved) = Self::moved(path) {
             let moved = Self::root().names(&moved);
-            // One that was not written to its end is none of them.
+            // Skip partially written files.
             names.extend(moved.into_iter().filter(|name| !name.ends_with(".new")));
             names.sort();
             names.dedup();
@@ -87,7 +86,6 @@ impl NodeFiles for WithStopped {
     }
 }
 
-/// The way to a member, with the certificates of the node.
 fn connection_of(found: &FoundEtcd, endpoint: &str, user: Option<User>) -> Connection {
     Connection {
         endpoint: endpoint.into(),
@@ -99,7 +97,8 @@ fn connection_of(found: &FoundEtcd, endpoint: &str, user: Option<User>) -> Conne
 }
 
 impl Node {
-    /// Reads the files of this node. `wanted` is a backup, and a later moment than that of the backup. `user` is one of etcd, if etcd asks for one.
+    /// Loads the node from its files. `wanted` is the requested backup and point in time. `user` is
+    /// needed if etcd requires authentication.
     pub async fn read(
         backup_path: &Path,
         wanted: (Option<&str>, Option<Wanted>),
@@ -116,7 +115,7 @@ impl Node {
         } else {
             found.map_err(Into::into)
         };
-        // After a disaster nothing of etcd may be left.
+        // A disaster may have left no trace of etcd.
         let mut found = match found {
             Err(_) if is_openshift() => FoundEtcd::at(NO_ENDPOINT.into(), Vec::new()),
             found => found?,
@@ -135,7 +134,7 @@ impl Node {
             let tools = has_own_tools(&found, backup_path, wanted, &own_member).await?;
             return Err(RecoveryError::HasOwnTools(tools));
         }
-        // A package can bring a unit etcd.service that nobody uses.
+        // A package may have installed an unused etcd.service.
         let control_plane = ControlPlane::of(found.platform, &WithStopped)?;
         let mut control_plane = control_plane.ok_or_else(|| {
             problem!(
@@ -143,8 +142,8 @@ impl Node {
                  {MANIFESTS} and no etcd.service unit found"
             )
         })?;
-        // Which URLs MicroShift gives its member depends on its version. The backups know them.
-        // Those of another machine, or of an old address, are not for this one.
+        // MicroShift's peer URLs depend on its version, so take them from a backup, unless they
+        // belong to another machine or an old address.
         if found.platform == Platform::MicroShift
             && let Some(own) = recorded_member(backup_path)
             && own.peer_urls.iter().all(|url| is_here(url))
@@ -171,11 +170,11 @@ impl Node {
         Some(self.way_back(self.journal.as_ref()?))
     }
 
-    /// Keeps other processes from changing the node. It must still be as it was when it was read: a person may have thought about a question for
-    /// long.
+    /// Locks out other processes. Fails if the node has changed since it was loaded, which can
+    /// happen while a prompt waits for the user.
     pub(crate) fn lock(&mut self) -> Result<()> {
         self.journal_file.lock(self.journal.as_ref())?;
-        // Another process may have started etcd, and have ended before it wrote the next step.
+        // Another process may have started etcd and exited before updating the journal.
         if self.way_back_now() == self.way_back_seen {
             Ok(())
         } else {
@@ -183,13 +182,13 @@ impl Node {
         }
     }
 
-    /// Its name in the cluster of etcd.
+    /// Returns the name of the etcd member.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.control_plane.member.name
     }
 
-    /// Its peer URLs, in order.
+    /// Returns the member's peer URLs, sorted.
     pub(crate) fn peer_urls(&self) -> Vec<String> {
         let urls = self.control_plane.member.peer_urls.split(',');
         let mut urls: Vec<_> = urls.map(|url| url.trim().to_string()).collect();
@@ -197,17 +196,17 @@ impl Node {
         urls
     }
 
-    /// What is known of it from its files.
     pub(crate) fn found(&self) -> &FoundEtcd {
         &self.found
     }
 
-    /// Whether the member on its disk can be restored. MicroShift has no etcd binary to replay a WAL.
+    /// Returns whether the on-disk member is restorable. MicroShift has no etcd binary to replay a
+    /// WAL.
     pub(crate) fn can_restore_disk(&self) -> bool {
         self.found.platform.restored_by() != Some(RestoredBy::OneService)
     }
 
-    /// `etcdctl` with the flags that connect to its own member.
+    /// Returns an `etcdctl` command that connects to the local member.
     pub(crate) fn etcdctl(&self) -> ShellCommand {
         ShellCommand::new("etcdctl")
             .option("--endpoints", &self.found.endpoint)
@@ -217,17 +216,15 @@ impl Node {
             .options("--user", self.user.as_ref().map(|user| &user.name))
     }
 
-    /// The way to its own member.
     pub(crate) fn own_member(&self) -> Connection {
         self.member_at(&self.found.endpoint)
     }
 
-    /// The way to a member, with the certificates of this node.
+    /// Returns a connection to `endpoint` that uses this node's certificates.
     pub(crate) fn member_at(&self, endpoint: &str) -> Connection {
         connection_of(&self.found, endpoint, self.user.clone())
     }
 
-    /// The way to its own API server. `None` if the node has none.
     pub(crate) fn api_server(&self) -> Option<Connection> {
         let server = self.control_plane.api_server.as_ref()?;
         let (cert, key) = server.client.clone().unzip();
@@ -240,7 +237,6 @@ impl Node {
         })
     }
 
-    /// The data directory of its member.
     #[must_use]
     pub fn data_dir(&self) -> &Path {
         Path::new(&self.control_plane.member.data_dir)
@@ -250,12 +246,12 @@ impl Node {
         self.control_plane.member.wal_dir.as_deref().map(Path::new)
     }
 
-    /// The directories that an operation with this name uses.
+    /// Returns the directories of the operation whose working directory is named `own`.
     pub(crate) fn dirs(&self, own: &str) -> MemberDirs {
         MemberDirs::new(self.data_dir(), self.wal_dir(), own)
     }
 
-    /// Where the data of the node's old member is: in its place, or aside.
+    /// Returns the old member's data and WAL directories, whether in place or moved aside.
     pub(crate) fn old_data(&self) -> (PathBuf, Option<PathBuf>) {
         if let Some(journal) = &self.journal {
             let dirs = self.dirs(&journal.own_dir());
@@ -269,7 +265,6 @@ impl Node {
         )
     }
 
-    /// What runs etcd.
     pub(crate) fn etcd(&self) -> Result<&Part> {
         let etcd = self.control_plane.part(Component::Etcd);
         etcd.ok_or_else(|| problem!("this node does not run etcd"))
@@ -280,13 +275,12 @@ impl Node {
         Ok(self.parts.processes(&etcd.started_by, &etcd.command)?)
     }
 
-    /// Whether the kubelet or systemd may start etcd.
+    /// Returns whether the kubelet or systemd may start etcd.
     pub(crate) fn etcd_can_start(&self) -> bool {
         let etcd = self.etcd();
         etcd.is_ok_and(|etcd| self.parts.can_start(&etcd.started_by))
     }
 
-    /// Where `--rollback` leads from what was begun here.
     pub(crate) fn way_back(&self, journal: &Journal) -> WayBack {
         let may_be_placed = journal.next >= Step::Place;
         let dirs = self.dirs(&journal.own_dir());
@@ -297,8 +291,8 @@ impl Node {
         WayBack::from(journal, on_node)
     }
 
-    /// Changes what starts etcd, so that an empty member joins these members, and does not begin a cluster. Nothing is changed if
-    /// `is_check`.
+    /// Rewrites etcd's manifest or service so that an empty member joins `initial_cluster` instead
+    /// of starting a new cluster. `is_check` makes this a dry run.
     pub(crate) fn let_etcd_join(&self, initial_cluster: &str, is_check: bool) -> Result<()> {
         let etcd = self.etcd()?;
         let StartedBy::Manifest(file) = &etcd.started_by else {

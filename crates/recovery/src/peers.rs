@@ -1,4 +1,4 @@
-//! The other members of a cluster: where they can be, and whether they answer.
+//! Locates and probes the other members of the cluster.
 
 use crate::diagnosis::{PeerFacts, PeerState};
 use etcd_client::{Connection, MemberClient, client_urls_of_peer};
@@ -9,11 +9,10 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// How long another machine has to accept a connection.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 const CLIENT_PORT: &str = "2379";
 
-/// Another member that answers.
+/// A peer's client endpoint that responds.
 pub(crate) struct Endpoint {
     pub(crate) name: String,
     pub(crate) url: String,
@@ -21,7 +20,7 @@ pub(crate) struct Endpoint {
     pub(crate) has_quorum: bool,
 }
 
-/// Another member, and where it can be.
+/// A peer and its known addresses.
 pub(super) struct Peer {
     pub(super) name: String,
     pub(super) peer_urls: Vec<String>,
@@ -39,7 +38,7 @@ pub(super) fn peers_of_record(members: &Names) -> Vec<Peer> {
     peers.collect()
 }
 
-/// The members of the cluster that a backup is of.
+/// Returns the peer URLs of the members in a backup's metadata, by member name.
 pub(super) fn names_of(record: &Record) -> Names {
     let members = record.members.iter().map(|member| {
         let name = if member.name.is_empty() {
@@ -52,7 +51,7 @@ pub(super) fn names_of(record: &Record) -> Names {
     members.collect()
 }
 
-/// Which of these members answer with a quorum. The certificates are those of `own`.
+/// Returns the endpoints of the members that have quorum, connecting with `own`'s certificates.
 pub(super) async fn with_quorum(members: &Names, own: &Connection) -> Vec<Endpoint> {
     let mut looks = JoinSet::new();
     for peer in peers_of_record(members) {
@@ -71,7 +70,7 @@ pub(super) async fn with_quorum(members: &Names, own: &Connection) -> Vec<Endpoi
     all
 }
 
-/// Asks the peers whose client URLs are unknown. The database of etcd 3.5 does not always have them.
+/// Queries peers for their missing client URLs, which an etcd 3.5 database does not always have.
 pub(super) async fn discover_client_urls(peers: &mut [Peer]) {
     let mut asked = JoinSet::new();
     let unknown = peers
@@ -90,7 +89,8 @@ pub(super) async fn discover_client_urls(peers: &mut [Peer]) {
     }
 }
 
-/// Where it listens to clients. One that never said it is looked for at the port of the member of this node, and at the usual one.
+/// Returns a peer's client URLs. If none are known, guesses the local member's port and the
+/// default.
 pub(super) fn client_endpoints(peer: &Peer, own: &str) -> Vec<String> {
     if !peer.client_urls.is_empty() {
         return peer.client_urls.clone();
@@ -145,7 +145,6 @@ pub(super) async fn look_at(
     (facts, endpoint)
 }
 
-/// The more certain of two states.
 fn more_certain(one: PeerState, other: PeerState) -> PeerState {
     let rank = |state| match state {
         PeerState::Quorum => 3,
@@ -156,9 +155,9 @@ fn more_certain(one: PeerState, other: PeerState) -> PeerState {
     if rank(other) > rank(one) { other } else { one }
 }
 
-/// The id of its cluster, and whether that has a quorum as far as it says so: it may ask for a user.
+/// Returns the member's cluster ID and whether it reports quorum, which may require authentication.
 async fn state_of_client(connection: &Connection) -> Result<(u64, bool), PeerState> {
-    // Whatever went wrong with TLS: the address says whether anything listens.
+    // Even if TLS fails, a TCP probe shows whether anything is listening.
     let Ok(member) = MemberClient::connect(connection).await else {
         return Err(state_of_address(&connection.endpoint).await);
     };
@@ -168,7 +167,7 @@ async fn state_of_client(connection: &Connection) -> Result<(u64, bool), PeerSta
     }
 }
 
-/// Whether anything listens at the host and port of a URL.
+/// Probes whether anything is listening at the URL's host and port.
 async fn state_of_address(url: &str) -> PeerState {
     let address = url.split_once("://").map_or(url, |(_, rest)| rest);
     let connected = tokio::time::timeout(ANSWERS_WITHIN, TcpStream::connect(address)).await;

@@ -1,7 +1,8 @@
-//! Platforms that restore etcd with tools of their own: which backup to give them, and what to run.
+//! Chooses a backup and builds instructions for platforms that restore etcd with their own tools.
 //!
-//! These platforms would undo what we change: k3s and RKE2 decrypt with their token what a server needs to start, and OpenShift's operator
-//! owns manifests, certificates and members. We print the commands and do not run them, because our tests do not run these platforms.
+//! These platforms would undo etcd-lifeboat's changes: k3s and RKE2 decrypt their bootstrap data
+//! with the server token, and OpenShift's operator owns the manifests, certificates and members.
+//! The commands are printed rather than run, because the tests do not cover these platforms.
 
 use super::new_machine;
 use super::peers::{Endpoint, names_of, with_quorum};
@@ -21,21 +22,21 @@ use std::path::{Path, PathBuf};
 use text::instruction::{Instruction, numbered};
 use text::shell::ShellCommand;
 
-/// The backup of a moment between two others.
+/// The directory for a backup that is reconstructed at a point in time.
 const THEN: &str = "/root/etcd-then";
 const MAX_TOKEN_BYTES: u64 = 4096;
 const MAX_CERTIFICATE_BYTES: u64 = 1 << 20;
 const MAX_TEXT_BYTES: u64 = 1 << 20;
-/// Two nodes of OpenShift, whose etcd is started by pacemaker.
+/// Exists on two-node OpenShift clusters, where Pacemaker starts etcd.
 const PACEMAKER: &str = "/etc/corosync/corosync.conf";
 const OPENSHIFT_CERTIFICATES: &str = "/etc/kubernetes/static-pod-resources/etcd-certs";
 
-/// Whether this node is a control-plane node of OpenShift, also if the manifest of etcd is not there.
+/// Returns whether this is an OpenShift control-plane node, even if etcd's manifest is missing.
 pub(super) fn is_openshift() -> bool {
     Path::new(OPENSHIFT_CERTIFICATES).exists()
 }
 
-/// What runs etcd on a node on which nothing of it is left, by what starts it.
+/// Detects the platform from what is installed, for a node that has no trace of etcd left.
 pub(super) fn platform_without_etcd() -> Option<Platform> {
     let root = HostRoot(Path::new("/"));
     if is_openshift() {
@@ -47,7 +48,7 @@ pub(super) fn platform_without_etcd() -> Option<Platform> {
     })
 }
 
-/// What to do on a platform on which `cluster-restore` changes nothing.
+/// Builds the instructions for a platform on which `cluster-restore` makes no changes.
 pub(super) async fn has_own_tools(
     found: &FoundEtcd,
     backups: &Path,
@@ -68,7 +69,7 @@ pub(super) async fn has_own_tools(
     })
 }
 
-/// The members that the newest backup names, and whose cluster works without this node.
+/// Returns the members in the newest backup that have quorum without this node.
 async fn others_with_quorum(
     found: &FoundEtcd,
     backups: &Path,
@@ -81,13 +82,12 @@ async fn others_with_quorum(
     }
 }
 
-/// The host in a URL.
 fn host(url: &str) -> Option<String> {
     let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
     Some(host.into())
 }
 
-/// Whoever restores the whole cluster for one lost member loses all changes since the backup.
+/// Explains how to repair only this member. A full restore would lose all changes since the backup.
 fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
     let names: Vec<_> = others.iter().map(|one| one.name.as_str()).collect();
     let mut lines = vec![format!(
@@ -98,7 +98,7 @@ fn only_this_node(found: &FoundEtcd, others: &[Endpoint]) -> Result<String> {
     )];
     let steps = match server(&HostRoot(Path::new("/")), found.platform)? {
         Some(server) => {
-            // Its own address is not one that it can join.
+            // The server has to join a healthy peer, not its own address.
             let address = others.first().and_then(|one| host(&one.url));
             rancher::replace(&Server { address, ..server })
         }
@@ -152,7 +152,7 @@ fn instructions(
         return Ok(lines.join("\n"));
     }
     if has_quorum && wanted.is_none() && moment.is_none() {
-        // The newest backup has what is wrong, too.
+        // The newest backup probably contains the mistake too.
         lines.push(
             "If objects were deleted or changed by mistake, you can restore them without \
              restoring the whole cluster. For a preview, run this on your workstation: \
@@ -262,7 +262,7 @@ fn instructions(
     Ok(lines.join("\n"))
 }
 
-/// Whether a backup can be of the cluster of this node: its archive has no other certificate authority of etcd.
+/// Returns false only if the backup's archive has a different etcd CA than this node.
 fn can_be_of(found: &FoundEtcd, backup: &Path) -> bool {
     let Some(ca) = &found.cacert else { return true };
     let name = ca.trim_start_matches('/');
@@ -281,11 +281,10 @@ async fn has_quorum(own_member: &Connection) -> bool {
     matches!(member.agreed_revision().await, Ok(Some(_)))
 }
 
-/// The proven backup to restore.
+/// The backup to restore.
 struct Best {
     path: PathBuf,
     revision: Option<i64>,
-    /// How many members the cluster had.
     members: Option<usize>,
 }
 
@@ -311,7 +310,8 @@ impl Best {
         })
     }
 
-    /// Makes a backup of a later moment, with the archive of this one.
+    /// Returns the step that reconstructs a backup at a point in time, reusing this backup's
+    /// archive.
     fn to_moment(&self, restored: &str, moment: ShellCommand, backups: &Path) -> Instruction {
         let other_path = (backups != Path::new(DEFAULT_ROOT)).then(|| backups.display());
         let restore = ShellCommand::new("etcd-lifeboat restore")
@@ -348,7 +348,7 @@ impl Best {
     }
 }
 
-/// What the member on the disk of this node has, and whether that is newer than the backup.
+/// Describes the member's on-disk data, and returns whether it is newer than the backup.
 fn disk(found: &FoundEtcd, best: &Best) -> Option<(String, bool)> {
     let data_dir = found.data_dir.as_deref().map(Path::new)?;
     if is_locked(data_dir) {
@@ -390,7 +390,7 @@ fn of_server(server: &Server, best: &Best, keeps_disk: bool) -> Vec<Instruction>
     rancher::restore(server, source, first, "every other server")
 }
 
-/// Whether a server with the token of this node can read what the backup has for its start.
+/// Describes whether this node's token can decrypt the backup's bootstrap data.
 fn token(server: &Server, best: &Best) -> String {
     let file = format!("{}/server/token", server.data_dir);
     let token = read_small(Path::new(&file), MAX_TOKEN_BYTES).ok();

@@ -1,8 +1,9 @@
-//! Where the newest record of each key is, so that the record from before a change is found without a pass over the database.
+//! Maps each key to its newest revision, so that the record before a change can be found without
+//! scanning the database, which is ordered by revision.
 //!
-//! Records are ordered by revision and not by key. So this is a table from the hash of a key to its newest revision: a long one, ordered by hash,
-//! and beside it the entries that have changed since it was written. The hash has a secret, so that names cannot be chosen to collide. Whoever
-//! uses an entry checks that the record has the right key. If the table is lost, one pass over a snapshot makes it again.
+//! The index is a large base table, sorted by key hash, plus the entries that have changed since it
+//! was written. The hash is keyed with a secret to prevent deliberate collisions, and callers must
+//! still check the record's key. A lost index is rebuilt in one pass over a snapshot.
 
 pub(crate) mod table;
 
@@ -15,11 +16,11 @@ use std::collections::HashMap;
 use std::io::{self, BufWriter, Write};
 use table::{Entry, Header, hash};
 
-/// Changed entries are written each time, so they must not become too many.
+/// Recent entries are rewritten on every save, so their number is limited.
 const MAX_RECENT: usize = 1 << 17;
 const MIN_RECENT: usize = 1 << 14;
 
-/// The newest records of all keys, up to some position.
+/// The newest revision of every key, up to some position.
 pub struct Places<'f> {
     base: Table<'f>,
     recent: HashMap<u64, NewestRecord>,
@@ -29,10 +30,7 @@ pub struct Places<'f> {
 }
 
 impl<'f> Places<'f> {
-    /// Takes the table of all keys, and that of newer changes, if it belongs to it.
-    ///
-    /// # Errors
-    /// A table cannot be read.
+    /// Opens the base table, and applies `recent` if it belongs to that table.
     pub fn open(base: Table<'f>, recent: Option<Table<'_>>) -> Result<Self, PlacesError> {
         let mut places = Places {
             header: base.header,
@@ -59,16 +57,14 @@ impl<'f> Places<'f> {
         self.header.life
     }
 
-    /// All records up to here are in it.
+    /// Returns the position up to which all records are indexed.
     #[must_use]
     pub fn up_to(&self) -> Position {
         self.header.up_to
     }
 
-    /// The newest record of a key. Another key can have the same hash, so whoever looks at the record compares its key.
-    ///
-    /// # Errors
-    /// The table cannot be read.
+    /// Looks up a key's newest record. Hashes can collide, so the caller must check the record's
+    /// key.
     pub fn get(&self, key: &[u8]) -> Result<Option<NewestRecord>, PlacesError> {
         let hash = hash(self.header.secret, key);
         match self.recent.get(&hash) {
@@ -77,7 +73,7 @@ impl<'f> Places<'f> {
         }
     }
 
-    /// Takes a record that is newer than all before.
+    /// Indexes a record, which must be newer than all previous records of its key.
     pub(crate) fn set(&mut self, key: &[u8], place: NewestRecord) {
         self.recent.insert(hash(self.header.secret, key), place);
         self.header.up_to = self.header.up_to.max(Position::at(place.revision));
@@ -103,7 +99,7 @@ impl<'f> Places<'f> {
         Ok(())
     }
 
-    /// Whether so much has changed that the table of all keys should be written again.
+    /// Returns whether enough has changed that the base table should be rewritten.
     #[must_use]
     pub fn is_long(&self) -> bool {
         let part = (self.base.entries() / 8) as usize;
@@ -122,10 +118,7 @@ impl<'f> Places<'f> {
         entries
     }
 
-    /// Writes the entries that have changed since the table of all keys was written.
-    ///
-    /// # Errors
-    /// They cannot be written.
+    /// Writes the entries that have changed since the base table was written.
     pub fn write_recent(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.header.to_bytes())?;
         for entry in self.recent_entries() {
@@ -134,10 +127,7 @@ impl<'f> Places<'f> {
         Ok(())
     }
 
-    /// Writes the table of all keys. Deleted ones are left out.
-    ///
-    /// # Errors
-    /// It cannot be read or written.
+    /// Writes a new base table, omitting deleted keys.
     pub fn write_all(&self, out: &mut dyn Write) -> Result<(), PlacesError> {
         let header = out.write_all(&self.header.to_bytes());
         header.map_err(PlacesError::Write)?;
@@ -176,7 +166,7 @@ impl Write for Appender<'_> {
 mod tests {
     use super::*;
 
-    /// A disk that is full after some bytes.
+    /// A writer that fails with a full disk after this many bytes.
     struct Full(usize);
 
     impl Write for Full {
@@ -224,7 +214,7 @@ mod tests {
             let found = places.get(&number.to_be_bytes()).unwrap();
             assert_eq!(found, Some(place(number)));
         }
-        // The few remaining entries are no longer relative to the table on disk.
+        // The remaining entries are relative to the temporary table, not the one on disk.
         assert!(places.is_long());
     }
 

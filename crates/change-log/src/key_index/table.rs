@@ -1,4 +1,4 @@
-//! A table of places in a file: a header, and then entries of one size, ordered by hash.
+//! Defines the key index file: a header followed by fixed-size entries, sorted by hash.
 
 use crate::Position;
 use crate::segment_name::Life;
@@ -11,23 +11,21 @@ use std::io;
 const MAGIC: [u8; 8] = *b"LBplace1";
 pub(crate) const HEADER_BYTES: usize = 64;
 pub(crate) const ENTRY_BYTES: usize = 20;
-/// Entries that are read at once.
 const CHUNK: usize = 3200;
 
-/// The newest record of a key.
+/// Identifies the newest record of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NewestRecord {
     pub revision: Revision,
     pub is_deletion: bool,
 }
 
-/// Why places cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlacesError {
     #[error("cannot read the key index: {0}")]
     Read(#[from] io::Error),
-    /// Nothing is wrong with those that exist.
+    /// The existing index is still intact.
     #[error("cannot write the key index: {0}")]
     Write(io::Error),
     #[error("the key index is corrupt")]
@@ -77,7 +75,7 @@ impl Header {
     }
 }
 
-/// The hash of a key. The secret is of the table.
+/// Hashes a key with the table's secret.
 pub(crate) fn hash(secret: [u64; 2], key: &[u8]) -> u64 {
     let [first, second] = secret;
     let mut hasher = SipHasher13::new_with_keys(first, second);
@@ -95,7 +93,7 @@ impl Entry {
     pub(crate) fn to_bytes(self) -> [u8; ENTRY_BYTES] {
         let Revision { main, sub } = self.place.revision;
         let main = main.cast_unsigned() << 1 | u64::from(self.place.is_deletion);
-        // No transaction has so many changes.
+        // No transaction has this many changes.
         let sub = u32::try_from(sub).unwrap_or(u32::MAX);
         let mut bytes = [0; ENTRY_BYTES];
         let parts = [
@@ -127,7 +125,7 @@ impl Entry {
     }
 }
 
-/// A table in a file.
+/// An open key index file.
 pub struct Table<'f> {
     file: Box<dyn ReadAt + 'f>,
     pub(crate) header: Header,
@@ -135,8 +133,6 @@ pub struct Table<'f> {
 }
 
 impl<'f> Table<'f> {
-    /// # Errors
-    /// It cannot be read, or is something else.
     pub fn open(file: Box<dyn ReadAt + 'f>) -> Result<Self, PlacesError> {
         let mut header = [0; HEADER_BYTES];
         let entries_bytes = file.size_bytes()?.checked_sub(HEADER_BYTES as u64);
@@ -175,7 +171,6 @@ impl<'f> Table<'f> {
         Ok(None)
     }
 
-    /// Passes all entries, in their order.
     pub(crate) fn for_each(
         &self,
         each: &mut dyn FnMut(Entry) -> Result<(), PlacesError>,

@@ -1,16 +1,19 @@
-//! kOps: etcd-manager restores backups of its own store, and copies their keys into a new cluster (kubernetes/kops:
-//! `docs/operations/etcd_backup_restore_encryption.md`; kubernetes-sigs/etcd-manager: `cmd/etcd-manager-ctl/main.go`, `docs/backup-restore.md`).
+//! Builds restore instructions for kOps, where etcd-manager restores backups from its own store by
+//! copying their keys into a new cluster.
+//!
+//! See `docs/operations/etcd_backup_restore_encryption.md` in kubernetes/kops, and
+//! `cmd/etcd-manager-ctl/main.go` and `docs/backup-restore.md` in kubernetes-sigs/etcd-manager.
 
 use super::Instruction;
 use text::shell::ShellCommand;
 
-/// The stores as kOps names them, if they are unknown.
+/// Placeholders, in the kOps naming scheme, for when the backup stores are unknown.
 const UNKNOWN_STORES: [&str; 2] = [
     "s3://STATE-STORE/CLUSTER/backups/etcd/main",
     "s3://STATE-STORE/CLUSTER/backups/etcd/events",
 ];
 
-/// The stores of backups that the manifests of etcd-manager name.
+/// Extracts the `--backup-store` URLs from etcd-manager's manifests.
 #[must_use]
 pub fn stores(manifests: &[String]) -> Vec<String> {
     let mut stores: Vec<String> = manifests
@@ -19,13 +22,13 @@ pub fn stores(manifests: &[String]) -> Vec<String> {
         .filter_map(|(_, rest)| rest.split([' ', '"', '\'', '\n', ',']).next())
         .map(ToString::to_string)
         .collect();
-    // `main` first: without it there is no cluster.
+    // List `main` first, because the cluster cannot run without it.
     stores.sort_by_key(|store| (!store.ends_with("main"), store.clone()));
     stores.dedup();
     stores
 }
 
-/// How etcd-manager restores its own backups.
+/// Returns the steps for restoring etcd-manager's own backups.
 #[must_use]
 pub fn restore(stores: &[String]) -> Vec<Instruction> {
     let stores = if stores.is_empty() {
@@ -87,7 +90,7 @@ pub fn restore(stores: &[String]) -> Vec<Instruction> {
     ]
 }
 
-/// What a backup of etcd-lifeboat is good for here.
+/// Explains how to retrieve objects from an etcd-lifeboat backup on kOps.
 #[must_use]
 pub fn own_backup(path: &str) -> Instruction {
     let restore = ShellCommand::new("etcd-lifeboat restore")
@@ -106,8 +109,8 @@ pub fn own_backup(path: &str) -> Instruction {
 mod tests {
     use super::*;
 
-    /// Compared with kubernetes/kops, `docs/operations/etcd_backup_restore_encryption.md` (commit 02d7c62), and the manifests in
-    /// `pkg/model/components/etcdmanager/tests/minimal/tasks.yaml` (commit 0129d23).
+    /// Checked against kubernetes/kops: `docs/operations/etcd_backup_restore_encryption.md` (commit
+    /// 02d7c62) and `pkg/model/components/etcdmanager/tests/minimal/tasks.yaml` (commit 0129d23).
     #[test]
     fn the_commands_name_the_stores_of_this_cluster() {
         let manifest = |name: &str| {

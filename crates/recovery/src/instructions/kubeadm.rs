@@ -1,11 +1,12 @@
-//! A control-plane node of kubeadm that is destroyed, and comes back as a new machine (kubernetes/website:
-//! `content/en/docs/setup/production-environment/tools/kubeadm/high-availability.md`; kubernetes/kubernetes:
-//! `cmd/kubeadm/app/phases/etcd/local.go`).
+//! Builds instructions for replacing a destroyed kubeadm control-plane node with a new machine.
+//!
+//! See `content/en/docs/setup/production-environment/tools/kubeadm/high-availability.md` in
+//! kubernetes/website and `cmd/kubeadm/app/phases/etcd/local.go` in kubernetes/kubernetes.
 
 use super::Instruction;
 use text::shell::ShellCommand;
 
-/// What to do. `node` is the name of the destroyed node, and `working` is one that works.
+/// Returns the steps for replacing the destroyed `node`, to be run on the healthy node `working`.
 #[must_use]
 pub fn replace(node: &str, working: &str) -> Vec<Instruction> {
     let define_etcdctl = ShellCommand::new("etcdctl() { kubectl -n kube-system exec")

@@ -1,5 +1,9 @@
-//! What a person does after a disaster, step by step. `cluster-restore` prints these steps on a node, and the runbook has them on paper, so
-//! both say the same.
+//! Builds the step-by-step recovery instructions for an administrator. `cluster-restore` and the
+//! printable runbook share them, so the two always agree.
+//!
+//! - [`cluster_restore`]: platforms that etcd-lifeboat restores itself.
+//! - [`kops`], [`kubeadm`], [`openshift`], [`rancher`]: procedures that use a platform's own tools.
+//! - [`scenarios`]: the runbook's failure scenarios.
 
 pub mod cluster_restore;
 pub mod kops;

@@ -1,28 +1,31 @@
-//! OpenShift, whose etcd operator brings scripts to each control-plane node. They differ by version, so only what a node has is named.
+//! Builds restore instructions for OpenShift, whose etcd operator installs scripts on each
+//! control-plane node. The scripts vary by version, so only those on the node are mentioned.
 //!
-//! Compared with openshift/cluster-etcd-operator, `bindata/etcd/{cluster-restore,quorum-restore,disable-etcd}.sh` and `etcd-common-tools` of
-//! the branches `release-4.14` to `release-5.1`, and with "Disaster recovery" in the documentation of 4.17 and 4.22.
+//! Checked against `bindata/etcd/{cluster-restore,quorum-restore,disable-etcd}.sh` and
+//! `etcd-common-tools` in openshift/cluster-etcd-operator (`release-4.14` to `release-5.1`), and
+//! against "Disaster recovery" in the 4.17 and 4.22 documentation.
 
 use super::Instruction;
 use text::shell::ShellCommand;
 
-/// Where the scripts are.
 pub const SCRIPTS: &str = "/usr/local/bin";
-/// Until 4.20, the scripts wait until no container of this name runs, and the backup servers of etcd-lifeboat have it.
+/// The container name of etcd-lifeboat's backup servers. Up to 4.20, the scripts wait for every
+/// container with this name to exit.
 const OUR_CONTAINER: &str = "\"etcd-backup-server\"";
 const KUBECONFIG: &str = "/etc/kubernetes/static-pod-resources/kube-apiserver-certs/secrets/node-kubeconfigs/localhost.kubeconfig";
 
-/// The scripts of a node.
+/// The capabilities of the recovery scripts on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scripts {
-    /// Whether there are `disable-etcd.sh` and `quorum-restore.sh`, since 4.18. Since then `cluster-restore.sh` also raises the revision by itself.
+    /// `disable-etcd.sh` and `quorum-restore.sh` exist, and `cluster-restore.sh` bumps the revision
+    /// automatically (4.18 and later).
     pub stops_and_keeps: bool,
-    /// Whether they wait for a container with the name of our backup servers, which does not stop.
+    /// The scripts would wait forever for etcd-lifeboat's backup server container to exit.
     pub waits_for_ours: bool,
 }
 
 impl Scripts {
-    /// By the texts of `cluster-restore.sh` and `quorum-restore.sh`.
+    /// Detects the capabilities from the contents of `cluster-restore.sh` and `quorum-restore.sh`.
     #[must_use]
     pub fn of_node(cluster_restore: &str, quorum_restore: Option<&str>) -> Self {
         Scripts {
@@ -31,7 +34,8 @@ impl Scripts {
         }
     }
 
-    /// By the minor version of Kubernetes, if the node cannot be seen. 4.18 has 1.31.
+    /// Infers the capabilities when the node cannot be inspected. OpenShift 4.18 is Kubernetes
+    /// 1.31.
     #[must_use]
     pub fn of_version(kubernetes_minor: u32) -> Self {
         Scripts {
@@ -53,16 +57,16 @@ impl Scripts {
     }
 }
 
-/// What the restored cluster begins from.
+/// The data that the restored cluster starts from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source<'a> {
-    /// The directory of a backup.
+    /// A backup directory.
     Backup(&'a str),
-    /// The data of the member on the disk of that node. Only since 4.18.
+    /// The member's data directory on the node (4.18 and later).
     Disk,
 }
 
-/// The restore, up to a stable cluster. `is_single` says that there is one control-plane node.
+/// Returns the steps up to a stable cluster. `is_single` means a single control-plane node.
 #[must_use]
 pub fn restore(scripts: Scripts, source: Source<'_>, is_single: bool) -> Vec<Instruction> {
     let mut steps = Vec::new();
@@ -143,7 +147,7 @@ fn stop_others(scripts: Scripts) -> Instruction {
     )
 }
 
-/// How the etcd operator brings back the other members.
+/// Returns the steps that make the etcd operator redeploy the other members.
 fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
     let patch = |operator: &str| {
         ShellCommand::new("oc patch")
@@ -182,7 +186,7 @@ fn roll_out(scripts: Scripts, is_single: bool) -> Vec<Instruction> {
         ));
         return steps;
     }
-    // Their manifests were moved away, and come back with a new revision only.
+    // The manifests were moved away, and only a new static pod revision recreates them.
     steps.insert(
         0,
         Instruction::new("Force a redeployment of etcd:", &[&patch("etcd")]),
@@ -206,7 +210,7 @@ mod tests {
         super::super::numbered(steps).join("\n")
     }
 
-    /// Compared with the files that this module names.
+    /// Checked against the sources listed in the module documentation.
     #[test]
     fn each_version_gets_the_scripts_that_it_has() {
         let backup = Source::Backup("/backups/a");
@@ -239,7 +243,7 @@ mod tests {
         assert!(places.is_sorted(), "{all}");
         assert!(!all.contains("ENABLE_BUMP") && !all.contains("kubeapiserver cluster"));
         assert!(text(&restore(new, Source::Disk, false)).contains("/quorum-restore.sh"));
-        // One node has no quorum guard, and no others.
+        // A single node has no quorum guard and no peers to stop.
         let single = text(&restore(new, backup, true));
         assert!(!single.contains("unsupportedConfigOverrides") && !single.contains("disable-etcd"));
     }

@@ -1,23 +1,28 @@
-//! k3s and RKE2, which reset a cluster to one server, from a snapshot or from what the server has.
+//! Builds restore instructions for k3s and RKE2, which reset the cluster to a single server, either
+//! from a snapshot or from that server's data.
 //!
-//! Compared with k3s-io/docs, `docs/cli/etcd-snapshot.md` (commit 1097d66), rancher/rke2-docs, `docs/datastore/backup_restore.md` and
-//! `docs/install/ha.md` (commit 9477b7b), k3s-io/k3s, `pkg/cli/server/server.go` and `pkg/cluster/bootstrap.go`, and rancher/rke2,
-//! `bundle/bin/rke2-killall.sh` (commit 6ce1a80).
+//! Checked against:
+//!
+//! - k3s-io/docs: `docs/cli/etcd-snapshot.md` (commit 1097d66)
+//! - rancher/rke2-docs: `docs/datastore/backup_restore.md`, `docs/install/ha.md` (commit 9477b7b)
+//! - k3s-io/k3s: `pkg/cli/server/server.go`, `pkg/cluster/bootstrap.go`
+//! - rancher/rke2: `bundle/bin/rke2-killall.sh` (commit 6ce1a80)
 
 use super::Instruction;
 use platform::rancher::Server;
 use text::shell::ShellCommand;
 
-/// Where the data of the restored cluster is from.
+/// The data that the restored cluster starts from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source<'a> {
-    /// A backup: its path, or its name.
+    /// The path or name of a backup.
     Backup(&'a str),
-    /// What the server has on its disk.
+    /// The server's own data directory.
     Disk,
 }
 
-/// The restore on one server, and how the others join it. `first` is that server, and `others` are the others, for people.
+/// Returns the steps for restoring one server and rejoining the rest. `first` and `others` describe
+/// those servers to the user.
 #[must_use]
 pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -> Vec<Instruction> {
     let unit = server.unit;
@@ -40,7 +45,7 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
             ],
         });
         place = "On the same server".into();
-        // With a bucket in the configuration, the path would be looked for there.
+        // If a bucket is configured, the server would otherwise look for the path there.
         command += " --cluster-reset-restore-path=\"${raised:?}\" --etcd-s3=false";
     }
     steps.push(Instruction {
@@ -65,7 +70,8 @@ pub fn restore(server: &Server, source: Source<'_>, first: &str, others: &str) -
     steps
 }
 
-/// How a server whose etcd is lost joins the others again, which work. `server` has the address of one of them.
+/// Returns the steps for rejoining a failed server to a healthy cluster. `server` must hold the
+/// address of a healthy server.
 #[must_use]
 pub fn replace(server: &Server) -> Vec<Instruction> {
     let (kubectl, ends) = match server.name {
@@ -110,7 +116,7 @@ fn stop(server: &Server) -> Instruction {
     )
 }
 
-/// What the reset needs: it refuses to run while the server is told to join another one.
+/// Describes the prerequisites of the reset, which refuses to run while `server` is configured.
 fn before_reset(server: &Server) -> String {
     let mut text = match server.joins_by.as_slice() {
         [] => String::new(),
@@ -129,8 +135,8 @@ fn before_reset(server: &Server) -> String {
     text + ":"
 }
 
-/// How a server joins with an empty database. Without `server` and a token in its configuration, as on the first server of a cluster, it would begin
-/// an empty cluster of its own.
+/// Returns the step that rejoins a server with an empty database. Without `server` and a token in
+/// its configuration (the first server has neither), it would start its own empty cluster.
 #[must_use]
 pub fn rejoin(server: &Server, others: &str) -> Instruction {
     let Server {
@@ -178,7 +184,7 @@ mod tests {
         commands.map(String::as_str).collect()
     }
 
-    /// Compared with the files that this module names.
+    /// Checked against the sources listed in the module documentation.
     #[test]
     fn no_server_of_rke2_begins_a_second_cluster() {
         let address = Some("10.0.0.1".to_string());

@@ -1,4 +1,4 @@
-//! What can happen to a cluster, and what to do in each case, with the names of its nodes.
+//! Lists the runbook's failure scenarios and their recovery steps, using the cluster's node names.
 
 use super::{Instruction, kops, kubeadm, openshift, rancher};
 use crate::instructions::cluster_restore;
@@ -6,7 +6,7 @@ use platform::rancher::Server;
 use platform::{Platform, RestoredBy};
 use text::shell::ShellCommand;
 
-/// Stands for a backup that a person chooses.
+/// A placeholder for the backup that the user chooses.
 const CHOSEN: &str = "BACKUP-NAME";
 const CHOSEN_PATH: &str = "/var/lib/etcd-auto-backup/BACKUP-NAME";
 
@@ -14,19 +14,18 @@ const CHOSEN_PATH: &str = "/var/lib/etcd-auto-backup/BACKUP-NAME";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
     pub name: String,
-    /// Where others reach it, if that is known.
+    /// The address at which other nodes reach this one, if known.
     pub address: Option<String>,
 }
 
-/// What happened, and what to do.
+/// A failure scenario and its recovery steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Case {
-    /// What happened.
     pub title: &'static str,
     pub steps: Vec<Instruction>,
 }
 
-/// The cases of a cluster. `kubernetes_minor` is its minor version. None if it has no control-plane node.
+/// Returns the scenarios for a cluster, or none if `nodes` is empty.
 #[must_use]
 pub fn cases(platform: Platform, kubernetes_minor: u32, nodes: &[Node]) -> Vec<Case> {
     let Some((first, others)) = nodes.split_first() else {
@@ -38,7 +37,7 @@ pub fn cases(platform: Platform, kubernetes_minor: u32, nodes: &[Node]) -> Vec<C
         address: first.address.clone(),
         others: all_others,
     };
-    // The most frequent one. Whoever restores the whole cluster for it loses all changes since.
+    // The most common scenario. A full restore would needlessly discard all later changes.
     let deleted = Case {
         title: "Objects were deleted or changed by mistake (the API server is up)",
         steps: vec![Instruction::new(
@@ -62,7 +61,7 @@ struct Names<'a> {
 }
 
 impl Names<'_> {
-    /// The node that is lost in the examples, and one that works.
+    /// Returns the failed node and the healthy node to use in examples.
     fn lost(&self) -> (&str, &str) {
         match self.others.last() {
             Some(last) => (last, self.first),
@@ -79,7 +78,7 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
     const QUORUM_LOST: &str = "Quorum is lost (the API server is down)";
     let (first, others) = (names.first, names.others());
     let is_single = names.others.is_empty();
-    // Only kubeadm gives the members of etcd the names of the nodes.
+    // Only kubeadm names etcd members after their nodes.
     let without = match platform {
         _ if is_single => Vec::new(),
         Platform::Kubeadm => names.others.clone(),
@@ -167,7 +166,7 @@ fn of_ours(platform: Platform, names: &Names<'_>) -> Vec<Case> {
             Instruction::new(&format!("{go_on}{new_machines}"), &[]),
         ],
     });
-    // A restore sets back everything, so what is there now is kept first.
+    // A restore reverts everything, so back up the current state first.
     cases.push(Case {
         title: "The whole cluster must be rolled back to an earlier state (the API server is up)",
         steps: vec![
@@ -274,7 +273,7 @@ mod tests {
         commands.join("\n")
     }
 
-    /// A member that answers with a quorum is never replaced, so all are stood down first.
+    /// A member with quorum is never replaced, so every node must be fenced first.
     #[test]
     fn wrong_data_is_replaced_after_all_control_planes_were_stopped() {
         for count in [1, 3] {
@@ -302,7 +301,7 @@ mod tests {
             assert!(kubeadm.contains(expected), "{expected}: {kubeadm}");
         }
         assert!(commands(Platform::Rke2, 3).contains("https://10.0.0.1:9345"));
-        // The members of kubespray have names of their own.
+        // Kubespray does not name members after their nodes.
         let kubespray = commands(Platform::Kubespray, 3);
         assert!(
             kubespray.contains(cluster_restore::GONE_MEMBERS),

@@ -1,9 +1,11 @@
-//! What a change of a node's member has done so far, so that it goes on after a crash, or is undone.
+//! Records the progress of an operation on a node, so that it can be resumed after a crash or
+//! rolled back. [`rollback_action`] decides what a rollback does.
 //!
-//! The journal names the next step before that step begins. Each step can be repeated, so after a crash it is done again.
+//! The journal names each step before it starts. Steps are idempotent, so an interrupted step is
+//! simply run again.
 //!
-//! Usually one member is restored, and the others get the data from it, which is simple. For a database of many GiB that takes too long, so
-//! several members can begin together from the same backup.
+//! Usually one member is restored and the others sync from it. That is too slow for a database of
+//! many GiB, so several members can also be restored together from the same backup.
 
 pub mod rollback_action;
 
@@ -12,55 +14,55 @@ use platform::control_plane::{Component, Part, StartedBy};
 use restore::options::ranking::{RecoveryOption, RecoverySource};
 use serde::{Deserialize, Serialize};
 
-/// The version of the format.
+/// The journal format version.
 pub const VERSION: u32 = 1;
 
-/// How the names of everything begin that an operation makes. etcd only warns of names in its data directory that it does not know.
+/// The name prefix of everything that an operation creates. etcd only warns about unknown entries
+/// in its data directory.
 pub const OWN_PREFIX: &str = "lifeboat-";
 
-/// What is done to the node.
+/// A journaled change to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operation {
-    /// A new cluster begins here, from a backup.
+    /// Starts a new cluster from a backup.
     Restore,
-    /// A new cluster begins here, from the data of this node's own member.
+    /// Starts a new cluster from this member's own data.
     RestoreFromDisk,
-    /// The control plane stops, and the member is moved aside.
+    /// Fences the node: stops the control plane and moves the member's data aside.
     StandDown,
-    /// An empty member joins a cluster that has a quorum.
+    /// Adds an empty member to a cluster that has quorum.
     Join,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
-    /// The new member is built and proven, while nothing is stopped.
+    /// Builds and verifies the new member before anything is stopped.
     Build,
-    /// The control plane is stopped.
+    /// Stops the control plane.
     Stop,
-    /// The old member is moved aside.
+    /// Moves the old member's data aside.
     MoveAside,
-    /// What the restore changes is written down.
+    /// Records what the restore changes.
     Compare,
-    /// The new member is built from the old one.
+    /// Builds the new member from the old one.
     Rebuild,
-    /// The new member is put in its place.
+    /// Moves the new member into the data directory.
     Place,
-    /// The cluster gets this member as a learner.
+    /// Adds this member to the cluster as a learner.
     AddMember,
     StartEtcd,
-    /// The learner gets its vote.
+    /// Promotes the learner to a voting member.
     Promote,
     StartApiServer,
-    /// A person looks, and then the controller manager and the scheduler start.
+    /// Starts the controller manager and scheduler once the user has inspected the cluster.
     Continue,
-    /// Everything is done.
     Done,
 }
 
 impl Step {
-    /// Its name in messages, after "the next step is".
+    /// Returns the phrase that follows "the next step is" in messages.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -81,7 +83,6 @@ impl Step {
 }
 
 impl Operation {
-    /// Its steps, in their order.
     #[must_use]
     pub fn steps(self) -> &'static [Step] {
         match self {
@@ -124,7 +125,7 @@ impl Operation {
         self.steps().first().copied().unwrap_or(Step::Done)
     }
 
-    /// Its name in messages.
+    /// Returns the name used in messages.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -135,39 +136,37 @@ impl Operation {
     }
 }
 
-/// What is done on a node, and how far.
+/// The operation in progress on a node, and how far it has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
-    /// The version of the format.
     pub version: u32,
-    /// Random. It is in the names of what is moved aside.
+    /// A random ID, used in the names of the directories that are moved aside.
     pub id: String,
     pub operation: Operation,
-    /// The step that comes next. It may have begun.
+    /// The next step, which may already have started.
     pub next: Step,
-    /// When it began.
     pub started_at: Timestamp,
     pub stopped: Vec<Stopped>,
-    /// Whether the node was stood down before. Then undoing leads back to that, and the controller manager and the scheduler wait for a
-    /// person. In a stand-down: whether a rollback began it.
+    /// The node was fenced beforehand, so a rollback fences it again, and the controller manager
+    /// and scheduler wait for the user. For a fence operation: a rollback started it.
     #[serde(default)]
     pub was_stood_down: bool,
-    /// Whether it is being undone.
+    /// A rollback is in progress.
     #[serde(default)]
     pub is_undone: bool,
-    /// Whether a restore or a join that was given up has left a member in its place, which must not start again.
+    /// An abandoned restore or join left a member in the data directory that must not start again.
     #[serde(default)]
     pub has_abandoned_member: bool,
-    /// Whether the cluster had a quorum when the node was stood down.
+    /// The cluster had quorum when the node was fenced.
     #[serde(default)]
     pub had_quorum: bool,
-    /// Whether a member of a new cluster was started here, or could have joined another one. The old one must not start again, not even after
-    /// a stand-down.
+    /// A member of a new cluster was started here, or may have joined another cluster. The old
+    /// member must never start again, even after fencing.
     #[serde(default)]
     pub began_new_cluster: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
-    /// The moment that is restored out of the backup and the change log. `None` if it is that of the backup.
+    /// The point in time to roll forward to with the change log. `None` restores the backup as is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub later: Option<LaterMoment>,
     /// The last revision that the plan promised to restore from a member's files.
@@ -182,63 +181,63 @@ pub struct Journal {
     /// `--allow-corrupt-alarm`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_corrupt_alarm: bool,
-    /// Members of the old cluster that a person says are stood down or destroyed.
+    /// Members of the previous cluster that the user has confirmed are fenced or destroyed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without: Vec<String>,
-    /// Several members that begin together from the same backup. `None` if this one begins alone.
+    /// `None` if the restored cluster starts with this member alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub together: Option<Together>,
-    /// The revision at which the restored cluster begins.
+    /// The revision at which the restored cluster starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// The id of the cluster that begins, or that is joined, as hex digits.
+    /// The ID of the new or joined cluster, in hex.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// The id of the learner that was added, as hex digits.
+    /// The ID of the added learner, in hex.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub learner_id: Option<String>,
-    /// The directory of an earlier restore, whose old member is restored instead of the one that is moved aside now.
+    /// The directory of an earlier restore whose old member is restored, instead of the member that
+    /// this operation moves aside.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from_earlier: Option<String>,
-    /// For released versions: `waiting` is the same as `from_earlier`.
+    /// For compatibility with released versions: `waiting` equals `from_earlier`.
     #[serde(default)]
     pub earlier_waits: bool,
-    /// The directory of an earlier restore or join that waited for a person. If this is undone, it waits again.
+    /// The directory of an earlier restore or join that was paused for the user. A rollback returns
+    /// to that paused state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
-    /// The member that was asked to let this one join.
+    /// The client URL of the member through which this one joins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
 }
 
-/// A later moment than that of a backup.
+/// A point in time after the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaterMoment {
-    /// The number of the life of the cluster in the change log.
+    /// The cluster's incarnation number in the change log.
     pub life: u64,
     /// The last revision that is restored.
     pub revision: i64,
 }
 
-/// A restored cluster that begins with several members. All of it must be the same on each of their nodes.
+/// Settings for restoring several members together. They must be identical on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Together {
-    /// All members, as `NAME=URL` with commas between them.
+    /// All members, as comma-separated `NAME=URL` pairs.
     pub members: String,
-    /// Names this restore.
     pub restore_id: String,
-    /// The revision at which the cluster begins. `None` until the first node has decided it.
+    /// The cluster's starting revision. `None` until the first node has chosen it.
     pub revision: Option<i64>,
 }
 
-/// A part of the control plane that is stopped.
+/// A control-plane component that the operation stops.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stopped {
-    /// What it runs.
     pub component: Component,
     #[serde(flatten)]
     pub started_by: StartedBy,
-    /// Its command line, by which its process is known.
+    /// The command line, which identifies the component's process.
     pub command: Vec<String>,
 }
 
@@ -253,7 +252,6 @@ impl Stopped {
     }
 }
 
-/// Why a journal can't be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JournalError {
@@ -272,7 +270,8 @@ pub enum JournalError {
 }
 
 impl Journal {
-    /// The journal of something that begins on a node. `before` is that of a stand-down: what that moved aside has its id in its name.
+    /// Creates the journal of a new operation. `before` is the journal of a preceding fence
+    /// operation, whose ID is reused because it names the data that was moved aside.
     #[must_use]
     pub fn begin(
         operation: Operation,
@@ -319,7 +318,7 @@ impl Journal {
         self.database_only = option.source == RecoverySource::Database;
     }
 
-    /// Reads the text of a journal.
+    /// Parses and validates a journal.
     pub fn from_json(json: &[u8]) -> Result<Self, JournalError> {
         let mut journal: Journal = serde_json::from_slice(json)?;
         if journal.version != VERSION {
@@ -333,7 +332,7 @@ impl Journal {
                 found: found.chars().take(80).collect(),
             })
         };
-        // Names of files follow from these.
+        // These values are used in file names.
         if journal.id.is_empty() || !journal.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return wrong("id", &journal.id);
         }
@@ -366,7 +365,8 @@ impl Journal {
         }
     }
 
-    /// Whether another member with this name and one of these peer URLs begins together with this one.
+    /// Returns whether a member with this name and one of these peer URLs is restored together with
+    /// this one.
     #[must_use]
     pub fn begins_with(&self, name: &str, peer_urls: &[String]) -> bool {
         self.together.as_ref().is_some_and(|together| {
@@ -387,22 +387,22 @@ impl Journal {
         steps.next().filter(|_| next).copied().unwrap_or(Step::Done)
     }
 
-    /// The directory, in the data directory, of what this operation makes and moves.
+    /// Returns the name of this operation's working directory inside the data directory.
     #[must_use]
     pub fn own_dir(&self) -> String {
         format!("{OWN_PREFIX}{}", self.id.get(..8).unwrap_or(&self.id))
     }
 
-    /// Whether this is a stand-down that a rollback began, and that did not end.
+    /// Returns whether this is an unfinished fence operation that a rollback started.
     #[must_use]
     pub fn leads_back(&self) -> bool {
         self.operation == Operation::StandDown
             && self.next != Step::Done
-            // Version 0.1.0 writes only the second one.
+            // Version 0.1.0 sets only `has_abandoned_member`.
             && (self.was_stood_down || self.has_abandoned_member)
     }
 
-    /// The same node, as one that a rollback stands down.
+    /// Returns the journal of the fence operation that rolls this operation back.
     #[must_use]
     pub fn stood_down(&self) -> Journal {
         Journal {
@@ -410,9 +410,9 @@ impl Journal {
             next: Step::Stop,
             was_stood_down: true,
             is_undone: false,
-            // What is in the place of a restore that is being undone is the old member.
+            // During a rollback, the data directory holds the old member.
             has_abandoned_member: self.next >= Step::StartEtcd && !self.is_undone,
-            // That cluster may have been restored, and may be silent later.
+            // The joined cluster may be a restored one, and may be unreachable later.
             began_new_cluster: self.began_new_cluster
                 || self.operation == Operation::Join && self.next >= Step::AddMember,
             together: None,
@@ -456,7 +456,7 @@ mod tests {
         };
         let urls = |url: &str| vec![url.to_string()];
         assert!(journal.begins_with("b", &urls("https://10.0.0.2:2380")));
-        // A new machine with the name of one that may still be at work elsewhere.
+        // A new machine with the name of one that may still be running elsewhere.
         assert!(!journal.begins_with("b", &urls("https://10.0.0.9:2380")));
         assert!(!journal.begins_with("c", &urls("https://10.0.0.2:2380")));
     }
@@ -464,7 +464,7 @@ mod tests {
     #[test]
     fn a_restore_that_waits_for_a_person_does_so_again_after_others_failed() {
         let waiting = Some("lifeboat-01234567".to_string());
-        // As released versions write it.
+        // The format that released versions write.
         let down = Journal {
             from_earlier: waiting.clone(),
             earlier_waits: true,

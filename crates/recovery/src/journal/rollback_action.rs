@@ -1,52 +1,53 @@
-//! Where `cluster-restore --rollback` leads from each state of a node. From every state there is a way: where this one ends, `--stand-down`
-//! begins.
+//! Decides what `cluster-restore --rollback` does in each state of a node. No state is a dead end:
+//! where a rollback is impossible, `--stand-down` applies.
 //!
-//! The old member of a node starts again only if no member of a new cluster was started here. Otherwise two clusters could be at work.
+//! The old member restarts only if no member of a new cluster has been started on the node.
+//! Anything else risks split brain.
 
 use crate::journal::{Journal, Operation, Step};
 use serde::{Serialize, Serializer};
 
-/// What undoing does.
+/// The action that a rollback takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WayBack {
-    /// Nothing was stopped yet. What was built is removed.
+    /// Nothing has been stopped yet. Removes what was built.
     Forget,
-    /// Everything is moved back, and the old member starts again.
+    /// Moves everything back and restarts the old member.
     OldMember,
-    /// The node is stood down. No new member was started, or one that can leave its cluster.
+    /// Fences the node. Either no new member was started, or it can still leave its cluster.
     StandDown,
-    /// The node is stood down, and the old member never starts again: the new one was started, and may have served.
+    /// Fences the node and never restarts the old member, because the new one may have served.
     GiveUp,
-    /// There is none.
+    /// A rollback is not possible.
     Closed,
 }
 
-/// What the disk of the node shows.
+/// The on-disk state of a node that a rollback depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct OnNode {
     /// Whether the kubelet or systemd may start etcd.
     pub etcd_can_start: bool,
-    /// Whether the member from before is still here, aside or in its place. Without it, etcd would begin with nothing.
+    /// Whether the old member's data exists, in place or moved aside. Without it, etcd would start
+    /// empty.
     pub has_old_member: bool,
 }
 
 impl WayBack {
-    /// The way back from what was begun on a node.
     #[must_use]
     pub fn from(journal: &Journal, node: OnNode) -> Self {
         match journal.operation {
-            // It ends what another rollback began.
+            // Finish what an earlier rollback started.
             Operation::StandDown if journal.leads_back() => WayBack::StandDown,
             Operation::StandDown if node.has_old_member && !journal.began_new_cluster => {
                 WayBack::OldMember
             }
             Operation::StandDown if journal.is_undone => WayBack::StandDown,
             Operation::StandDown => WayBack::Closed,
-            // With its vote, the cluster may need it for its quorum.
+            // The cluster may need a voting member for quorum.
             Operation::Join if journal.next > Step::Promote => WayBack::Closed,
             Operation::Join => WayBack::StandDown,
             Operation::Restore | Operation::RestoreFromDisk => {
-                // If it is being undone, the one that can start is the old one.
+                // During a rollback, the member that can start is the old one.
                 if !journal.is_undone && journal.next > Step::StartEtcd {
                     WayBack::Closed
                 } else if !journal.is_undone
@@ -67,7 +68,7 @@ impl WayBack {
         }
     }
 
-    /// For the JSON of the diagnosis.
+    /// Serializes whether a rollback is possible, for the diagnosis JSON.
     pub(crate) fn exists<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         (*self != WayBack::Closed).serialize(serializer)
     }

@@ -1,4 +1,4 @@
-//! Stops a node, so that another one can be restored, or this one from other data.
+//! Fences a node, so that another node can be restored, or this one from different data.
 
 use crate::console::Console;
 use crate::diagnosis::{MemberState, Situation, advise};
@@ -13,7 +13,7 @@ use crate::preflight::checks::check_node;
 use jiff::Timestamp;
 use restore::random_id;
 
-/// Stops the control plane of this node, and moves its member aside.
+/// Stops this node's control plane and moves its member's data aside.
 pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     check_node(&node)?;
     if let Some(begun) = node.journal.clone()
@@ -43,7 +43,7 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     }
     let facts = survey(&node).await.facts;
     let works = match (advise(&facts).situation, &facts.member) {
-        // The newest backup is from before, so nothing speaks against it later.
+        // Leave `had_quorum` unset: the newest backup predates the loss and is safe to restore.
         (Situation::DataLost, _) => {
             "etcd probably started with an empty database, because its revision is lower than \
              that of a verified backup. You can restore the missing data after --stand-down \
@@ -72,8 +72,8 @@ pub async fn stand_down(mut node: Node, console: &dyn Console) -> Result<()> {
     work(&node, journal, console).await
 }
 
-/// Whether something did not end before a new member was started. Another node may have been restored meanwhile, which this one cannot see: then
-/// neither this restore nor the old member may go on.
+/// Returns whether an operation was interrupted before it started a new member. Another node may
+/// since have been restored unnoticed, so neither this restore nor the old member may continue.
 fn can_be_given_up(node: &Node, begun: &Journal) -> bool {
     let is_restore = matches!(
         begun.operation,
@@ -83,13 +83,15 @@ fn can_be_given_up(node: &Node, begun: &Journal) -> bool {
     (is_restore || begun.is_undone) && !was_started
 }
 
-/// Whether etcd has served what was begun here. Then the new member is that of the node, and its data may be in no backup.
+/// Returns whether the operation's new member has served clients, and so may hold data that is in
+/// no backup.
 fn has_served(journal: &Journal) -> bool {
     let served = matches!(journal.next, Step::StartApiServer | Step::Continue);
     served && !journal.is_undone
 }
 
-/// A stand-down after a restore or a join that has not ended. If it is undone, that one waits for a person again.
+/// Creates the journal for fencing a node with an unfinished restore or join. A rollback returns to
+/// that paused operation.
 fn after(node: &Node, served: &Journal) -> Result<Journal> {
     let id = random_id()?;
     let (parts, now) = (&node.control_plane.parts, Timestamp::now());

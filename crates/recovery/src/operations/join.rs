@@ -1,4 +1,4 @@
-//! The steps by which an empty member becomes one of a cluster that has a quorum.
+//! Implements the steps that add an empty member to a cluster that has quorum.
 
 use super::steps::{LOOK_EVERY, Work};
 use crate::error::{RecoveryError, Result, bail, problem};
@@ -6,13 +6,13 @@ use crate::inspect::survey::name_or_id;
 use etcd_client::MemberClient;
 use std::time::{Duration, Instant};
 
-/// How long a learner has to receive the data of the cluster.
 const CATCHES_UP_WITHIN: Duration = Duration::from_secs(3600);
-/// How long all members have to be connected to one another.
+/// How long to wait for all members to be connected to each other.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 
 impl Work<'_> {
-    /// Adds the member, as soon as etcd allows it: all members must have been connected for some seconds.
+    /// Adds the member, retrying until etcd allows it. All members must have been connected for a
+    /// few seconds.
     pub(super) async fn add_member(&mut self) -> Result<()> {
         let started = Instant::now();
         let mut is_reported = false;
@@ -35,8 +35,8 @@ impl Work<'_> {
         }
     }
 
-    /// Adds this node to the cluster as a learner, in the place of its old member. Before etcd can start, its manifest names all members:
-    /// with the first one of kubeadm, an empty member would begin a cluster of its own.
+    /// Replaces this node's old member with a learner. etcd's manifest is first updated to list all
+    /// members: with kubeadm's initial manifest, an empty member would start its own cluster.
     async fn try_add_member(&mut self) -> Result<()> {
         let endpoint = self.journal.endpoint.clone().unwrap_or_default();
         let cluster = MemberClient::connect(&self.node.member_at(&endpoint)).await?;
@@ -63,7 +63,7 @@ impl Work<'_> {
         all.extend(own_urls.iter().map(|url| format!("{name}={url}")));
         self.node.let_etcd_join(&all.join(","), false)?;
         members.retain(is_own);
-        // One without a name has never started: this run added it, or a person did.
+        // A member without a name has never started. This operation or the user added it.
         let (unused, old): (Vec<_>, Vec<_>) = members.iter().partition(|peer| peer.name.is_empty());
         for old in old {
             self.console.report(&format!(
@@ -72,7 +72,7 @@ impl Work<'_> {
             ));
             cluster.remove_member(old.id).await?;
         }
-        // A new one within the same second would get the same id, which etcd refuses once it was removed.
+        // Reuse it. A member re-added within a second gets the same ID, which etcd then rejects.
         if let Some(unused) = unused.first() {
             self.journal.learner_id = Some(format!("{:x}", unused.id));
             return Ok(self.node.journal_file.write(&self.journal)?);
@@ -119,7 +119,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// `None` if the cluster has no such member.
+    /// Promotes the learner if it is ready, and returns whether it serves as a voting member.
+    /// Returns `None` if the cluster has no such member.
     async fn promoted(&self, endpoint: &str, id: u64) -> Result<Option<bool>> {
         let cluster = MemberClient::connect(&self.node.member_at(endpoint)).await?;
         let members = cluster.agreed_members().await?;

@@ -1,4 +1,4 @@
-//! Writes into the logbook of the node what has ended. Nothing depends on it.
+//! Records finished operations in the node's logbook, on a best-effort basis.
 
 use crate::console::Console;
 use crate::journal::{Journal, Operation};
@@ -7,7 +7,7 @@ use repository::logbook::Event;
 use repository::logbook::event::{Restore, short};
 use repository::logbook::file::note_in;
 
-/// Writes down that an operation has ended, or that it was undone.
+/// Records that an operation finished or was rolled back.
 pub(super) fn log(node: &Node, journal: &Journal, undone: bool, console: &dyn Console) {
     let operation = match journal.operation {
         Operation::Restore => "cluster-restore",

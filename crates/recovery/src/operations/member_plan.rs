@@ -1,4 +1,4 @@
-//! How the new member of a restore is built.
+//! Plans the new member that a restore builds.
 
 use crate::error::{Result, problem};
 use crate::inspect::etcd_binary;
@@ -13,9 +13,9 @@ use restore::{
 };
 use std::path::Path;
 
-/// The revisions at which earlier restores on this node began. The data that followed may be lost.
+/// Returns the starting revisions of earlier restores on this node, whose later data may be lost.
 fn earlier_restores(node: &Node) -> Vec<Evidence> {
-    // What was undone was never served.
+    // A restore that was rolled back never served clients.
     let ended = node.journal_file.ended().into_iter();
     let ended = ended.filter(|journal| !journal.is_undone);
     let evidence = ended.filter_map(|journal| {
@@ -28,8 +28,8 @@ fn earlier_restores(node: &Node) -> Vec<Evidence> {
     evidence.collect()
 }
 
-/// How the member is built: alone in its cluster if nothing else is said, with a random token, above every revision that anyone may have
-/// seen.
+/// Plans the new member. By default it is the only member, has a random cluster token, and starts
+/// above every revision that a client may have seen.
 pub(super) fn plan_of(node: &Node, journal: &Journal, source: &Path, is_raw: bool) -> Result<Plan> {
     let dirs = node.dirs(&journal.own_dir());
     let source = source
@@ -52,11 +52,12 @@ pub(super) fn plan_of(node: &Node, journal: &Journal, source: &Path, is_raw: boo
     } else {
         node.old_data()
     };
-    // One that cannot be read, or is in use, shows nothing. Its revision is compared again when it is stopped.
+    // Ignore an old member that is unreadable or in use. Its revision is checked once it has
+    // stopped.
     let is_readable = OldMember::read(&old_dir, old_wal.as_deref()).is_ok();
     let settings = RestoreSettings {
         source: chosen.path,
-        // What the old member has is restored as it is.
+        // The old member's data is never rolled forward.
         point: journal.later.filter(|_| !is_raw).map(|later| RestorePoint {
             repository: node.backup_path.clone(),
             life: later.life,
@@ -73,7 +74,7 @@ pub(super) fn plan_of(node: &Node, journal: &Journal, source: &Path, is_raw: boo
         bump: revision.map_or(Bump::Auto, Bump::To),
         id: random_id()?.as_str().into(),
         etcd_version: etcd_binary::version(node),
-        // The database of a member has no SHA-256.
+        // A member's database has no SHA-256 trailer.
         skip_hash_check: is_raw || journal.skip_hash_check,
         allow_corrupt_alarm: journal.allow_corrupt_alarm,
         witnesses: Witnesses {

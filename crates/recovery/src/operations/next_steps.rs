@@ -1,4 +1,4 @@
-//! What a person does after a step on this node.
+//! Tells the user what to do next after an operation on this node.
 
 use crate::instructions::cluster_restore;
 use crate::instructions::kubeadm;
@@ -7,7 +7,7 @@ use crate::node::Node;
 use platform::Platform;
 use text::instruction::numbered;
 
-/// What a person does while the controllers of a restored node wait.
+/// Returns the instructions shown while a restored node's controllers are paused.
 pub(super) fn pause_text(node: &Node, journal: &Journal) -> String {
     let mut text = format!(
         "\netcd and the API server on {} are serving. The controller manager and scheduler \
@@ -42,7 +42,7 @@ fn lines(commands: &[String]) -> String {
         .collect()
 }
 
-/// How the other nodes of the old cluster come back.
+/// Returns the instructions for recovering the other nodes of the previous cluster.
 pub(super) fn text_for_others(node: &Node, journal: &Journal) -> String {
     let mut text = String::new();
     if journal.together.is_some() {

@@ -30,7 +30,7 @@ const NO_OPTION: &str = "cannot restore: no usable backup or etcd data found on 
                          changes were made. Copy a backup to this node, or run `etcd-lifeboat \
                          cluster-restore` on the other nodes to find one that can be restored";
 
-/// What to restore.
+/// The data to restore.
 pub enum RestoreFrom {
     Backup {
         /// The name of a backup, `latest`, or a path.
@@ -44,20 +44,18 @@ pub enum RestoreFrom {
     Newest,
 }
 
-/// What the administrator decides about a restore.
+/// The user's choices for a restore.
 pub struct RestoreOptions {
     pub from: RestoreFrom,
-    /// Members that are stood down or destroyed.
+    /// Members that the user has confirmed are fenced or destroyed.
     pub without: Vec<String>,
-    /// Several members that begin together from this backup.
     pub together: Option<Together>,
     pub skip_hash_check: bool,
     pub allow_corrupt_alarm: bool,
-    /// Only show what would be done.
+    /// Dry run: only show the plan.
     pub is_plan: bool,
 }
 
-/// A restore that is being planned.
 struct Planning<'p> {
     node: Node,
     journal: Journal,
@@ -68,7 +66,7 @@ struct Planning<'p> {
 /// How a backup was chosen.
 enum Choice {
     Named(Option<Box<FoundPoint>>),
-    /// With the rows and the time of its recovery option, which has been validated.
+    /// Holds the table rows and the time of the validated recovery option.
     Newest(Vec<[String; 2]>, Option<Timestamp>),
 }
 
@@ -268,8 +266,8 @@ impl Planning<'_> {
     }
 }
 
-/// The best of the member's own options. One that has diverged from the backups counts too, because
-/// the administrator has asked for this disk.
+/// Returns the best option that uses the member's own data. Data that has diverged from the backups
+/// is eligible too, because the user asked for this disk.
 fn own_option<'o>(node: &Node, options: &'o RecoveryOptions) -> Result<&'o RecoveryOption> {
     let own = || {
         options
@@ -295,7 +293,6 @@ fn own_option<'o>(node: &Node, options: &'o RecoveryOptions) -> Result<&'o Recov
     }
 }
 
-/// What a moment is restored from.
 fn point_of(node: &Node, backup: &str, moment: Wanted) -> Result<FoundPoint> {
     let root = &node.backup_path;
     let named = match backup {
@@ -306,7 +303,7 @@ fn point_of(node: &Node, backup: &str, moment: Wanted) -> Result<FoundPoint> {
     Ok(find_point(root, named.as_deref(), moment, &can_be_of)?)
 }
 
-/// What a person should think of once more: members that do not answer may be at work.
+/// Returns a split-brain warning if the unreachable members could form a quorum.
 fn danger_of(survey: &Survey) -> String {
     let peers = &survey.facts.peers;
     let silent = peers
@@ -325,7 +322,7 @@ fn danger_of(survey: &Survey) -> String {
     }
 }
 
-/// Where etcd has machines of its own, nothing waits for `--continue`.
+/// Returns a warning for a dedicated etcd node, where nothing waits for `--continue`.
 fn for_other_api_servers(node: &Node) -> &'static str {
     match node.control_plane.part(Component::KubeApiserver) {
         Some(_) => "",

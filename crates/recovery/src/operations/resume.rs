@@ -1,4 +1,4 @@
-//! Begins a join, and continues any operation that was begun.
+//! Starts a join, and resumes or finishes any operation that is in progress.
 
 use super::steps::Work;
 use crate::console::{Console, Shown};
@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use text::shell::ShellCommand;
 
-/// Lets this node join a cluster that has a quorum, with an empty member.
+/// Joins this node, as an empty member, to a cluster that has quorum.
 pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Console) -> Result<()> {
     check_node(&node)?;
     let mut journal = begin(&node, Operation::Join)?;
@@ -39,7 +39,7 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     for warning in check_certificates(&node, Timestamp::now())? {
         console.report(&format!("warning: {warning}"));
     }
-    // Whether it has the form that is changed later, when there is no way back.
+    // Check now that etcd's configuration can be rewritten, while it is still safe to fail.
     let sample = format!("{}=https://127.0.0.1:2380", node.name());
     node.let_etcd_join(&sample, true)
         .map_err(|error| problem!("cannot join: {error}; no changes were made"))?;
@@ -65,7 +65,8 @@ pub async fn join(mut node: Node, endpoint: Option<String>, console: &dyn Consol
     work(&node, journal, console).await
 }
 
-/// A member of the only cluster that has a quorum. After a restore, the old cluster may have one, too.
+/// Returns an endpoint of the only cluster with quorum. After a restore, the previous cluster may
+/// have quorum too.
 fn only_cluster(survey: &Survey) -> Result<String> {
     let mut endpoints = survey.with_quorum();
     let Some(first) = endpoints.next() else {
@@ -88,7 +89,8 @@ fn only_cluster(survey: &Survey) -> Result<String> {
     }
 }
 
-/// Whether the cluster can take this member. Says whether it has an old one of this node.
+/// Checks that the cluster can accept this member. Returns whether it still has this node's old
+/// one.
 async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Result<bool> {
     let cluster = MemberClient::connect(&node.member_at(endpoint)).await?;
     let members = cluster.agreed_members().await?;
@@ -131,7 +133,7 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     };
     let has_no_address =
         |peer: &&&etcd_client::Peer| peer.peer_urls.iter().all(|url| is_loopback(&url));
-    // Old versions of kubeadm gave the first member such a URL.
+    // Old versions of kubeadm gave the first member a loopback peer URL.
     if let Some(peer) = others.iter().find(has_no_address)
         && !own_urls.iter().all(|url| is_loopback(&url))
     {
@@ -145,7 +147,7 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
                 .flag("--peer-urls=https://NODE-ADDRESS:2380")
         );
     }
-    // etcd itself lets the removal of a member that is down pass.
+    // etcd skips its own quorum check when removing a member that is down.
     let mut healthy = BTreeSet::new();
     for peer in &others {
         for url in &peer.client_urls {
@@ -174,7 +176,8 @@ async fn check_cluster(node: &Node, endpoint: &str, journal: &mut Journal) -> Re
     Ok(others.len() < members.len())
 }
 
-/// The journal of something new. What was begun before must have ended, or be a stand-down.
+/// Creates the journal of a new operation. Any previous one must have finished or be a completed
+/// fence operation.
 pub(super) fn begin(node: &Node, operation: Operation) -> Result<Journal> {
     let before = node.journal.as_ref();
     if let Some(before) = before
@@ -192,7 +195,8 @@ pub(super) fn begin(node: &Node, operation: Operation) -> Result<Journal> {
     Ok(Journal::begin(operation, parts, before, id.as_str(), now))
 }
 
-/// Goes on after a crash, or after an error whose cause was removed. `endpoint` is another member of the cluster that is joined.
+/// Resumes an operation after a crash or an error. For a join, `endpoint` selects another member of
+/// the target cluster.
 pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Console) -> Result<()> {
     let Some(mut journal) = node.journal.clone() else {
         bail!(
@@ -213,7 +217,7 @@ pub async fn resume(mut node: Node, endpoint: Option<String>, console: &dyn Cons
              `etcd-lifeboat cluster-restore` to see the next step"
         );
     }
-    // Its end would be reported as if everything served.
+    // Without this check, the operation would report success although etcd is down.
     if journal.next == Step::Continue
         && let Err(error) = MemberClient::connect(&node.own_member()).await
         && !error.needs_user()
@@ -276,10 +280,10 @@ pub(super) async fn work(node: &Node, journal: Journal, console: &dyn Console) -
     }
 }
 
-/// Starts what waited for a person, and ends.
+/// Starts the components that were waiting for the user, and finishes the operation.
 pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
     let journal = node.journal.clone().filter(|journal| {
-        // One whose API server serves, but cannot be asked from here, must not keep the others stopped for ever.
+        // An API server that serves but is unreachable from here must not block this forever.
         matches!(journal.next, Step::Continue | Step::StartApiServer) && !journal.is_undone
     });
     let Some(journal) = journal else {
@@ -305,7 +309,8 @@ pub fn go_on(mut node: Node, console: &dyn Console) -> Result<()> {
     })
 }
 
-/// Whether the node has something that must not go on before a person has looked.
+/// Returns whether the node has controllers that must wait until the user has inspected the
+/// cluster.
 fn waits_for_person(journal: &Journal) -> bool {
     let mut stopped = journal.stopped.iter();
     stopped.any(|stopped| {

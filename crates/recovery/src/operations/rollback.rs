@@ -1,4 +1,5 @@
-//! Undoes what was begun: leads back to the old member, as long as no new one was started, and otherwise to a node that is stood down.
+//! Rolls back an operation. The old member is restarted if no new one has been started; otherwise
+//! the node is fenced.
 
 use super::steps::Work;
 use crate::console::{Console, Shown};
@@ -20,9 +21,9 @@ use restore::{OldMember, random_id};
 use text::escape::counted;
 use text::shell::ShellCommand;
 
-/// Undoes what was begun on this node.
+/// Rolls back the unfinished operation on this node.
 ///
-/// `not_restored` are members that do not answer, of which a person says that they were not restored meanwhile.
+/// `not_restored` lists unreachable members that the user confirms have not been restored since.
 pub async fn roll_back(
     mut node: Node,
     not_restored: &[String],
@@ -61,7 +62,7 @@ pub async fn roll_back(
     }
 }
 
-/// Why there is no way back, and which way leads on.
+/// Explains why a rollback is not possible and what to do instead.
 fn closed(node: &Node, journal: &Journal) -> RecoveryError {
     let begun = journal.operation.name();
     let dirs = node.dirs(&journal.own_dir());
@@ -103,7 +104,7 @@ fn closed(node: &Node, journal: &Journal) -> RecoveryError {
     }
 }
 
-/// Only from a node that is stood down, something else can begin.
+/// Returns a hint to finish fencing, which must complete before another operation can start.
 fn finish_first(stand_down: &Journal) -> &'static str {
     match stand_down.next {
         Step::Done => "",
@@ -114,7 +115,7 @@ fn finish_first(stand_down: &Journal) -> &'static str {
     }
 }
 
-/// What is right if another node was restored, which this one may not see.
+/// Returns what to do if another node has been restored, which this node may be unable to detect.
 fn if_restored(journal: &Journal) -> &'static str {
     match (journal.operation, journal.next, journal.is_undone) {
         (Operation::StandDown, Step::Done, false) => {
@@ -129,7 +130,7 @@ fn if_restored(journal: &Journal) -> &'static str {
     }
 }
 
-/// Moves everything back, and starts the old member, if no cluster was restored that it would be beside.
+/// Moves everything back and restarts the old member, unless a restored cluster may be running.
 async fn start_old_member(
     mut node: Node,
     journal: Journal,
@@ -154,12 +155,12 @@ async fn start_old_member(
             finish_first(&journal)
         );
     }
-    // What a person said when a restore began is old: one that was stood down can have been restored since.
+    // The original `--without` list is stale: a fenced node may have been restored since.
     let unknown: Vec<_> = silent
         .into_iter()
         .filter(|name| !not_restored.contains(name))
         .collect();
-    // The others of the old cluster could be a quorum with the old member of this node, beside the restored cluster.
+    // The old member could form a quorum with its former peers, alongside the restored cluster.
     if !unknown.is_empty() {
         bail!(
             "cannot roll back: no response from {}, which may already have been restored. If \
@@ -197,18 +198,18 @@ async fn start_old_member(
     Ok(())
 }
 
-/// Starts a part again.
 fn start(node: &Node, stopped: &Stopped) -> Result<()> {
-    // An earlier rollback may have let systemd start a service, and have ended before it did.
+    // An earlier rollback may have unblocked the unit and exited before starting it.
     let is_unit = matches!(stopped.started_by, StartedBy::Unit(_));
-    // A manifest that the run did not come to was not moved away.
+    // An interrupted operation may not have moved this manifest away.
     if is_unit || !node.parts.can_start(&stopped.started_by) {
         node.parts.start(&stopped.started_by)?;
     }
     Ok(())
 }
 
-/// The journal says first that what was begun is being undone: nothing goes on with it after a crash.
+/// Moves the old data back. The rollback is journaled first, so that the operation cannot be
+/// resumed after a crash.
 fn move_back(node: &Node, journal: &Journal) -> Result<()> {
     let undone = Journal {
         is_undone: true,
@@ -219,8 +220,8 @@ fn move_back(node: &Node, journal: &Journal) -> Result<()> {
     Ok(dirs.undo(journal.next >= Step::Place)?)
 }
 
-/// Gives up a restore whose etcd was started and does not serve. The old member never starts again, because the new one may have served, or may
-/// have been a part of a quorum: the node is stood down.
+/// Abandons a restore whose etcd was started but is not serving, and fences the node. The old
+/// member never restarts, because the new one may have served or been part of a quorum.
 async fn give_up(mut node: Node, journal: Journal, console: &dyn Console) -> Result<()> {
     check_does_not_serve(&node, &journal, console).await?;
     let mut question = String::from(
@@ -238,7 +239,7 @@ async fn give_up(mut node: Node, journal: Journal, console: &dyn Console) -> Res
     }
     console.confirm(node.name(), &question)?;
     node.lock()?;
-    // Its revision counts for the next restore.
+    // The next restore must start above this one's revision.
     node.journal_file.keep_given_up(&journal)?;
     let down = Journal {
         began_new_cluster: true,
@@ -248,7 +249,8 @@ async fn give_up(mut node: Node, journal: Journal, console: &dyn Console) -> Res
     work(&node, down, console).await
 }
 
-/// Refuses if the restored cluster serves, and nothing keeps the restore from going on. Another etcd may answer in its place.
+/// Fails if the restored cluster is serving and the restore can continue. The cluster ID is
+/// compared because another etcd may be listening at the same address.
 async fn check_does_not_serve(node: &Node, journal: &Journal, console: &dyn Console) -> Result<()> {
     let survey = survey(node).await;
     let cluster_id = survey.own_cluster_id.map(|id| format!("{id:x}"));
@@ -276,7 +278,7 @@ async fn check_does_not_serve(node: &Node, journal: &Journal, console: &dyn Cons
     }
 }
 
-/// What a person gives up with the new member: it may have served for weeks, and only be silent now.
+/// Describes what is lost with the new member, which may have served for weeks before going down.
 fn lost_with(node: &Node, journal: &Journal) -> String {
     let began = journal.revision.unwrap_or_default();
     match OldMember::read(node.data_dir(), node.wal_dir()) {
@@ -295,7 +297,7 @@ fn lost_with(node: &Node, journal: &Journal) -> String {
     }
 }
 
-/// The earlier restore goes on where it was: it waits for a person.
+/// Returns the node to the earlier operation that was paused for the user.
 fn wait_again(node: &Node, earlier: &Journal, console: &dyn Console) -> Result<()> {
     for stopped in &earlier.stopped {
         let is_first = matches!(
@@ -314,8 +316,9 @@ fn wait_again(node: &Node, earlier: &Journal, console: &dyn Console) -> Result<(
     Ok(())
 }
 
-/// Goes back to the data from before a restore whose data was served. That begins a new cluster again, above every revision that clients
-/// have seen: the old member itself would confuse them, and is never started.
+/// Reverts to the data from before a restore that has already served clients. This starts a new
+/// cluster above every revision that clients have seen; restarting the old member would confuse
+/// them.
 pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     check_node(&node)?;
     let earlier = match &node.journal {
@@ -386,7 +389,7 @@ pub async fn go_back(mut node: Node, console: &dyn Console) -> Result<()> {
     work(&node, journal, console).await
 }
 
-/// The last restore on this node that has ended.
+/// Returns the most recent completed restore on this node.
 fn last_restore(node: &Node) -> Result<Journal> {
     let ended = node.journal_file.ended().into_iter();
     let served = ended.filter(|journal| !journal.is_undone && journal.revision.is_some());
@@ -400,7 +403,7 @@ fn last_restore(node: &Node) -> Result<Journal> {
         })
 }
 
-/// Other members would go on with what was restored.
+/// Fails if the restored cluster has other members, which would keep serving the restored data.
 async fn check_alone(node: &Node) -> Result<()> {
     let survey = survey(node).await;
     let others = survey
@@ -421,7 +424,7 @@ async fn check_alone(node: &Node) -> Result<()> {
         Ok(member) => member.members().await.ok().map(|all| all.len()),
         Err(_) => None,
     };
-    // The member in its place: the survey looks at the one that is aside.
+    // Read the member in the data directory. The survey describes the one that was moved aside.
     let placed = OldMember::read(node.data_dir(), node.wal_dir()).ok();
     let of_disk = placed
         .as_ref()
@@ -442,7 +445,7 @@ async fn check_alone(node: &Node) -> Result<()> {
     }
 }
 
-/// What leads to other data where `--force` does not.
+/// Suggests an alternative for when `--force` cannot be used.
 fn without_force(node: &Node) -> &'static str {
     let begun = node.journal.as_ref();
     match begun.map(|journal| node.way_back(journal)) {
@@ -458,7 +461,7 @@ fn without_force(node: &Node) -> &'static str {
     }
 }
 
-/// Leads back to a node that is stood down: it was before, or its old member must not start again.
+/// Fences the node, because it was fenced before or because its old member must not restart.
 pub(super) async fn stand_down_again(
     node: &mut Node,
     journal: &Journal,
@@ -474,7 +477,7 @@ pub(super) async fn stand_down_again(
         journal.operation,
         Operation::Restore | Operation::RestoreFromDisk
     ) {
-        // After a crash, the next rollback leads there, too, whatever other members answer then.
+        // Makes a rollback after a crash fence the node too, whatever its peers report then.
         journal.is_undone = true;
         journal.was_stood_down = true;
         node.journal_file.write(&journal)?;
@@ -486,11 +489,11 @@ pub(super) async fn stand_down_again(
     work(node, down, console).await
 }
 
-/// A cluster that is not the one that this node was in: a member of the old one must not start beside it. Also the members that cannot say of
-/// which cluster they are.
+/// Returns a description of any other running cluster, which forbids restarting the old member, and
+/// the peers whose cluster is unknown.
 fn other_clusters(survey: &Survey) -> (Option<String>, Vec<String>) {
     let own = survey.own_cluster_id;
-    // With or without a quorum: it may ask for a user before it says that.
+    // Ignore quorum, because a member may require authentication to report it.
     let mut endpoints = survey.endpoints.iter();
     let other = endpoints.find(|endpoint| Some(endpoint.cluster_id) != own);
     let other = other.map(|endpoint| {
@@ -501,7 +504,7 @@ fn other_clusters(survey: &Survey) -> (Option<String>, Vec<String>) {
         )
     });
     let silent = survey.facts.peers.iter().filter(|peer| match peer.state {
-        // A restored one may just start again.
+        // A restored member may be in the middle of restarting.
         PeerState::Unreachable | PeerState::Stopped => true,
         PeerState::Answers => !survey.endpoints.iter().any(|all| all.name == peer.name),
         PeerState::Quorum => false,

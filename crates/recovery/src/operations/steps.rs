@@ -1,4 +1,4 @@
-//! Does what the journal says, step by step. Each step can be done again.
+//! Executes the steps of a journal. Every step is idempotent.
 
 use crate::console::{Console, Shown};
 use crate::control_plane::{MemberDirs, processes};
@@ -21,16 +21,16 @@ use std::time::{Duration, Instant};
 use text::escape::counted;
 use text::shell::ShellCommand;
 
-/// How long the kubelet has to end the pods, and systemd to end its services. A pod has 30 s for that. A kubelet that has reached no API server since its
-/// start ends none.
+/// How long the kubelet or systemd gets to stop the components. A pod's grace period is 30 s. A
+/// kubelet that has never reached an API server stops no pods.
 const SUPERVISOR_ENDS_WITHIN: Duration = Duration::from_secs(45);
-/// How long no process must be seen before the kubelet is believed to start none again.
+/// How long all processes must stay gone before the kubelet is trusted not to restart them.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);
-/// How long a process has to end after SIGTERM.
+/// The grace period after SIGTERM.
 const ENDS_WITHIN: Duration = Duration::from_secs(30);
-/// How long a pod has to start and to answer.
+/// How long a component gets to start and respond.
 const STARTS_WITHIN: Duration = Duration::from_secs(300);
-/// The same, which a test can set in a debug build.
+/// Returns the start timeout, which tests can override in debug builds.
 fn starts_within() -> Duration {
     #[cfg(debug_assertions)]
     if let Ok(seconds) = std::env::var("LIFEBOAT_TEST_STARTS_WITHIN_S") {
@@ -39,17 +39,16 @@ fn starts_within() -> Duration {
     STARTS_WITHIN
 }
 
-/// A kubelet that acts starts a static pod sooner.
+/// A responsive kubelet starts a static pod within this time.
 const KUBELET_ACTS_WITHIN: Duration = Duration::from_secs(30);
-/// After this time it is reported that others are waited for.
 const REPORTS_WAITING_AFTER: Duration = Duration::from_secs(5);
-/// How long the other members have, if several begin together.
+/// How long to wait for the other members of a multi-member restore.
 const OTHERS_START_WITHIN: Duration = Duration::from_secs(3600);
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The file with all changes, beside the old member.
+/// The file that lists all changes, stored with the old member's data.
 const CHANGES: &str = "changes.json";
 
-/// A change of this node that is at work.
+/// Runs an operation on this node.
 pub(super) struct Work<'n> {
     pub(super) node: &'n Node,
     pub(super) journal: Journal,
@@ -57,7 +56,7 @@ pub(super) struct Work<'n> {
 }
 
 impl Work<'_> {
-    /// Goes on until a person has to look, or until the end.
+    /// Runs steps until the operation finishes or has to wait for the user.
     pub(super) async fn go_on(&mut self) -> Result<()> {
         while !matches!(self.journal.next, Step::Continue | Step::Done) {
             self.step(self.journal.next).await?;
@@ -102,7 +101,7 @@ impl Work<'_> {
         }
     }
 
-    /// A restore may have waited for a person, or for power, while another node was restored.
+    /// Rechecks the peers. Another node may have been restored during a prompt or a power outage.
     pub(super) async fn check_others(&self) -> Result<()> {
         match self.journal.operation {
             Operation::Restore | Operation::RestoreFromDisk => {
@@ -120,7 +119,8 @@ impl Work<'_> {
         }
     }
 
-    /// Those that the old data of this node and the backup know. The new member knows none of them.
+    /// Returns the members recorded in the old data and the backup. The new member knows none of
+    /// them.
     fn members_of_old_cluster(&self) -> Vec<StoredMember> {
         let dirs = match self.journal.from_earlier.as_deref() {
             Some(earlier) => self.node.dirs(earlier),
@@ -135,7 +135,7 @@ impl Work<'_> {
         };
         match Source::open(Path::new(backup)).and_then(|backup| backup.members()) {
             Ok(of_backup) => members.extend(of_backup),
-            // The new member was built from it already.
+            // Not fatal: the new member has already been built from the backup.
             Err(error) => self.console.report(&format!(
                 "warning: cannot read the member list from the backup: {error}"
             )),
@@ -143,7 +143,8 @@ impl Work<'_> {
         members
     }
 
-    /// Whether the member in the data directory is the one that is to be started: any other one would be another cluster.
+    /// Checks that the data directory holds the expected member. Any other would start another
+    /// cluster.
     fn check_place(&self) -> Result<()> {
         let data_dir = self.node.data_dir();
         let found = restored_cluster(data_dir);
@@ -170,7 +171,7 @@ impl Work<'_> {
         self.console
             .report("building and verifying the new data directory (nothing has been stopped yet)");
         let dirs = self.dirs();
-        // What is complete there is of a run that ended before it wrote down what it made.
+        // Discard the output of a run that was interrupted before it updated the journal.
         dirs.discard_new(false)?;
         let source = self.journal.backup.clone().unwrap_or_default();
         self.build_from(Path::new(&source), false)
@@ -187,7 +188,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Builds the new member from all that the old one has, now that nothing writes it any more.
+    /// Builds the new member from the old one, which has been stopped.
     fn rebuild(&mut self) -> Result<()> {
         let dirs = self.dirs();
         dirs.discard_new(false)?;
@@ -208,7 +209,7 @@ impl Work<'_> {
         Ok(dirs.discard_replay()?)
     }
 
-    /// The database with everything of the old member that the plan promised.
+    /// Returns a database with all of the old member's data that the plan promised.
     fn collect(&self, from: &MemberDirs) -> Result<PathBuf> {
         self.console.report("recovering this node's etcd data");
         let (dirs, monitor) = (self.dirs(), self.console.progress());
@@ -242,7 +243,8 @@ impl Work<'_> {
 
     async fn stop(&self) -> Result<()> {
         match self.journal.operation {
-            // In case that the disk of this node is the one that is restored, also after another restore was given up.
+            // Save the binary in case this node's disk is restored, even after an abandoned
+            // restore.
             Operation::StandDown | Operation::Restore | Operation::RestoreFromDisk => {
                 etcd_binary::keep_if_it_runs(self.node, &self.dirs(), self.console)
             }
@@ -268,7 +270,7 @@ impl Work<'_> {
     async fn wait_until_gone(&self, has_kubelet: bool) -> Result<()> {
         let mut all = self.journal.stopped.iter();
         let has_units = all.any(|all| matches!(all.started_by, StartedBy::Unit(_)));
-        // Both end a process themselves.
+        // The kubelet and systemd stop processes themselves.
         let waits = has_kubelet || has_units;
         let (supervisor_within, settles_within) = match (waits, has_kubelet) {
             (true, true) => (SUPERVISOR_ENDS_WITHIN, SETTLES_WITHIN),
@@ -286,7 +288,7 @@ impl Work<'_> {
             let waited = started.elapsed();
             let due = supervisor_within + ENDS_WITHIN * signals;
             if running.is_empty() && !is_locked {
-                // A kubelet that just starts a container again has not seen yet that its manifest is gone.
+                // The kubelet may restart a container before it notices that the manifest is gone.
                 let since = *gone_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= settles_within {
                     return Ok(());
@@ -295,7 +297,7 @@ impl Work<'_> {
                 && only.component == Component::KubeApiserver
                 && !is_locked
             {
-                // It waits for watches to end. Without its etcd it can finish nothing.
+                // The API server waits for watches to end, but can finish nothing without etcd.
                 self.end(only, true)?;
             } else if !is_told && waited >= REPORTS_WAITING_AFTER {
                 self.console
@@ -335,7 +337,7 @@ impl Work<'_> {
         }
     }
 
-    /// Compares the old data with the backup, now that nothing writes it any more.
+    /// Compares the old member's data, which no longer changes, with the backup.
     fn compare(&self) -> Result<()> {
         let dirs = self.dirs();
         if !dirs.has_old() {
@@ -369,7 +371,7 @@ impl Work<'_> {
         }
         let backup = match self.journal.later {
             None => self.journal.backup.clone().unwrap_or_default().into(),
-            // Only the new member has what the change log added.
+            // Only the new member has the changes from the change log.
             Some(_) => dirs.new_data_dir().join("member/snap/db"),
         };
         let path = old_dir.join(CHANGES);
@@ -397,7 +399,7 @@ impl Work<'_> {
 
     async fn start_etcd(&self) -> Result<()> {
         self.check_others().await?;
-        // Once it was started, a member that joins has a directory.
+        // A joining member has a data directory once it has started, so check only before that.
         if !self.node.etcd_can_start() {
             self.check_place()?;
         }
@@ -432,7 +434,7 @@ impl Work<'_> {
                 has_kubelet = false;
                 self.restart_kubelet();
             }
-            // It answers only when most of them are there.
+            // etcd responds only once a majority of the members is up.
             let waits_for_others = self.journal.together.is_some() && runs();
             let within = if waits_for_others {
                 OTHERS_START_WITHIN
@@ -464,7 +466,7 @@ impl Work<'_> {
         }
     }
 
-    /// `None` if the own member serves, or why it does not.
+    /// Returns why the local member is not serving, or `None` if it is.
     async fn is_up(&self, own: &MemberClient, is_join: bool) -> Result<Option<String>> {
         let status = own.status().await?;
         let cluster_id = format!("{:x}", status.cluster_id);
@@ -506,7 +508,7 @@ impl Work<'_> {
                     self.console.report("the API server is ready");
                     return Ok(());
                 }
-                // It serves, and this client may not ask.
+                // The API server is up, but this client is not authorized.
                 Ok(Some(401 | 403)) => {
                     self.console.report("the API server is responding");
                     return Ok(());
@@ -524,7 +526,6 @@ impl Work<'_> {
         }
     }
 
-    /// Starts what waited for a person.
     pub(super) fn start_others(&self) -> Result<()> {
         self.start(Component::KubeControllerManager)?;
         self.start(Component::KubeScheduler)
@@ -539,7 +540,7 @@ impl Work<'_> {
     }
 
     fn restart_kubelet(&self) {
-        // Without systemd, somebody else starts it.
+        // This fails where systemd does not manage the kubelet.
         if self.node.parts.restart_kubelet().is_ok() {
             self.console.report(
                 "restarted the kubelet to apply the manifest change (it ignores static pod \
@@ -555,7 +556,7 @@ impl Work<'_> {
             ..
         } = stopped;
         let found = self.node.parts.processes(started_by, command);
-        // What cannot be listed is taken for running.
+        // Assume that it is running if processes cannot be listed.
         found.map_or(true, |pids| !pids.is_empty())
     }
 
@@ -570,7 +571,7 @@ impl Work<'_> {
     }
 }
 
-/// `or_else` is the way out if it never serves.
+/// Builds the error for a start timeout. `or_else` says what to do if the component never serves.
 fn not_started(
     part: Option<&Part>,
     within: Duration,
@@ -601,7 +602,6 @@ fn not_started(
     )
 }
 
-/// Whether the kubelet starts it.
 fn is_pod(stopped: &Stopped) -> bool {
     matches!(stopped.started_by, StartedBy::Manifest(_))
 }

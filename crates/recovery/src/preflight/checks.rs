@@ -1,4 +1,4 @@
-//! What is checked before a restore. Nothing was changed yet.
+//! Checks that a restore is safe before anything is changed.
 
 use crate::compatibility::{Quota, above_quota, compare};
 use crate::control_plane::processes;
@@ -22,22 +22,22 @@ use std::path::Path;
 use text::escape::size;
 use text::shell::ShellCommand;
 
-/// Segments of the log have 64 MB, and etcd makes new ones.
+/// Headroom for a WAL replay. WAL segments are 64 MB, and etcd creates new ones.
 const REPLAY_BYTES: u64 = 512 << 20;
-/// A member makes two of them when it starts, and then writes.
+/// Headroom for a new member's WAL: two segments at startup, plus its first writes.
 const LOG_BYTES: u64 = 192 << 20;
 
 /// Precedes a list of causes, each of which comes with its own remedy.
 const RESTORE_REFUSED: &str = "cannot restore on this node; no changes were made:\n  - ";
 
-/// The text of a failed check, for a context in which "no changes were made" does not apply.
+/// Formats a failed check for a context in which "no changes were made" does not apply.
 pub(crate) fn without_reassurance(error: &RecoveryError) -> String {
     let text = error.to_string();
     text.trim_start_matches(RESTORE_REFUSED)
         .replace("; no changes were made", "")
 }
 
-/// Everything that is the same for each change of a node.
+/// Runs the checks that are common to all operations.
 pub(crate) fn check_node(node: &Node) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!(
@@ -48,7 +48,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     let etcd = node.etcd()?;
     if let StartedBy::Unit(unit) = &etcd.started_by {
         for dir in [Some(node.data_dir()), node.wal_dir().and_then(Path::parent)] {
-            // As root it would be of no use to a service with a user of its own.
+            // Do not create it: a root-owned directory is useless to a service that has its own
+            // user.
             if let Some(dir) = dir
                 && !dir.is_dir()
             {
@@ -83,8 +84,8 @@ pub(crate) fn check_node(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Whether etcd runs here with these settings, or has run here with these URLs: then they are those of this node, also if they are names, or
-/// addresses of a machine in front of it.
+/// Returns whether etcd runs here with these settings or has run here with these peer URLs. If so,
+/// the URLs belong to this node even if they are DNS names or the addresses of a proxy.
 fn has_own_member(node: &Node) -> bool {
     let (data_dir, wal_dir) = node.old_data();
     if is_locked(&data_dir) {
@@ -104,7 +105,7 @@ fn has_own_member(node: &Node) -> bool {
     })
 }
 
-/// Whether clients and other members will accept the certificates of this node. Gives warnings.
+/// Checks that clients and peers will accept this node's certificates. Returns warnings.
 pub(crate) fn check_certificates(node: &Node, now: Timestamp) -> Result<Vec<String>> {
     let ControlPlane {
         member, api_server, ..
@@ -180,7 +181,8 @@ fn expired_kubelet_certificate(root: &Path, now_seconds: u64) -> Option<String> 
     })
 }
 
-/// Whether the old cluster is really gone. The journal has the members that a person says are stood down or destroyed.
+/// Checks that the previous cluster is gone. The journal lists the members that the user has
+/// confirmed are fenced or destroyed.
 pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
     if let MemberState::Quorum { .. } = survey.facts.member {
         bail!(
@@ -215,14 +217,14 @@ pub(crate) fn check_peers(survey: &Survey, journal: &Journal) -> Result<()> {
     Ok(())
 }
 
-/// The same without the node's own member, which may be of the restored cluster already.
+/// Like [`check_peers`], but skips the local member, which may already be in the restored cluster.
 pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
     let peers: Vec<_> = survey
         .facts
         .peers
         .iter()
         .filter(|peer| {
-            // One that has joined the restored cluster already, while this restore waited for a person.
+            // The peer may have joined the restored cluster while this restore was paused.
             let is_ours = survey.is_member_of(&peer.name, journal.cluster_id.as_deref());
             !is_ours && !begins_together(survey, journal, peer)
         })
@@ -275,8 +277,8 @@ pub(crate) fn check_others(survey: &Survey, journal: &Journal) -> Result<()> {
     Ok(())
 }
 
-/// Whether this member may begin again, together with others, from this backup. A member that has been at work in that cluster must not: it would
-/// have forgotten what it confirmed.
+/// Checks that this member has never run in the cluster that a multi-member restore creates.
+/// Restoring it again would discard writes that it has acknowledged.
 pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u64) -> Result<()> {
     let ended = node.journal_file.ended();
     let id = format!("{cluster_id:x}");
@@ -290,7 +292,7 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
             continue;
         }
         let member = MemberClient::connect(&node.member_at(&endpoint.url)).await?;
-        // One that has never started has not said yet where clients reach it.
+        // A member that has never started has published no client URLs.
         is_known |= member.members().await?.iter().any(|peer| {
             let is_own = peer.peer_urls.iter().any(|url| own_urls.contains(url));
             is_own && !peer.client_urls.is_empty()
@@ -308,13 +310,13 @@ pub(crate) async fn check_not_begun(node: &Node, survey: &Survey, cluster_id: u6
     Ok(())
 }
 
-/// Whether this member begins together with that of this node, and is not at work in another cluster.
+/// Returns whether `peer` is restored together with this member and is not in another cluster.
 fn begins_together(survey: &Survey, journal: &Journal, peer: &PeerFacts) -> bool {
     let is_expected = match peer.state {
-        // As long as it waits for the others, it does not say of which cluster it is.
+        // A member does not report its cluster ID while it waits for the others.
         PeerState::Stopped | PeerState::Answers => true,
         PeerState::Quorum => survey.is_member_of(&peer.name, journal.cluster_id.as_deref()),
-        // It may be at work on the other side of a partition.
+        // The peer may be running behind a network partition.
         PeerState::Unreachable => false,
     };
     is_expected && journal.begins_with(&peer.name, &peer.urls)
@@ -335,7 +337,7 @@ fn db_bytes(data_dir: &Path) -> u64 {
     std::fs::metadata(data_dir.join("member/snap/db")).map_or(0, |db| db.len())
 }
 
-/// Whether etcd can write to a database of this size. Gives a warning if it is nearly full.
+/// Checks that a database of this size fits the quota. Returns a warning if it is nearly full.
 fn check_quota(node: &Node, db_bytes: u64) -> Result<Option<String>> {
     let quota = node.control_plane.member.quota_backend_bytes.as_deref();
     match above_quota(db_bytes, quota) {
@@ -345,7 +347,7 @@ fn check_quota(node: &Node, db_bytes: u64) -> Result<Option<String>> {
     }
 }
 
-/// Whether there is space for a copy of the member in this data directory, in which its log is replayed, and for the new member.
+/// Checks for space for the new member and for a copy of `data_dir` in which to replay the WAL.
 pub(crate) fn check_space_for_replay(node: &Node, data_dir: &Path) -> Result<()> {
     let needed_bytes = db_bytes(data_dir)
         .saturating_mul(2)
@@ -353,7 +355,7 @@ pub(crate) fn check_space_for_replay(node: &Node, data_dir: &Path) -> Result<()>
     check_space(node.data_dir(), needed_bytes)
 }
 
-/// Whether there is space for a new member beside the old one, so that etcd can also start from it.
+/// Checks for space to build and start a new member alongside the old one.
 pub(crate) fn check_space_for_member(node: &Node, member_bytes: u64) -> Result<()> {
     if let Some(wal_dir) = node.wal_dir() {
         check_space(wal_dir, LOG_BYTES)?;
@@ -362,7 +364,7 @@ pub(crate) fn check_space_for_member(node: &Node, member_bytes: u64) -> Result<(
 }
 
 fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
-    // A directory that is not there yet is made below these.
+    // The directory may not exist yet, so use its nearest existing ancestor.
     let mut existing = dir.ancestors().filter(|dir| dir.exists());
     let place = existing.next().unwrap_or(dir);
     let space = rustix::fs::statvfs(place)
@@ -382,7 +384,7 @@ fn check_space(dir: &Path, needed_bytes: u64) -> Result<()> {
     Ok(())
 }
 
-/// Whether the backup fits this node. Gives warnings.
+/// Checks that the backup is compatible with this node. Returns warnings.
 pub(crate) async fn check_backup(
     node: &Node,
     survey: &Survey,

@@ -1,4 +1,4 @@
-//! Says what a restore costs, before a person agrees to it.
+//! Shows the data that a restore will lose, before the user confirms it.
 
 use crate::console::{Console, Shown};
 use crate::diagnosis::DiskState;
@@ -14,10 +14,10 @@ use restore::{Source, in_both_zones, temporary_snapshot};
 use std::path::{Path, PathBuf};
 use text::shell::ShellCommand;
 
-/// The database in a data directory.
 const DATABASE: &str = "member/snap/db";
 
-/// Shows what is lost if `source` takes the place of the data on this node. `at` is its moment, if it is not that of the backup.
+/// Shows what is lost if `source` replaces this node's data. `at` is the restored point in time, if
+/// it is later than the backup.
 pub(crate) fn show(
     node: &Node,
     disk: &DiskState,
@@ -30,14 +30,14 @@ pub(crate) fn show(
     let database = data_dir.join(DATABASE);
     let (old, wal) = match disk {
         DiskState::Readable { .. } => (data_dir, wal_dir),
-        // Without a quorum, nothing changes it.
+        // The database is safe to read, because it does not change without quorum.
         DiskState::InUse => (database.clone(), None),
         DiskState::Missing | DiskState::Damaged { .. } => {
             console.print(&since_text(at.or_else(|| moment_of(source)), None, None));
             return;
         }
     };
-    // For a later moment, the whole database would have to be written for it. The plan does that.
+    // Comparing a later point in time means writing a whole database, so only a dry run does it.
     if source.point.is_some() && !is_plan {
         console.print(&since_text(at, written_at(&database), None));
         console.report("to see which objects will change, rerun with --dry-run");
@@ -56,7 +56,7 @@ pub(crate) fn show(
                 &changes,
                 &command(&old, wal.as_deref(), source),
             ));
-            // A restore shows them when the person can look at the cluster.
+            // A real restore shows the concerns later, when the user can inspect the cluster.
             if is_plan {
                 console.show(Shown::Concerns(&changes.concerns));
             }
@@ -86,7 +86,6 @@ fn moment_of(source: &Source) -> Option<Timestamp> {
     source.record.as_ref().map(taken_at)
 }
 
-/// When the old data was changed last.
 fn written_at(database: &Path) -> Option<Timestamp> {
     let modified = database.metadata().ok()?.modified().ok()?;
     Timestamp::try_from(modified).ok()
@@ -122,7 +121,7 @@ fn since_text(
     });
     let count = match changes.map(|changes| changes.revisions) {
         None => "all changes".into(),
-        // After an earlier restore, the revision says nothing about the number.
+        // After an earlier revision bump, the difference is not a number of changes.
         Some(MARGIN..) => "all changes".into(),
         Some(1) => "1 change".into(),
         Some(count) => format!("{count} changes"),
@@ -132,7 +131,7 @@ fn since_text(
 
 fn worst_text(changes: &Changes, command: &str) -> String {
     let mut text = String::new();
-    // Of a lower revision, it is not known which side is the later one.
+    // If the old data has a lower revision, it is unknown which side is newer.
     let worst = changes.worst.iter().filter(|_| changes.revisions > 0);
     for (change, name) in worst {
         text += &format!("  {name}: {}\n", loss_text(*change));
@@ -140,10 +139,10 @@ fn worst_text(changes: &Changes, command: &str) -> String {
     format!("{text}To review all differences before you continue, run: {command}\n")
 }
 
-/// Shows all changes.
+/// Returns the `diff` command that shows all changes.
 fn command(old: &Path, wal: Option<&Path>, source: &Source) -> String {
     let backup = match &source.record {
-        // The directory of a backup, which `diff` can follow with the change log.
+        // Pass the backup directory, so that `diff` can roll forward with the change log.
         Some(_) => source
             .path
             .parent()

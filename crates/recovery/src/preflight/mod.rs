@@ -1,4 +1,4 @@
-//! Checks that run before a restore changes anything, and the estimate of the data it loses.
+//! Checks a restore before it changes anything, and estimates the data that it will lose.
 
 pub(crate) mod checks;
 pub(crate) mod data_loss;

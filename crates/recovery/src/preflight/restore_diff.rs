@@ -1,4 +1,4 @@
-//! What a restore changes: the old data compared with the backup.
+//! Compares a node's old data with a backup to find out what a restore changes.
 
 use crate::error::Result;
 use disk::durable_file;
@@ -10,25 +10,25 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use text::escape::one_line;
 
-/// How many objects are looked at to find the worst loss. A person does not read more than a few.
+/// How many objects are considered when ranking losses. Users read only the first few.
 const MAX_RANKED: usize = 500;
 const MAX_WORST: usize = 5;
-/// API servers agree with it on compactions (kubernetes/apiserver: `pkg/storage/etcd3/compact.go`).
+/// API servers coordinate compaction with this key (kubernetes/apiserver:
+/// `pkg/storage/etcd3/compact.go`).
 const COMPACTED: &str = "compact_rev_key";
 
-/// What a restore changes.
 #[derive(Debug, Clone)]
 pub(crate) struct Changes {
-    /// How many revisions only the old data has.
+    /// The old data's revision minus the backup's.
     pub(super) revisions: i64,
-    /// The objects that a person would miss most, the worst first.
+    /// The most significant lost objects, worst first.
     pub(super) worst: Vec<(ChangeType, String)>,
-    /// What a person should look at before controllers go on.
+    /// What the user should inspect before the controllers start.
     pub(crate) concerns: Vec<Concern>,
 }
 
 impl Changes {
-    /// Compares the old data with a backup. All changes are written to `file`, if there is one.
+    /// Compares the old data with a backup, and writes all changes to `file` if given.
     pub(crate) fn read(
         old: &Path,
         wal: Option<&Path>,
@@ -52,7 +52,7 @@ impl Changes {
             if let (Some(object), Some(record)) = (&key.object, record) {
                 attention.see(key.change, &key.key, object, record.mod_revision);
             }
-            // Where there are no objects of Kubernetes, all keys are those of people.
+            // Treat keys that are not Kubernetes objects as user data.
             let rank = match &key.object {
                 Some(object) => loss_rank(object),
                 None => (key.key != COMPACTED).then_some(usize::MAX),
@@ -96,7 +96,7 @@ fn concerns(attention: &Attention, old: &Path, backup: &Path) -> Vec<Concern> {
     attention.concerns(&values)
 }
 
-/// The worst of what a person has changed. Of many objects, only the status has.
+/// Returns the worst losses among user-made changes. Many objects differ only in their status.
 fn worst(ranked: Vec<ChangedKey>, old: &Path, backup: &Path) -> Vec<(ChangeType, String)> {
     let differing = ranked
         .iter()

@@ -1,10 +1,11 @@
-//! Volumes that a restored cluster believes to be attached to a node that is lost: no other node gets them.
+//! Finds volumes that the restored data shows as attached to a lost node, which keeps other nodes
+//! from attaching them.
 
 use kubernetes_objects::VolumeAttachment;
 use restore::attachments_in;
 use std::path::Path;
 
-/// The `VolumeAttachment`s in the data of a restore whose node is one of `lost`, or has no `Node`.
+/// Returns the `VolumeAttachment`s whose node is in `lost` or has no `Node` object.
 pub(crate) fn of_lost_nodes(data: &Path, lost: &[String]) -> Vec<VolumeAttachment> {
     let mut all = attachments_in(data);
     all.retain(|one| !one.node_is_known || lost.contains(&one.node));

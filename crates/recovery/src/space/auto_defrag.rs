@@ -1,4 +1,4 @@
-//! Defragments the member of this node, without a person, when it is its turn.
+//! Defragments the local member automatically during its time slot.
 
 use super::error::Result;
 use crate::space::inspect::look;
@@ -11,24 +11,24 @@ use etcd_client::MemberClient;
 use jiff::Timestamp;
 use repository::directory::Space;
 
-/// What one look at the member has led to.
+/// The outcome of one automatic defragmentation check.
 #[derive(Debug)]
 pub enum OwnTurn {
-    /// It has room.
+    /// The member does not need defragmentation.
     NothingToDo,
-    /// It is the time of another member, a backup is under way, or something is in the way that passes by itself.
+    /// It is another member's slot, a backup is running, or there is a transient obstacle.
     NotNow,
-    /// It needs a defragmentation, and something forbids it.
+    /// The member needs defragmentation, but it is not safe.
     Forbidden(Vec<Obstacle>),
     Shrunk(Shrunk),
 }
 
-/// Defragments the member of this node, if it needs that and may. Each member has a part of `part_s` seconds in each round of all members.
+/// Defragments the local member if that is needed and safe. Members take turns in slots of `part_s`
+/// seconds.
 ///
-/// # Errors
-/// The defragmentation, or what belongs to it, was begun and has failed.
+/// Fails only if a defragmentation or the preceding leadership transfer fails.
 pub async fn defragment_own(place: &Place, part_s: u32) -> Result<OwnTurn> {
-    // That a member does not answer is the business of its backups.
+    // Backup runs already report an unresponsive member.
     let Ok((own, id, members)) = worth_a_look(place).await else {
         return Ok(OwnTurn::NotNow);
     };
@@ -39,7 +39,7 @@ pub async fn defragment_own(place: &Place, part_s: u32) -> Result<OwnTurn> {
     if !is_own_time() {
         return Ok(OwnTurn::NotNow);
     }
-    // Until the end, no backup of this node begins.
+    // Blocks backups on this node until this function returns.
     let Ok(Some(_lock)) = lock_now(place, &Disk::default()).await else {
         return Ok(OwnTurn::NotNow);
     };
@@ -54,7 +54,7 @@ pub async fn defragment_own(place: &Place, part_s: u32) -> Result<OwnTurn> {
             Err(obstacles) => return Ok(OwnTurn::Forbidden(obstacles)),
             Ok(turn) => turn,
         };
-        // To look at members takes a while, and then it may be the time of the next one.
+        // Inspecting the members takes a while, so this member's slot may have ended.
         match turn {
             Turn::None => return Ok(OwnTurn::NothingToDo),
             _ if !is_own_time() || has_readers(place, &facts).await => return Ok(OwnTurn::NotNow),
@@ -67,11 +67,12 @@ pub async fn defragment_own(place: &Place, part_s: u32) -> Result<OwnTurn> {
     }
 }
 
-/// The member of this node, if a defragmentation can win something, its ID, and those of all members.
+/// Returns a client for the local member if defragmentation could reclaim space, the member's ID,
+/// and the IDs of all members.
 async fn worth_a_look(place: &Place) -> Result<(Option<MemberClient>, u64, Vec<u64>)> {
     let own = MemberClient::connect(&place.run.connection).await?;
     let status = own.status().await?;
-    // A learner refuses the next request, and etcd counts that as a failure.
+    // A learner rejects the member list request, which etcd counts as a failure.
     if status.learner || !can_win(status.db_bytes, status.in_use_bytes) {
         return Ok((None, status.member_id, Vec::new()));
     }
@@ -79,20 +80,20 @@ async fn worth_a_look(place: &Place) -> Result<(Option<MemberClient>, u64, Vec<u
     Ok((Some(own), status.member_id, members))
 }
 
-/// What must stay free on the disk of etcd: the kubelet ends pods when a disk is nearly full.
+/// Returns the space to keep free on etcd's disk. The kubelet evicts pods when it is nearly full.
 fn reserve_bytes(place: &Place) -> u64 {
     let dir = place.run.data_dir.as_ref();
     let space = dir.and_then(|dir| Space::at(dir).ok());
     space.map_or(0, |space| space.default_reserve_bytes())
 }
 
-/// Whether a backup of any member is under way: two members would be slow at once.
+/// Returns whether any member is streaming a snapshot, in which case two would be slow at once.
 async fn has_readers(place: &Place, facts: &Facts) -> bool {
     for (member, serving) in facts.serving() {
         let metrics = place
             .metrics(member.id, member.is_here, &serving.endpoint)
             .await;
-        // What another member does not say is unknown, and the lock holds up the backups of this node.
+        // Treat missing metrics as no snapshot. The lock already blocks this node's backups.
         if metrics.open_snapshots.unwrap_or_default() > 0 {
             return true;
         }

@@ -1,9 +1,8 @@
-//! Errors that occur while inspecting a full etcd cluster or freeing space in it.
+//! Defines the errors from inspecting a full etcd cluster or freeing space in it.
 
 use crate::error::RecoveryError;
 use crate::space::plan::Refusal;
 
-/// The reason why space was not freed.
 #[derive(Debug, thiserror::Error)]
 pub enum SpaceError {
     /// The cluster is in a state in which it is not safe to continue.
