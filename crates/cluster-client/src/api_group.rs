@@ -1,4 +1,4 @@
-//! Which API group the `Backup`s of a cluster are in, and what is ignored because it is in the other one.
+//! Detects the API group of a cluster's `Backup`s, and finds ignored objects in the other group.
 
 use crate::crd_schema::is_served;
 use crate::legacy_crds::leftovers;
@@ -13,15 +13,14 @@ use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 
-/// Annotation of our own CRD of `Backup`. The operator sets it when it leaves a legacy CRD that
-/// still has our label, because on OpenShift it is not allowed to change that CRD.
+/// Annotation that marks our own `Backup` CRD as active. The operator sets it when it abandons a
+/// legacy CRD that still has our label, because on OpenShift it must not modify that CRD.
 pub const IN_USE: &str = "lifeboat.etcd.io/in-use";
-/// Where OpenShift has its configuration. The legacy CRD of `Backup` is of another version.
+/// OpenShift's configuration API. The legacy `Backup` CRD uses a different version of this group.
 pub(crate) const OPENSHIFT_CONFIG: &str = "config.openshift.io/v1";
 
-/// The group that is in use: our own if its CRD exists, unless the cluster still has the legacy CRD
-/// that we created. So a cluster keeps its group until an administrator moves it, or the operator
-/// has to leave it.
+/// Returns the active group: our own if its CRD exists, unless the cluster still has a legacy CRD
+/// that we created. A cluster thus keeps its group until it is migrated or the group is unusable.
 pub async fn read_group(client: &Client) -> Result<Group, kube::Error> {
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let read = async {
@@ -39,7 +38,7 @@ pub async fn read_group(client: &Client) -> Result<Group, kube::Error> {
         })
     };
     match read.await {
-        // Who is not allowed to read CRDs sees at least what the API server serves.
+        // Without permission to read CRDs, fall back to API discovery.
         Err(kube::Error::Api(status)) if status.code == 403 => {
             let is_own = !has_backups(client, Group::OpenShift).await?
                 && has_backups(client, Group::Lifeboat).await?;
@@ -57,7 +56,6 @@ fn name(group: Group) -> String {
     group.crd_name::<Backup>()
 }
 
-/// Whether the API server has the `Backup`s of a group.
 async fn has_backups(client: &Client, group: Group) -> Result<bool, kube::Error> {
     is_served(
         client,
@@ -67,13 +65,14 @@ async fn has_backups(client: &Client, group: Group) -> Result<bool, kube::Error>
     .await
 }
 
-/// An object that has no effect, and what to do about it.
+/// An object in the inactive API group, with a message that explains the remedy.
 pub struct Ignored {
     pub object: ObjectReference,
     pub problem: String,
 }
 
-/// The `Backup`s and `EtcdBackup`s in the group that is not in force. None, if it does not exist or the user is not allowed to read it.
+/// Lists the `Backup`s and `EtcdBackup`s in the inactive group. Returns nothing if that group does
+/// not exist or cannot be read.
 pub async fn ignored(client: &Client, in_force: Group) -> Vec<Ignored> {
     if in_force == Group::Lifeboat && belong_to_openshift(client).await.unwrap_or(true) {
         return Vec::new();
@@ -83,7 +82,7 @@ pub async fn ignored(client: &Client, in_force: Group) -> Vec<Ignored> {
     all
 }
 
-/// Whether the objects in the legacy groups are meant for OpenShift's own operator.
+/// Returns whether the objects in the legacy groups are meant for OpenShift's own operator.
 async fn belong_to_openshift(client: &Client) -> Result<bool, kube::Error> {
     if !is_served(client, OPENSHIFT_CONFIG, "clusterversions").await? {
         return Ok(false);

@@ -1,4 +1,4 @@
-//! Detects the properties of the cluster.
+//! Detects a cluster's platform, node layout, operator namespace and API group.
 
 use crate::api_group::{OPENSHIFT_CONFIG, read_group};
 use crate::crd_schema::{ApiProblems, LegacyCrd, is_served, read_legacy_crds};
@@ -21,17 +21,16 @@ use platform::kubeadm::ClusterConfiguration;
 use platform::{ClusterSigns, NodeLayout, of_cluster};
 use serde_json::Value;
 
-/// OpenShift and `MicroShift` have them.
+/// The SecurityContextConstraints API, which OpenShift and MicroShift serve.
 const CONSTRAINTS: (&str, &str) = ("security.openshift.io/v1", "securitycontextconstraints");
 
-/// Where kubeadm, and kubespray with it, write down how the cluster is set up.
+/// Where kubeadm, and therefore kubespray, stores the cluster configuration.
 pub const KUBEADM_NAMESPACE: &str = "kube-system";
 pub const KUBEADM_CONFIG: &str = "kubeadm-config";
 
-/// The feature gate of automated backups, here and upstream.
+/// The feature gate for automated backups, named as upstream.
 pub const FEATURE_GATE: &str = "AutomatedEtcdBackup";
 
-/// The message for `Backup/default` while the feature gate is off.
 pub fn gate_off_message() -> String {
     format!(
         "backup servers are not running because the operator's {FEATURE_GATE} feature gate is \
@@ -41,31 +40,27 @@ pub fn gate_off_message() -> String {
     )
 }
 
-/// The message for clusters whose control plane is hosted elsewhere.
 pub const EXTERNAL_CONTROL_PLANE: &str = "backups are disabled: this cluster's control plane is hosted externally, so etcd does not \
  run on any of its nodes";
 
-/// The properties of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterInfo {
-    /// What runs etcd on its nodes.
     pub platform: Platform,
-    /// What pods see of its nodes, if neither a flag nor a label says something else.
+    /// The default node layout, which a flag or node label can override.
     pub layout: NodeLayout,
-    /// Whether kubeadm or kubespray gave etcd's data to a user of its own.
+    /// Whether kubeadm or kubespray runs etcd as a dedicated user.
     pub etcd_has_a_user: bool,
-    /// The namespace of the operator that works.
+    /// The namespace of the active operator.
     pub namespace: String,
-    /// Whether the control plane, with etcd, does not run on the nodes of this cluster.
+    /// Whether the control plane, including etcd, is hosted outside this cluster.
     pub external: bool,
-    /// What is wrong with CRDs of another owner.
     pub api_problems: ApiProblems,
     /// The API group of `Backup` and `EtcdBackup`.
     pub group: Group,
 }
 
-/// The namespace of the operator that works. A namespace of the other name may belong to anyone, so what is there must not be trusted.
-/// A user who is not allowed to read the `ClusterVersion` is on OpenShift if it has a CRD.
+/// Returns the active operator's namespace. The other candidate may belong to anyone and must not
+/// be trusted. If reading the `ClusterVersion` is forbidden, its CRD alone indicates OpenShift.
 pub async fn read_namespace(client: &Client) -> Result<&'static str, kube::Error> {
     let openshift = is_served(client, OPENSHIFT_CONFIG, "clusterversions").await?
         && match is_openshift(client).await {
@@ -80,7 +75,6 @@ async fn is_openshift(client: &Client) -> Result<bool, kube::Error> {
     Ok(found.is_some())
 }
 
-/// Reads the properties of a cluster.
 pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Error> {
     let openshift = is_openshift(client).await?;
     let (gates, infrastructure) = if openshift {
@@ -127,8 +121,8 @@ pub async fn read_cluster_info(client: &Client) -> Result<ClusterInfo, kube::Err
     }))
 }
 
-/// Whether an installation can stay in the legacy groups. On OpenShift we never create their CRDs,
-/// and with the feature gate on, OpenShift's own operator acts on their objects.
+/// Decides whether an installation can stay in the legacy groups. On OpenShift we never create
+/// their CRDs, and with the feature gate on, OpenShift's own operator acts on their objects.
 fn choose_group(openshift: bool, gate: bool, crds: [LegacyCrd; 2]) -> (Group, ApiProblems) {
     let is_usable = crds.iter().all(|crd| *crd == LegacyCrd::Usable);
     let [backup, request] = crds;
@@ -142,16 +136,16 @@ fn choose_group(openshift: bool, gate: bool, crds: [LegacyCrd; 2]) -> (Group, Ap
     (Group::OpenShift, ApiProblems { etcd_backup })
 }
 
-/// Whether OpenShift's own operator acts on the objects in the legacy groups.
+/// Returns whether OpenShift's own operator acts on the objects in the legacy groups.
 pub async fn is_openshift_gate_on(client: &Client) -> Result<bool, kube::Error> {
     let gates = get_config_object(client, "FeatureGate", "cluster").await?;
     Ok(gates.is_some_and(|gates| is_enabled(&gates.data, FEATURE_GATE)))
 }
 
-/// A control-plane node, or any node if none has a role label.
+/// Returns a control-plane node, or any node if none has a role label.
 async fn control_plane_node(client: &Client) -> Result<Option<Node>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(client.clone());
-    // Some, because one that cannot be read is left out.
+    // Fetch several, because unparsable nodes are skipped.
     let some = ListParams::default().limit(10);
     let labelled = ROLES.map(|role| some.clone().labels(role));
     for params in labelled.into_iter().chain([some]) {
@@ -163,8 +157,8 @@ async fn control_plane_node(client: &Client) -> Result<Option<Node>, kube::Error
     Ok(None)
 }
 
-/// What kubeadm wrote down when it set up the cluster. Nothing is known of it without the right to read it, which installations of earlier
-/// versions do not have.
+/// Reads kubeadm's configuration. Returns the default if access is forbidden, as it is for
+/// installations of earlier versions.
 async fn kubeadm_configuration(client: &Client) -> Result<ClusterConfiguration, kube::Error> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), KUBEADM_NAMESPACE);
     let map = match maps.get_opt(KUBEADM_CONFIG).await {
@@ -175,11 +169,11 @@ async fn kubeadm_configuration(client: &Client) -> Result<ClusterConfiguration, 
     Ok(ClusterConfiguration::read(&text.unwrap_or_default()))
 }
 
-/// Returns when the properties of the cluster have changed.
+/// Waits until the cluster's properties differ from `was`.
 pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
     let named = |name: &str| watcher::Config::default().fields(&format!("metadata.name={name}"));
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
-    // What happens to these also decides the group.
+    // Changes to these CRDs can also change the active group.
     let watch = |name: String| {
         watch_objects(crds.clone(), named(&name))
             .map(|event| event.is_ok())
@@ -195,7 +189,7 @@ pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
         let resource = ApiResource::from_gvk(&kind);
         let gates: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
         let gates = watch_objects(gates, watcher::Config::default()).map(|event| event.is_ok());
-        // It puts our own group in use if the legacy CRDs are OpenShift's.
+        // Creating this CRD activates our own group if the legacy CRDs belong to OpenShift.
         let own = watch(Group::Lifeboat.crd_name::<Backup>());
         events = futures::stream::select_all([events, gates.boxed(), own]).boxed();
     }
@@ -206,7 +200,8 @@ pub async fn wait_for_change(client: &Client, was: &ClusterInfo) {
     }
 }
 
-/// The type of `OpenShift`'s infrastructure, and whether the control plane is one node. `None` on other platforms.
+/// Returns OpenShift's infrastructure type (`None` on other platforms) and whether the control
+/// plane is a single node.
 pub async fn infrastructure(client: &Client) -> Result<(Option<String>, bool), kube::Error> {
     let found = get_config_object(client, "Infrastructure", "cluster").await?;
     let Some(found) = found else {
@@ -218,7 +213,7 @@ pub async fn infrastructure(client: &Client) -> Result<(Option<String>, bool), k
     Ok((Some(kind.into()), is_single))
 }
 
-/// The facts from which the properties are derived.
+/// The observations from which a `ClusterInfo` is derived.
 struct ClusterFacts {
     signs: ClusterSigns,
     etcd_has_a_user: bool,
@@ -228,7 +223,7 @@ struct ClusterFacts {
     namespace: &'static str,
 }
 
-/// Whether a gate is on, by OpenShift's `FeatureGate`.
+/// Returns whether OpenShift's `FeatureGate` object enables the named gate.
 fn is_enabled(gates: &Value, name: &str) -> bool {
     let versions = gates
         .pointer("/status/featureGates")
@@ -242,7 +237,7 @@ fn is_enabled(gates: &Value, name: &str) -> bool {
         .any(|gate| gate.get("name").and_then(Value::as_str) == Some(name))
 }
 
-/// Whether the control plane is hosted elsewhere, by OpenShift's `Infrastructure`.
+/// Returns whether OpenShift's `Infrastructure` object reports a hosted control plane.
 fn is_external(infrastructure: &Value) -> bool {
     let topology = infrastructure.pointer("/status/controlPlaneTopology");
     topology.and_then(Value::as_str) == Some("External")
@@ -269,7 +264,6 @@ fn classify(facts: &ClusterFacts) -> ClusterInfo {
     }
 }
 
-/// Reads an object of OpenShift's configuration, if it exists.
 async fn get_config_object(
     client: &Client,
     kind: &str,

@@ -1,7 +1,8 @@
-//! The client for the API server, in which no request waits for ever.
+//! Creates API clients in which every request has a timeout.
 //!
-//! The library's own limits are for connecting, and for silence on a watch. Any other request waits as long as its connection exists, and a
-//! connection can die without a word, for example when the network of a pod is set up again (kube-client: `Config::read_timeout`).
+//! kube-client only limits connecting and idle watches (see `Config::read_timeout`). Other requests
+//! wait as long as their connection exists, and a connection can die silently, for example when a
+//! pod's network is recreated.
 
 use crate::env_settings::{WrongSetting, checked};
 use futures::FutureExt;
@@ -13,7 +14,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tower_service::Service;
 
-/// How long the API server may take for an answer.
 #[derive(Debug, Clone, Copy)]
 struct Limits {
     read: Duration,
@@ -22,11 +22,10 @@ struct Limits {
 
 const LIMITS: Limits = Limits {
     read: Duration::from_secs(30),
-    // The API server itself ends a request after 60 s. So long it may wait for webhooks.
+    // The API server may wait for webhooks until its own 60 s timeout.
     write: Duration::from_secs(65),
 };
 
-/// Why there is no client.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
@@ -36,21 +35,19 @@ pub enum ConnectError {
     Client(#[from] Error),
 }
 
-/// Connects to an API server.
-///
-/// # Errors
-/// The settings cannot be used.
+/// Validates `config` and creates a client with the default timeouts.
 pub fn connect(config: Config) -> Result<Client, ConnectError> {
     Ok(connect_within(LIMITS, checked(config)?)?)
 }
 
 fn connect_within(limits: Limits, mut config: Config) -> Result<Client, Error> {
-    // The limits of requests include connecting, and their errors say more. This is for a connection for which no request waits any more.
+    // Request timeouts include connecting and give better errors. This one only cleans up
+    // connection attempts that no request is waiting for.
     config.connect_timeout = Some(limits.write * 2);
     Ok(limited(Client::try_from(config)?, limits))
 }
 
-/// Gives each request of a client a time limit: `timeout`, or else the defaults.
+/// Applies `timeout`, or the default timeouts, to every request of a client.
 #[must_use]
 pub fn with_time_limits(client: Client, timeout: Option<Duration>) -> Client {
     let limits = timeout.map_or(LIMITS, |limit| Limits {
@@ -95,7 +92,7 @@ impl Service<Request<Body>> for Limited {
         let client = self.client.clone();
         let answer = async move {
             let answer = client.send(request).await?;
-            // A watch goes on, and so does a connection to a process in a pod.
+            // Watches and exec sessions are long-lived, so only their response headers are timed.
             if is_watch || answer.status() == StatusCode::SWITCHING_PROTOCOLS {
                 return Ok(answer);
             }
@@ -121,7 +118,7 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
-    /// A client of an API server that sends this for each request, and then nothing more.
+    /// Returns a client for a server that sends `answer` to each request and then stays silent.
     fn client_of(answer: &'static str) -> Client {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());

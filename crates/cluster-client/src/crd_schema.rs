@@ -1,7 +1,8 @@
-//! Whether the CRDs in the cluster have the fields that this operator writes. `OpenShift` works on another shape of `EtcdBackup` in the
-//! same group and version, and the API server silently drops fields that a CRD does not have.
+//! Checks that the cluster's CRDs have the fields that the operator writes.
 //!
-//! A change of a CRD ends the operator, and the next start decides everything again.
+//! OpenShift is developing a different `EtcdBackup` schema in the same group and version, and the
+//! API server silently drops unknown fields. The operator restarts and checks again when a CRD
+//! changes.
 
 use crate::legacy_crds::Ownership;
 use cluster_api::api_group::Group;
@@ -12,7 +13,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 use kube::api::Api;
 use kube::{Client, ResourceExt};
 
-/// The fields that are written, by CRD. Only the CRDs in OpenShift's groups can be of another owner.
+/// Returns the fields that we write, by CRD. Only CRDs in OpenShift's groups can be foreign.
 fn written_fields() -> [(String, &'static [&'static str]); 2] {
     [
         (
@@ -31,7 +32,7 @@ fn written_fields() -> [(String, &'static [&'static str]); 2] {
     ]
 }
 
-/// Whether the API server has a resource. Every user can ask that.
+/// Returns whether the API server serves a resource. Discovery needs no permissions.
 pub(crate) async fn is_served(
     client: &Client,
     version: &str,
@@ -47,8 +48,8 @@ pub(crate) async fn is_served(
     }
 }
 
-/// What is wrong with the CRDs of another owner. If `Backup` itself is affected, the operator uses
-/// our own group instead.
+/// Incompatibilities of CRDs that another component manages. If `Backup` itself is affected, the
+/// operator uses our own group instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ApiProblems {
     /// Why no `EtcdBackup` can be written.
@@ -56,20 +57,19 @@ pub struct ApiProblems {
 }
 
 impl ApiProblems {
-    /// All of them, for people.
+    /// Returns all problem messages.
     pub fn iter(&self) -> impl Iterator<Item = &String> {
         self.etcd_backup.iter()
     }
 }
 
-/// The state of a legacy CRD.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LegacyCrd {
-    /// Also if the user is not allowed to read it.
+    /// Also assumed if the user is not allowed to read the CRD.
     Usable,
-    /// It does not exist, or is being deleted.
+    /// The CRD does not exist or is being deleted.
     Missing,
-    /// It lacks something that we write.
+    /// The CRD lacks a version or field that we write.
     Incompatible(String),
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrd; 2], 
         };
         *state = match found.filter(|crd| crd.metadata.deletion_timestamp.is_none()) {
             None => LegacyCrd::Missing,
-            // Every version of ours has the fields.
+            // Every version of our own CRD has the fields.
             Some(crd) if Ownership::of(&crd.metadata) == Ownership::Ours => LegacyCrd::Usable,
             Some(crd) => {
                 problem_of(&crd, fields).map_or(LegacyCrd::Usable, LegacyCrd::Incompatible)
@@ -94,13 +94,13 @@ pub(crate) async fn read_legacy_crds(client: &Client) -> Result<[LegacyCrd; 2], 
     Ok(states)
 }
 
-/// Whether a CRD of `Backup`, in either group, has the fields that we read.
+/// Returns whether a `Backup` CRD, in either group, has the fields that we read.
 pub fn has_backup_fields(crd: &CustomResourceDefinition) -> bool {
     let [(_, fields), _] = written_fields();
     problem_of(crd, fields).is_none()
 }
 
-/// Why these fields cannot be written with a CRD.
+/// Returns why a CRD cannot store these fields, if it cannot.
 fn problem_of(found: &CustomResourceDefinition, fields: &[&str]) -> Option<String> {
     let name = found.name_any();
     let own = crds(Group::OpenShift)
@@ -134,7 +134,6 @@ fn schema_of_own(own: &CustomResourceDefinition) -> Option<&JSONSchemaProps> {
     schema(own, &own.spec.versions.first()?.name)
 }
 
-/// The schema of a field, by its path.
 fn at<'s>(schema: &'s JSONSchemaProps, path: &str) -> Option<&'s JSONSchemaProps> {
     path.split('.').try_fold(schema, |schema, name| {
         if keeps_all(schema) {
@@ -175,7 +174,7 @@ mod tests {
                     schema.properties.as_mut().unwrap().remove(last);
                     let problem = problem_of(&changed, fields).unwrap();
                     assert!(problem.contains(field), "{problem}");
-                    // A schema that keeps every field has it.
+                    // A schema that preserves unknown fields is compatible.
                     let mut open = changed;
                     let schema = open.spec.versions[0].schema.as_mut().unwrap();
                     let schema = schema.open_api_v3_schema.as_mut().unwrap();

@@ -1,9 +1,9 @@
-//! What a person can mistype in the settings for the API server. The library panics over some of it.
+//! Validates the API server URL and bearer token, because kube-client panics on some typos.
 
 use kube::Config;
 use secrecy::{ExposeSecret, SecretString};
 
-/// A setting that is wrong, and what to write.
+/// An invalid client setting, with a correction in its message.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct WrongSetting(String);
@@ -17,7 +17,7 @@ pub(crate) fn checked(mut config: Config) -> Result<Config, WrongSetting> {
         )));
     }
     if let Some(token) = &config.auth_info.token {
-        // People paste it with the end of its line.
+        // Pasted tokens often end with a newline.
         let token = token.expose_secret().trim();
         if !token.chars().all(|char| char.is_ascii_graphic()) {
             return Err(WrongSetting(

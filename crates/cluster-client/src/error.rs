@@ -1,8 +1,8 @@
-//! Errors of the API server.
+//! Formats and filters API errors.
 
 use std::time::Duration;
 
-/// The message of an error of the API server, without the repetitions in the library's text.
+/// Returns the message of an API error, without the repetition in kube's `Display` output.
 #[must_use]
 pub fn api_error_message(error: &kube::Error) -> String {
     match error {
@@ -12,7 +12,7 @@ pub fn api_error_message(error: &kube::Error) -> String {
     }
 }
 
-/// The library's own text ends before the reason.
+/// Appends an error's sources, because kube's own message omits the root cause.
 fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -27,7 +27,7 @@ fn with_causes(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Gives a request up earlier than the client does.
+/// Runs a request with a shorter timeout than the client's.
 pub(crate) async fn answer_within<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, kube::Error>>,
@@ -40,7 +40,6 @@ pub(crate) async fn answer_within<T>(
     })
 }
 
-/// Ignores the error that an object does not exist.
 pub fn ignore_not_found<T>(written: Result<T, kube::Error>) -> Result<(), kube::Error> {
     match written {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),

@@ -1,4 +1,5 @@
-//! The Lease that selects the active operator. A replica that cannot renew it stops before another replica can take it.
+//! Elects the active operator replica with a Lease. A replica that cannot renew the Lease stops
+//! before another can take it.
 
 use crate::error::{answer_within, api_error_message};
 use cluster_api::api_group::Group;
@@ -12,16 +13,16 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 const NAME: &str = "etcd-lifeboat-operator";
-/// Another replica can take the lease if it was not renewed for this time.
+/// Another replica can take the lease after this long without a renewal.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
-/// The holder stops writing if it could not renew the lease for this time.
+/// The holder stops writing after this long without a renewal.
 const HOLDER_STOPS_AFTER: Duration = Duration::from_secs(10);
-/// After this time, no request of a replica that released the lease is on its way.
+/// Time allowed for in-flight requests to arrive before the lease is released.
 const LAST_REQUEST_ARRIVES_WITHIN: Duration = Duration::from_secs(1);
-/// What stands in a lease that was released.
+/// The holder identity of a released lease.
 const NO_HOLDER: &str = "";
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
-/// Annotation with the API group of the `Backup`s that the holder works with. Earlier versions, which know only one, write none.
+/// Annotation with the holder's active API group. Versions that support only one group omit it.
 const GROUP: &str = "lifeboat.etcd.io/backup-api-group";
 
 /// The lease that allows this replica to write.
@@ -39,7 +40,7 @@ enum LeaseAction {
     Wait,
 }
 
-/// Decides whether this replica can take the lease: it has no holder, is ours, or was not renewed for too long.
+/// Decides whether to take the lease, which is allowed if it is free, ours or expired.
 fn lease_action(holder: Option<&str>, identity: &str, unchanged_for: Duration) -> LeaseAction {
     match holder {
         None | Some("") => LeaseAction::Take,
@@ -50,10 +51,10 @@ fn lease_action(holder: Option<&str>, identity: &str, unchanged_for: Duration) -
 }
 
 impl Lease {
-    /// Waits for the lease.
+    /// Waits until the lease is acquired.
     pub async fn acquire(client: &Client, namespace: &str, identity: &str, group: Group) -> Lease {
         let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
-        // The clocks of two machines differ. So this replica measures how long the lease has not changed.
+        // Clocks differ between machines, so measure locally how long the lease has been unchanged.
         let mut last_seen: Option<(String, Instant)> = None;
         loop {
             let before = Instant::now();
@@ -76,7 +77,7 @@ impl Lease {
         }
     }
 
-    /// Whether this replica can write now.
+    /// Returns whether this replica may write.
     #[must_use]
     pub fn is_held(&self) -> bool {
         let renewed = self.renewed.lock().ok().and_then(|at| *at);
@@ -86,7 +87,7 @@ impl Lease {
     /// Renews the lease until that fails for too long. Returns the reason.
     pub async fn renew_until_lost(&self) -> String {
         let mut last_seen = None;
-        // The lease as this replica last wrote it. If no other replica has written since, one request renews it.
+        // Reusing the last written version saves a read, unless another replica has written since.
         let mut last_written: Option<LeaseObject> = None;
         loop {
             tokio::time::sleep(RENEW_INTERVAL).await;
@@ -126,12 +127,12 @@ impl Lease {
 }
 
 impl Lease {
-    /// Gives the lease up, so that another replica can take it at once. This replica writes nothing afterwards.
+    /// Releases the lease so that another replica can take it immediately. This replica writes
+    /// nothing afterwards.
     pub async fn release(&self) {
         if let Ok(mut renewed) = self.renewed.lock() {
             *renewed = None;
         }
-        // A request that is on its way arrives before another replica begins.
         tokio::time::sleep(LAST_REQUEST_ARRIVES_WITHIN).await;
         let release = async {
             let found = self.leases.get_opt(NAME).await?;
@@ -164,7 +165,7 @@ impl Lease {
     }
 }
 
-/// When the active operator last renewed the lease, by its own clock.
+/// Returns when the lease was last renewed, by the holder's clock.
 pub(crate) async fn renewed_at(
     client: &Client,
     namespace: &str,
@@ -185,7 +186,7 @@ pub(crate) async fn renewed_by_holder_at(
     Ok(held.and_then(|spec| Some(spec.renew_time?.0)))
 }
 
-/// The API group of the `Backup`s that the active operator works with.
+/// Returns the API group that the active operator uses for `Backup`s.
 pub async fn group(client: &Client, namespace: &str) -> Result<Option<String>, kube::Error> {
     let leases: Api<LeaseObject> = Api::namespaced(client.clone(), namespace);
     let lease = leases.get_opt(NAME).await?;
@@ -221,8 +222,8 @@ async fn try_take(
     write(leases, identity, group, Some(found)).await
 }
 
-/// Writes the lease with this holder. With `before`, replaces only that version, so that only one of two replicas
-/// succeeds. Without it, creates the lease. Returns `None` if another replica was faster.
+/// Writes the lease with this holder: creates it, or replaces exactly the version `before`. Returns
+/// `None` if another replica won the race.
 async fn write(
     leases: &Api<LeaseObject>,
     holder: &str,

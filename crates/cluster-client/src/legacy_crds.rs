@@ -1,9 +1,9 @@
-//! Who owns the CRDs of `Backup` and `EtcdBackup` in OpenShift's API groups.
+//! Determines who owns the `Backup` and `EtcdBackup` CRDs in OpenShift's API groups.
 //!
-//! OpenShift's updater replaces the whole spec of a CRD that it ships, and keeps existing labels
-//! (openshift/cluster-version-operator: `lib/resourcemerge/apiext.go`, `meta.go`). So our label
-//! alone does not prove that a CRD is still ours. And because the API server refuses a spec that
-//! lacks a stored version, a CRD that we created can stop the update.
+//! OpenShift's updater replaces the whole spec of a CRD that it ships, but keeps existing labels
+//! (openshift/cluster-version-operator: `lib/resourcemerge/apiext.go`, `meta.go`), so our label
+//! alone does not prove ownership. A CRD that we created can also block the update, because the API
+//! server rejects a spec that lacks a stored version.
 
 use crate::names::{FIELD_MANAGER, MANAGED_BY, MOVE_MANAGER, US};
 use cluster_api::api_group::Group;
@@ -12,18 +12,17 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::api::{Api, ObjectMeta};
 use kube::{Client, ResourceExt};
 
-/// The field manager of OpenShift's updater.
 const OPENSHIFT_UPDATER: &str = "cluster-version-operator";
-/// `move-resources` of earlier versions sent no name, which the API server records as `unknown`.
+/// Earlier versions of `move-resources` sent no name, which the API server records as `unknown`.
 const OUR_MANAGERS: [&str; 3] = [FIELD_MANAGER, MOVE_MANAGER, "unknown"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ownership {
-    /// It has our label, and only we have written its spec.
+    /// The CRD has our label, and only we have written its spec.
     Ours,
-    /// It has our label, but this field manager owns a part of its spec.
+    /// The CRD has our label, but this field manager owns part of its spec.
     Shared(String),
-    /// It does not have our label.
+    /// The CRD does not have our label.
     Foreign,
 }
 
@@ -41,13 +40,13 @@ impl Ownership {
             })
             .map(|entry| entry.manager.as_deref().unwrap_or_default())
             .filter(|manager| !OUR_MANAGERS.contains(manager));
-        // OpenShift's updater matters most, if there are several.
+        // If there are several managers, report OpenShift's updater.
         others
             .max_by_key(|manager| *manager == OPENSHIFT_UPDATER)
             .map_or(Ownership::Ours, |manager| Ownership::Shared(manager.into()))
     }
 
-    /// Whether we created the CRD, and OpenShift has not adopted it since.
+    /// Returns whether we created the CRD and OpenShift has not adopted it since.
     pub fn is_leftover(&self) -> bool {
         match self {
             Ownership::Ours => true,
@@ -57,13 +56,11 @@ impl Ownership {
     }
 }
 
-/// The names of the CRDs of `Backup` and `EtcdBackup` in a group.
 pub fn crd_names(group: Group) -> [String; 2] {
     [group.crd_name::<Backup>(), group.crd_name::<EtcdBackup>()]
 }
 
-/// The names of the CRDs that we have left in OpenShift's groups. Empty if the user is not allowed
-/// to read CRDs.
+/// Returns the names of our leftover CRDs in OpenShift's groups, or none if access is forbidden.
 pub(crate) async fn leftovers(client: &Client) -> Result<Vec<String>, kube::Error> {
     let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let mut names = Vec::new();
@@ -78,7 +75,7 @@ pub(crate) async fn leftovers(client: &Client) -> Result<Vec<String>, kube::Erro
     Ok(names)
 }
 
-/// The warning of `status` on OpenShift, if a CRD of ours can block an upgrade.
+/// Returns a warning if one of our CRDs can block an OpenShift upgrade.
 pub(crate) async fn upgrade_warning(client: &Client) -> Result<Option<String>, kube::Error> {
     let names = leftovers(client).await?;
     Ok((!names.is_empty()).then(|| {

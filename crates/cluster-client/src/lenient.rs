@@ -1,5 +1,4 @@
-//! Reads objects of the API server and tolerates those that do not parse. Otherwise one such object would make the whole list
-//! fail.
+//! Deserializes API objects leniently, so that one unparsable object does not fail a whole list.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::Resource;
@@ -10,10 +9,9 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::fmt::Debug;
 
-/// Maximum length of a parser's message.
 const PROBLEM_CHARS: usize = 200;
 
-/// An object, or the reason why it cannot be read.
+/// An API object, or the reason why it cannot be parsed.
 #[derive(Debug, Clone)]
 pub struct Lenient<K> {
     meta: ObjectMeta,
@@ -49,7 +47,7 @@ impl<'de, K: DeserializeOwned + Resource> Deserialize<'de> for Lenient<K> {
     }
 }
 
-/// Removes the entries of `managedFields` that do not parse. Every writer of an object can set them.
+/// Removes unparsable `managedFields` entries, which any writer of the object can set.
 fn forget_unreadable_fields(value: &mut Value) {
     let managed = value.pointer_mut("/metadata/managedFields");
     if let Some(managed) = managed.and_then(Value::as_array_mut) {
@@ -97,7 +95,7 @@ impl<K: Resource> Resource for Lenient<K> {
 }
 
 impl<K: Resource<DynamicType: Default>> Lenient<K> {
-    /// Kind and name of the object, and why it cannot be read.
+    /// Returns the `Kind/name` and parse error of an unreadable object.
     pub fn problem(&self) -> Option<(String, String)> {
         let problem = self.object.as_ref().err()?;
         let kind = K::kind(&K::DynamicType::default()).into_owned();
@@ -106,7 +104,7 @@ impl<K: Resource<DynamicType: Default>> Lenient<K> {
     }
 }
 
-/// Lists all readable objects, and the problems of the others.
+/// Returns the readable objects, and an error message for each of the others.
 pub async fn list<K>(
     all: &Api<Lenient<K>>,
     params: &ListParams,
@@ -125,7 +123,7 @@ where
     Ok((readable, problems))
 }
 
-/// Reads one object. Returns `None` if it does not exist or cannot be read.
+/// Reads one object. Returns `None` if it does not exist or cannot be parsed.
 pub async fn get<K>(all: &Api<Lenient<K>>, name: &str) -> Result<Option<K>, kube::Error>
 where
     K: Resource + DeserializeOwned + Clone + Debug,

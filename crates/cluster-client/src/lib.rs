@@ -1,8 +1,9 @@
-//! Reads and watches an installation through the Kubernetes API server. The operator, the backup
-//! server and the plugin all use it.
+//! Accesses an installation through the Kubernetes API server, on behalf of the operator, the
+//! backup server and the kubectl plugin.
 //!
 //! - [`mod@connect`]: an API client in which every request has a timeout.
 //! - [`cluster_info`], [`api_group`], [`crd_schema`]: detect the platform and the installed CRDs.
+//! - [`names`]: the names of objects, labels and service accounts.
 //! - [`pods`]: finds backup server pods and runs commands in them.
 //! - [`status`]: conditions, events and the overview that `status` prints.
 //! - [`watch`], [`lease`]: watches and leader election.

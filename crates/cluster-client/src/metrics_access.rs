@@ -1,7 +1,8 @@
-//! Who can read the metrics: all clients that the API server allows to `get` the path `/metrics`.
+//! Authorizes metrics requests: a client needs permission to `get` the path `/metrics`.
 //!
-//! It is asked as kube-rbac-proxy (`pkg/authn/delegating.go`, `pkg/authz/auth.go`) and controller-runtime (`pkg/metrics/filters/filters.go`)
-//! ask it: by a TokenReview and a SubjectAccessReview.
+//! The check uses a TokenReview and a SubjectAccessReview, like kube-rbac-proxy
+//! (`pkg/authn/delegating.go`, `pkg/authz/auth.go`) and controller-runtime
+//! (`pkg/metrics/filters/filters.go`).
 
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::authorization::v1::{
@@ -10,26 +11,21 @@ use k8s_openapi::api::authorization::v1::{
 use kube::Client;
 use kube::api::{Api, PostParams};
 
-/// The path of the metrics. A role allows it as a non-resource URL.
+/// The non-resource URL that a role must allow.
 pub const METRICS_PATH: &str = "/metrics";
-/// What a role must allow for this path.
 pub const METRICS_VERB: &str = "get";
 
-/// What the API server says about a bearer token.
+/// The API server's decision about a bearer token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Its user can read the metrics.
     Allowed,
-    /// Its user has no right to do this.
+    /// The token is valid, but its user lacks permission.
     Forbidden,
-    /// It is no valid token.
+    /// The token is invalid.
     Unauthorized,
 }
 
-/// Asks the API server about a bearer token.
-///
-/// # Errors
-/// The API server does not answer, or this process has no right to ask.
+/// Asks the API server whether a bearer token may read the metrics.
 pub async fn review_access(client: &Client, token: &str) -> Result<Access, kube::Error> {
     let tokens: Api<TokenReview> = Api::all(client.clone());
     let asked = TokenReview {

@@ -1,11 +1,11 @@
-//! What the operator reads from `NodeBackup`s beyond their fields.
+//! Derives timestamps from a `NodeBackup`'s status and managed fields.
 
 use crate::names::SERVER_MANAGER;
 use cluster_api::resources::NodeBackup;
 use jiff::Timestamp;
 
-/// Estimates when a node's newest proven backup first appeared, if nobody has observed the node before. If the last run made the backup,
-/// this is the time when the node wrote its status. Otherwise it is the time in the backup's record.
+/// Estimates when a node's newest verified backup appeared, for a node not observed before. This is
+/// the time of the status write if the last run took that backup, or else its completion time.
 pub fn estimate_newest_seen_at(report: &NodeBackup, now: Timestamp) -> Option<Timestamp> {
     let status = report.status.as_ref()?;
     let newest = status.last_verified.as_ref()?;
@@ -29,12 +29,12 @@ pub fn creation_time(metadata: &kube::api::ObjectMeta) -> Timestamp {
     created.map_or(Timestamp::UNIX_EPOCH, |time| time.0)
 }
 
-/// When the node last wrote its `NodeBackup`, by the API server's clock. Writes of others do not count.
+/// Returns when the backup server last wrote its `NodeBackup`, by the API server's clock.
 pub fn written_by_node(report: &NodeBackup) -> Option<Timestamp> {
     written_by(report, SERVER_MANAGER)
 }
 
-/// When this field manager last wrote a `NodeBackup`, by the API server's clock.
+/// Returns when a field manager last wrote a `NodeBackup`, by the API server's clock.
 pub fn written_by(report: &NodeBackup, name: &str) -> Option<Timestamp> {
     let managers = report.metadata.managed_fields.iter().flatten();
     managers
@@ -71,7 +71,7 @@ mod tests {
             estimate_newest_seen_at(&report, at("2026-11-22T10:00:00Z")),
             Some(at("2026-11-22T03:00:05Z"))
         );
-        // If the last run did not make the newest backup, the time in the record counts.
+        // If the last run did not take the newest backup, the backup's completion time is used.
         let mut removed = report.clone();
         let status = removed.status.as_mut().unwrap();
         status.last_verified.as_mut().unwrap().finished_at = "2026-11-22T01:00:00Z".into();

@@ -1,7 +1,7 @@
-//! Which files of a node its pods see, and whether they can read those of other users.
+//! Determines which host paths a pod mounts, and whether it needs to read other users' files.
 //!
-//! The API server shows which layout it is. A pod that looks for it would need the same rights, and could not start on the nodes that
-//! matter.
+//! The layout is derived from the API server. A probe pod would need the same privileges, and could
+//! not start on the nodes that matter.
 
 use crate::names::REPOSITORY;
 use kube::ResourceExt;
@@ -9,10 +9,10 @@ use kube::core::PartialObjectMeta;
 pub use platform::NodeLayout;
 use platform::{Mount, Owner};
 
-/// Label of a node whose layout differs from the layout of the cluster.
+/// Node label that overrides the cluster's layout.
 pub const LABEL: &str = "lifeboat.etcd.io/node-layout";
 
-/// The layout from a node's label, if it has a valid one.
+/// Returns the layout in a node's label, if it is valid.
 pub fn from_label<K>(node: &PartialObjectMeta<K>) -> Option<NodeLayout>
 where
     PartialObjectMeta<K>: ResourceExt,
@@ -21,18 +21,20 @@ where
     NodeLayout::parse(name).ok()
 }
 
-/// What pods can read of their nodes.
+/// The host files that a pod can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Access {
     pub layout: NodeLayout,
-    /// Whether the nodes have a label with this layout.
+    /// Whether the layout comes from a node label.
     pub is_labelled: bool,
-    /// Whether files of etcd belong to another user, so that root needs a capability to read them.
+    /// Whether etcd's files belong to a non-root user, so that root needs a capability to read
+    /// them.
     pub reads_all: bool,
 }
 
 impl Access {
-    /// `etcd_has_a_user` says whether etcd's files are not root's, where the layout leaves that open.
+    /// Creates the access for a layout. `etcd_has_a_user` says whether etcd's files belong to a
+    /// non-root user, and only applies if the layout does not determine that.
     pub fn new(layout: NodeLayout, is_labelled: bool, etcd_has_a_user: bool) -> Self {
         Access {
             layout,
@@ -45,13 +47,13 @@ impl Access {
         }
     }
 
-    /// The directories and files of the node that a pod mounts read-only.
+    /// Returns the host paths to mount read-only.
     pub fn mounts(self) -> impl Iterator<Item = &'static Mount> {
         self.layout.mounts().iter()
     }
 }
 
-/// Checks a directory of the node that pods mount in addition, as people write it in flags.
+/// Validates an additional host directory given on the command line.
 pub fn node_directory(path: &str) -> Result<String, String> {
     const MAX_BYTES: usize = 200;
     const NOT_FILES: [&str; 3] = ["/proc", "/sys", "/dev"];

@@ -1,8 +1,9 @@
-//! The namespace where the operator works.
+//! Finds the namespace of the active operator.
 //!
-//! Commands run in pods there and believe them, so it must be the operator's. On OpenShift there are two that it can be: `openshift-etcd`,
-//! where only administrators create anything, and `etcd-lifeboat`, which may also be the project of anyone. That one counts only if an
-//! administrator gave its operator rights in the cluster.
+//! Commands run in pods there and trust their output, so it must really be the operator's.
+//! OpenShift has two candidates: `openshift-etcd`, where only administrators can create objects,
+//! and `etcd-lifeboat`, which could be any user's project. The latter only counts if an
+//! administrator has granted its operator cluster-wide permissions.
 
 use crate::names::{OPERATOR_ACCOUNT, OPERATOR_APP, OWN_NAMESPACE, default_namespace};
 use jiff::Timestamp;
@@ -12,16 +13,15 @@ use kube::Client;
 use kube::api::Api;
 use kube::core::PartialObjectMeta;
 
-/// The operators of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Home {
-    /// The namespace of the one that works.
+    /// The namespace of the active operator.
     pub(crate) namespace: &'static str,
-    /// The namespace of another one, which waits.
+    /// The namespace of a second, standby operator.
     pub(crate) waiting: Option<&'static str>,
 }
 
-/// Of two operators, the one that was installed first works, until it is uninstalled.
+/// Finds the installed operators. If there are two, the older is active until it is uninstalled.
 pub(crate) async fn read(client: &Client, openshift: bool) -> Result<Home, kube::Error> {
     let alone = |namespace| Home {
         namespace,
@@ -48,7 +48,7 @@ fn installed_at(deployment: PartialObjectMeta<Deployment>) -> Option<Timestamp> 
     Some(deployment.metadata.creation_timestamp?.0)
 }
 
-/// `None` if it does not exist, or if the user is not allowed to read it.
+/// Maps a 403 response to `None`.
 fn none_if_hidden<T>(read: Result<Option<T>, kube::Error>) -> Result<Option<T>, kube::Error> {
     match read {
         Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
@@ -74,12 +74,13 @@ fn choose(in_openshifts: Option<Timestamp>, in_own: Option<Timestamp>) -> Home {
     }
 }
 
-/// Whether the operator in namespace `own` is not the one that works. One that runs outside of a pod has no namespace.
+/// Returns whether the operator in namespace `own` must stand by. One that runs outside a pod has
+/// no namespace and never does.
 pub fn must_wait(own: &str, working: &str) -> bool {
     own != working && [default_namespace(false), default_namespace(true)].contains(&own)
 }
 
-/// What an operator logs while it waits, and what `status` shows.
+/// Returns the message for two installations, which the standby operator logs and `status` prints.
 pub fn second_operator(working: &str, waiting: &str) -> String {
     format!(
         "the operator is installed in two namespaces, {working} and {waiting}. The instance in \

@@ -1,17 +1,15 @@
-//! PersistentVolumeClaims that a `Backup` or an `EtcdBackup` names.
+//! Checks the PersistentVolumeClaim that a `Backup` or `EtcdBackup` refers to.
 
 use super::lenient::Lenient;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Client;
 use kube::api::Api;
 
-/// Asks the API server whether a PersistentVolumeClaim exists.
 pub async fn pvc_exists(client: &Client, namespace: &str, name: &str) -> Result<bool, kube::Error> {
     let all: Api<Lenient<PersistentVolumeClaim>> = Api::namespaced(client.clone(), namespace);
     Ok(all.get_opt(name).await?.is_some())
 }
 
-/// The message for a missing PersistentVolumeClaim.
 pub fn pvc_missing_message(namespace: &str, field: &str, name: &str) -> String {
     format!(
         "{field}: PersistentVolumeClaim {name:?} not found in namespace {namespace}. Create it, \

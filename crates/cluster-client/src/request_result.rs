@@ -1,23 +1,22 @@
-//! The result of a request for a backup.
+//! Defines the result of a backup request.
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestResult {
-    /// A proven backup was made.
+    /// A backup was taken and verified.
     Completed {
         /// Name of the `EtcdBackup`, or of the last Job.
         name: String,
-        /// The message of its condition.
         message: String,
     },
-    /// The `EtcdBackup` or a Job failed, was skipped or deleted, or was not complete in time.
+    /// The `EtcdBackup` or a Job failed, timed out, or was skipped or deleted.
     Failed {
         /// Name of the `EtcdBackup`, or of the last Job.
         name: String,
         message: String,
     },
-    /// Nothing was created.
+    /// No `EtcdBackup` or Job was created.
     NotCreated {
-        /// The reason, and what to do.
+        /// The reason and a remedy.
         message: String,
     },
 }

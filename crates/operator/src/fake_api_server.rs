@@ -1,4 +1,4 @@
-//! An in-process stand-in for the API server, for unit tests of the controllers.
+//! Provides an in-process fake API server for controller unit tests.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use tower_service::Service;
 
-/// Answers reads and writes of a status by their path, and any other write with what was written. A watch sees nothing.
+/// Answers reads and status writes by path, and echoes any other write. Watches never respond.
 #[derive(Clone)]
 pub(crate) struct FakeApiServer {
     answer: fn(&str) -> Option<serde_json::Value>,
@@ -26,7 +26,7 @@ impl FakeApiServer {
         Client::new(self.clone(), "default")
     }
 
-    /// Methods and paths of all requests so far.
+    /// Returns the method and path of every request so far.
     pub(crate) fn asked(&self) -> Vec<String> {
         self.asked.lock().unwrap().clone()
     }

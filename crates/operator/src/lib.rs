@@ -1,7 +1,7 @@
-//! Creates the objects that take backups in a cluster, and reports the state of those backups.
+//! Creates the workloads that take backups in a cluster, and reports the state of those backups.
 //!
-//! Each controller reads, decides, builds the desired objects, applies them and reports. All writes
-//! use server-side apply, and only the replica that holds the Lease writes.
+//! Each controller reads from the cache, builds the desired objects, applies them and reports a
+//! status. Only the replica that holds the Lease runs the controllers.
 //!
 //! - [`run`]: waits for the cluster and the Lease, then runs the controllers.
 //! - `cache`: watches the cluster's objects.
@@ -9,6 +9,7 @@
 //! - `objects`: builds DaemonSets, CronJobs, Jobs and StatefulSets.
 //! - [`install`]: manifests, CRDs, admission policies and alerts.
 //! - [`requests`]: on-demand backups.
+//! - [`volume_reader`]: reads the backup volume of a lost node.
 
 mod cache;
 mod context;

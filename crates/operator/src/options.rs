@@ -1,10 +1,10 @@
-//! Options of the operator.
+//! Defines the operator's options and controller names.
 
 use cluster_api::annotations::placement::Storage;
 use platform::NodeLayout;
 use std::collections::BTreeSet;
 
-/// How the operator runs, as the flags of `etcd-lifeboat operator` set it.
+/// The settings from the flags of `etcd-lifeboat operator`.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The image of the pods that the operator creates.
@@ -13,21 +13,20 @@ pub struct Options {
     pub automated_backup: bool,
     /// The name of this replica in the Lease.
     pub identity: String,
-    /// The controllers to run.
     pub controllers: Controllers,
-    /// The node layout; if `None`, the platform of the cluster decides.
+    /// The node layout, or `None` to derive it from the platform.
     pub layout: Option<NodeLayout>,
-    /// Directories of the nodes that pods mount in addition, for the archive.
+    /// Additional host directories to mount for the control-plane archive.
     pub node_directories: Vec<String>,
     /// Additional flags for the backup servers, for tests.
     pub server_flags: Vec<String>,
-    /// Where backups are stored, if no annotation says it.
+    /// Where backups are stored unless an annotation overrides it.
     pub storage: Storage,
-    /// Whether the backup servers serve their metrics with TLS, too.
+    /// Whether the backup servers also serve metrics over TLS.
     pub secure_metrics: bool,
     /// Additional flags for the pods that copy backups to volumes, for tests.
     pub volume_flags: Vec<String>,
-    /// Additional flags for the Jobs that make a backup, for tests.
+    /// Additional flags for backup Jobs, for tests.
     pub backup_flags: Vec<String>,
 }
 
@@ -39,17 +38,17 @@ pub(crate) const PERIODIC_BACKUP: &str = "periodic-backup";
 pub(crate) const ETCD_BACKUP: &str = "backup";
 /// Deletes an `EtcdBackup` whose Job was deleted.
 pub(crate) const BACKUP_REMOVAL: &str = "backup-removal";
-/// Creates a StatefulSet with a volume for each node, where that is wanted.
+/// Creates a StatefulSet with a volume for each node, if enabled.
 pub(crate) const VOLUMES: &str = "volumes";
 /// Evaluates whether backups are up to date.
 pub(crate) const FRESHNESS: &str = "freshness";
 
-/// The controllers to run.
+/// A set of controller names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Controllers(BTreeSet<&'static str>);
 
 impl Controllers {
-    /// The names of all controllers, as in the flag `--controllers`, in logs and in metrics.
+    /// The names of all controllers, as used in `--controllers`, logs and metrics.
     pub const NAMES: [&'static str; 6] = [
         DEFAULT_BACKUP,
         PERIODIC_BACKUP,
@@ -59,16 +58,12 @@ impl Controllers {
         FRESHNESS,
     ];
 
-    /// All controllers.
     #[must_use]
     pub fn all() -> Self {
         Controllers(Self::NAMES.into_iter().collect())
     }
 
-    /// Parses a list as the Kubernetes controller manager does: `*` means all, `-NAME` turns one off.
-    ///
-    /// # Errors
-    /// If a name is unknown.
+    /// Parses a list as kube-controller-manager does: `*` enables all, and `-NAME` disables one.
     pub fn parse(list: &str) -> Result<Self, String> {
         let mut chosen = BTreeSet::new();
         let mut without = BTreeSet::new();

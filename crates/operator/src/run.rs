@@ -24,25 +24,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// The reason why the operator ended.
+/// The reason why the operator stopped.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OperatorError {
-    /// Another replica can hold the lease now, so this one must not write.
+    /// Another replica may hold the lease, so this one must not write.
     #[error("lost the lease: {0}")]
     LeaseLost(String),
     #[error("a feature gate or CRD has changed, which requires a restart")]
     ClusterChanged,
 }
 
-/// Delay before the first retry of a request. Each further delay is twice as long.
+/// Delay before the first retry of a request. It doubles with each retry.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(15);
-/// How often an operator that waits looks for the other one.
+/// How often a standby installation checks whether the active one is still installed.
 const OTHER_OPERATOR_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Retries a necessary request until it succeeds. If the process ended instead while the API server is down, the kubelet would delay
-/// its next start by minutes.
+/// Retries an essential request until it succeeds. Exiting during an API server outage would make
+/// the kubelet delay the restart by minutes.
 async fn retry_until_success<T, F>(what: &str, attempt: impl Fn() -> F) -> T
 where
     F: Future<Output = Result<T, kube::Error>>,
@@ -63,7 +63,7 @@ where
     }
 }
 
-/// Waits until a task panics. Some end in normal operation.
+/// Waits until a task panics, ignoring tasks that finish normally.
 async fn first_bug(tasks: &mut JoinSet<()>) {
     loop {
         match tasks.join_next().await {
@@ -74,8 +74,8 @@ async fn first_bug(tasks: &mut JoinSet<()>) {
     }
 }
 
-/// Runs until `stop` ends, the lease is lost, a feature gate has changed, or a controller has stopped. Then the caller must end the
-/// process. After `stop`, another replica can take the lease at once.
+/// Runs until `stop` completes, the lease is lost, a feature gate or CRD changes, or a controller
+/// stops. The caller must then exit. After `stop`, another replica can take the lease immediately.
 pub async fn run(
     client: Client,
     options: Options,
@@ -101,7 +101,8 @@ pub async fn run(
     }
 }
 
-/// Reads the properties of the cluster. If another operator works in another namespace, waits until that one is uninstalled.
+/// Reads the cluster's properties, first waiting until any operator that is active in another
+/// namespace has been uninstalled.
 async fn wait_for_turn(client: &Client) -> ClusterInfo {
     let mut is_reported = false;
     loop {
@@ -109,7 +110,7 @@ async fn wait_for_turn(client: &Client) -> ClusterInfo {
             cluster_info::read_cluster_info(client)
         })
         .await;
-        // In a pod, this is its own namespace.
+        // In a pod, this is the pod's namespace.
         let own = client.default_namespace();
         if cluster.platform != Platform::OpenShift
             || !operator_namespace::must_wait(own, &cluster.namespace)
@@ -145,7 +146,8 @@ async fn wait_for_lease(
         return pending().await;
     }
     let lease = Lease::acquire(client, &cluster.namespace, &options.identity, cluster.group).await;
-    // It may have waited for days. What it read before must not decide which CRDs it creates.
+    // Acquiring the lease may have taken days, and stale information must not decide which CRDs are
+    // created.
     let read = || cluster_info::read_cluster_info(client);
     if retry_until_success("reading the cluster configuration", read).await == cluster {
         Ok((cluster, Arc::new(lease)))
@@ -205,7 +207,7 @@ async fn run_controllers(context: Arc<Context>) -> Result<(), OperatorError> {
     if tasks.is_empty() {
         return pending().await;
     }
-    // No controller ends in normal operation, and a watch that has a bug would leave the controllers with an old state.
+    // Controllers never finish normally, and a panicked watch would leave them with a stale cache.
     tokio::select! {
         _ = tasks.join_next() => {}
         () = first_bug(&mut watches) => {}

@@ -1,4 +1,4 @@
-//! The state of the operator, for its metrics.
+//! Tracks the operator's state for its metrics.
 
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BackupState {
-    /// Whether the operator could apply its specification.
+    /// Whether the operator could apply the `Backup`'s spec.
     pub reconciled: bool,
     /// Whether its backups are up to date, or `None` before the first evaluation.
     pub fresh: Option<bool>,
@@ -17,36 +17,35 @@ pub struct BackupState {
 pub struct NodeState {
     /// Whether the node has an etcd member to back up.
     pub applicable: bool,
-    /// Whether its newest proven backup is up to date.
+    /// Whether the newest verified backup is up to date.
     pub fresh: bool,
-    /// When the operator first saw this backup, by the operator's clock. `None` without a proven backup.
+    /// When the operator first saw the newest verified backup, by the operator's clock.
     pub advanced_at: Option<Timestamp>,
 }
 
-/// The state of the operator at one moment.
+/// A snapshot of the operator's state.
 #[derive(Debug, Clone, Default)]
 pub struct OperatorState {
     /// Whether this replica is the active one.
     pub leader: bool,
     /// Whether a user deleted `Backup/default`.
     pub opted_out: bool,
-    /// `Backup`s by name.
     pub backups: BTreeMap<String, BackupState>,
     /// Control-plane nodes by name, at the last evaluation. Empty if no node needs backups.
     pub nodes: BTreeMap<String, NodeState>,
     /// Number of `EtcdBackup`s by condition.
     pub requests: BTreeMap<&'static str, u64>,
-    /// Whether the backups of a node are copied to its volume, by node. Empty without volumes.
+    /// Whether each node's backups are being copied to its volume. Empty if volumes are disabled.
     pub volumes: BTreeMap<String, bool>,
-    /// Number of CRDs of another owner that lack what the operator writes.
+    /// Number of foreign CRDs that lack fields that the operator writes.
     pub api_problems: usize,
-    /// Whether this replica runs the controller `freshness`.
+    /// Whether this replica runs the `freshness` controller.
     pub evaluates: bool,
     /// Time of the last evaluation.
     pub evaluated_at: Option<Timestamp>,
-    /// Objects of the cluster that cannot be read: kind and name, and the reason.
+    /// Why each unreadable object cannot be read, by kind and name.
     pub unreadable: BTreeMap<String, String>,
-    /// Number of requests that the API server refused or did not answer, by controller.
+    /// Number of failed API requests by controller.
     pub errors: BTreeMap<&'static str, u64>,
 }
 
@@ -59,7 +58,6 @@ impl SharedState {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A copy of the current state.
     #[must_use]
     pub fn snapshot(&self) -> OperatorState {
         self.lock().clone()
@@ -69,7 +67,7 @@ impl SharedState {
         change(&mut self.lock());
     }
 
-    /// Stores whether an object can be read, and logs each new problem once.
+    /// Records whether an object is readable, and logs each new problem once.
     pub(crate) fn set_readable(&self, kind: &str, name: &str, problem: Option<(String, String)>) {
         let key = format!("{kind}/{name}");
         self.update(|state| match problem {

@@ -1,4 +1,4 @@
-//! A pod that reads the volume of a lost node.
+//! Manages a temporary pod that reads the backup volume of a lost node.
 
 use crate::objects::pod::{not_on_node, restricted, runtime_seccomp, taints_of_a_node_in_service};
 use crate::objects::volume_set::volume_claim_name;
@@ -20,20 +20,17 @@ use kube::{Client, ResourceExt};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Label `app` of the pod.
+/// The pod's `app` label.
 pub(crate) const APP: &str = "etcd-backup-volume-reader";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// A volume may have to be detached from the lost node first.
 const RUNS_WITHIN: Duration = Duration::from_secs(180);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// The longest export. Then the pod ends, also if whoever has started it has not deleted it.
+/// The pod's lifetime, in case its creator fails to delete it. This also limits an export.
 const ENDS_AFTER_S: i64 = 3 * 3600;
 
-/// The name of the PersistentVolumeClaim of a node, if it exists. The name alone is not enough: a node has a name with dots, and a person
-/// may write it as in the name of the PersistentVolumeClaim.
-///
-/// # Errors
-/// The error of the API server.
+/// Returns the name of a node's PersistentVolumeClaim, if it exists. The node annotation must match
+/// too, because the user may give the node name in its dotless form from the claim's name.
 pub async fn volume_of(
     client: &Client,
     namespace: &str,
@@ -49,10 +46,7 @@ pub async fn volume_of(
     Ok(claim.filter(is_of_node).map(|_| name))
 }
 
-/// Why a node may still use its volume. `None` if it cannot.
-///
-/// # Errors
-/// The error of the API server.
+/// Returns why a node may still be using its volume, or `None` if the node is fenced.
 pub async fn not_fenced(client: &Client, node: &str) -> Result<Option<String>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(client.clone());
     let Some(found) = lenient::get(&nodes, node).await? else {
@@ -72,10 +66,7 @@ pub async fn not_fenced(client: &Client, node: &str) -> Result<Option<String>, k
     Ok(Some(format!("Node {node} is still in the cluster")))
 }
 
-/// Creates the pod, on another node than the lost one.
-///
-/// # Errors
-/// Why it cannot be created.
+/// Creates the pod on a node other than `lost`.
 pub async fn create(
     client: &Client,
     namespace: &str,
@@ -110,10 +101,6 @@ pub async fn create(
     })
 }
 
-/// Waits until the pod runs.
-///
-/// # Errors
-/// Why it does not run.
 pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), String> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     let name = &pod.name;
@@ -140,13 +127,13 @@ pub async fn wait_until_it_runs(client: &Client, pod: &ServerPod) -> Result<(), 
     }
 }
 
-/// Deletes the pod. If that fails, it ends after some hours.
+/// Deletes the pod. Errors are ignored, because the pod exits after `ENDS_AFTER_S` anyway.
 pub async fn delete(client: &Client, pod: &ServerPod) {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);
     let _ = pods.delete(&pod.name, &DeleteParams::default()).await;
 }
 
-/// It only waits: commands run in it.
+/// Builds an idle pod in which commands can be run.
 pub(crate) fn pod(image: &str, pvc: &str, lost: &str) -> Pod {
     Pod {
         metadata: ObjectMeta {
@@ -159,7 +146,7 @@ pub(crate) fn pod(image: &str, pvc: &str, lost: &str) -> Pod {
             active_deadline_seconds: Some(ENDS_AFTER_S),
             tolerations: Some(taints_of_a_node_in_service()),
             affinity: Some(not_on_node(lost)),
-            // For its pull secrets. It needs no rights.
+            // The account is only used for its pull secrets.
             service_account_name: Some(AGENT_ACCOUNT.into()),
             automount_service_account_token: Some(false),
             security_context: Some(PodSecurityContext {

@@ -1,8 +1,8 @@
-//! Why pods do not start. A kubelet writes that only into events.
+//! Explains why pods do not start, which the kubelet often reports only in events.
 
 use k8s_openapi::api::core::v1::{ContainerState, Event, Pod};
 
-/// Gives each pod that waits without a reason the reason in its newest warning.
+/// Fills in the missing message of each waiting container from its pod's newest warning event.
 pub(crate) fn explain(pods: &mut [Pod], mut events: Vec<Event>) {
     events.sort_by_key(|event| {
         let last = event.last_timestamp.as_ref().map(|time| time.0);

@@ -1,4 +1,5 @@
-//! Finds the pods of backup servers and explains why a pod is not running.
+//! Finds backup server pods ([`servers`]), runs commands in them ([`exec`], [`remote_process`]) and
+//! explains why a pod is not running ([`problems`]).
 
 pub(crate) mod events;
 pub mod exec;

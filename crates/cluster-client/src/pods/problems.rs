@@ -1,4 +1,4 @@
-//! What is wrong with a pod.
+//! Describes why a pod is not running and suggests remedies.
 
 use crate::names::SERVER_APP;
 use k8s_openapi::api::core::v1::{ContainerState, Pod};
@@ -6,7 +6,7 @@ use kube::ResourceExt;
 use serde_json::json;
 use std::sync::Arc;
 
-/// What to do, by the words with which schedulers, kubelets and admission explain themselves.
+/// Remedies, keyed by a phrase in the message from the scheduler, kubelet or admission.
 const REMEDIES: [(&str, &str); 7] = [
     (
         "hostPath type check failed",
@@ -36,10 +36,10 @@ const REMEDIES: [(&str, &str); 7] = [
 const PUSH: &str = "push the image to a registry that the nodes can pull from, or reapply the manifests with a \
  different --image";
 
-/// After these words, admission lists every field of the pod, and every constraint of the cluster.
+/// Phrases after which admission lists every pod field and constraint, which is cut off.
 const BEFORE_A_LIST: [&str; 2] = ["security context constraint", "violates PodSecurity"];
 
-/// The problem of a pod, and what to do. `None` if that is not known.
+/// Appends a remedy to a pod problem. Returns `None` if no remedy is known.
 pub(crate) fn with_remedy(problem: &str) -> Option<String> {
     let mut known = REMEDIES.iter();
     let (words, remedy) = known.find(|(words, _)| problem.contains(words))?;
@@ -51,7 +51,8 @@ pub(crate) fn with_remedy(problem: &str) -> Option<String> {
     Some(format!("{before}{words}{after}; {remedy}"))
 }
 
-/// The problem of a node's backup server, if any. `refused` says why the last pod was refused, if one was.
+/// Returns the problem of a node's backup server, if any. `refused` is the reason why its last pod
+/// was rejected.
 pub fn server_problem(node: &str, pods: &[Arc<Pod>], refused: Option<&str>) -> Option<String> {
     let mut own = pods
         .iter()
@@ -62,12 +63,12 @@ pub fn server_problem(node: &str, pods: &[Arc<Pod>], refused: Option<&str>) -> O
         let why = refused.map(|why| format!(": {why}")).unwrap_or_default();
         return Some(format!("there is no backup server pod on this node{why}"));
     }
-    // While a pod is replaced there are two pods. One pod without a problem is enough.
+    // There are two pods during a replacement, and one healthy pod is enough.
     let problems: Option<Vec<_>> = own.map(|pod| pod_problem(pod)).collect();
     problems.and_then(|mut problems| problems.pop())
 }
 
-/// Whether a pod of a DaemonSet is for this node, even if it is not scheduled yet.
+/// Returns whether a DaemonSet pod targets this node, even if it is not scheduled yet.
 fn is_for(pod: &Pod, node: &str) -> bool {
     let Some(spec) = &pod.spec else {
         return false;
@@ -80,14 +81,13 @@ fn is_for(pod: &Pod, node: &str) -> bool {
     affinity.pointer(terms).and_then(|value| value.as_str()) == Some(node)
 }
 
-/// Whether the scheduler has no node for a pod yet.
 pub fn is_unscheduled(pod: &Pod) -> bool {
     pod.spec
         .as_ref()
         .is_some_and(|spec| spec.node_name.is_none())
 }
 
-/// The problem of a pod, or `None` if it runs or has succeeded.
+/// Returns a pod's problem, or `None` if it is running or has succeeded.
 pub fn pod_problem(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let name = pod.name_any();
@@ -102,7 +102,7 @@ pub fn pod_problem(pod: &Pod) -> Option<String> {
         let last_line = log.lines().last().unwrap_or_default();
         Some(match end.reason.as_deref().unwrap_or("Error") {
             "Error" if !last_line.is_empty() => format!("exit code {code}: {last_line}"),
-            // If the program did not end by itself, its log does not say why.
+            // If the process was killed, its log does not say why.
             reason => format!("{reason}, exit code {code}"),
         })
     };
@@ -138,7 +138,7 @@ pub fn pod_problem(pod: &Pod) -> Option<String> {
         .flatten()
         .find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")?;
     let message = unscheduled.message.as_deref().unwrap_or("no message");
-    // After the first sentence, the scheduler says why it removes no other pod.
+    // The rest of the scheduler's message is about preemption.
     let message = message.split(". ").next().unwrap_or_default();
     Some(format!("pod {name} cannot be scheduled: {message}"))
 }
@@ -202,13 +202,13 @@ mod tests {
                     json!({"terminated": {"exitCode": 137, "reason": "OOMKilled", "message": "info: a last line"}}))}),
                 Some("pod p: CrashLoopBackOff: OOMKilled, exit code 137"),
             ),
-            // Before the next start.
+            // The container is about to be restarted.
             (
                 json!({"phase": "Running", "containerStatuses": container(
                     json!({"terminated": {"exitCode": 137, "reason": "OOMKilled", "message": "info: a last line"}}), json!({}))}),
                 Some("pod p: OOMKilled, exit code 137"),
             ),
-            // With a whole log.
+            // The message is a multi-line log.
             (
                 json!({"phase": "Running", "containerStatuses": container(
                     json!({"waiting": {"reason": "CrashLoopBackOff"}}),

@@ -1,5 +1,7 @@
-//! Finds the pods of backup servers, to run a command in one. A tenant can give a pod the same labels and could then receive the data.
-//! So a pod must be in the operator's namespace and must belong to a DaemonSet of the operator.
+//! Finds backup server pods in which to run commands.
+//!
+//! A tenant could give a pod the same labels to intercept data, so a pod must be in the operator's
+//! namespace and belong to one of the operator's DaemonSets.
 
 use crate::cluster_info::read_namespace;
 use crate::error::api_error_message;
@@ -17,18 +19,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
 
-/// A pod of a backup server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerPod {
-    /// Namespace of the operator, in which the pod was found.
     pub namespace: String,
     /// Name of the pod. It changes when the DaemonSet replaces the pod.
     pub name: String,
-    /// Its container in which commands run.
+    /// The container in which commands run.
     pub container: &'static str,
 }
 
-/// Finds the running backup server of a node. Returns `None` if no backup server runs there.
+/// Finds the running backup server on a node.
 pub async fn on_node(client: &Client, node: &str) -> Result<Option<ServerPod>, String> {
     let of_servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
     let namespace = read_namespace(client).await.map_err(|error| {
@@ -77,7 +77,7 @@ fn server_container(pod: &Pod) -> &'static str {
     }
 }
 
-/// Finds the backup server in the static pod of etcd on a node. Users who are not allowed to list these pods find none.
+/// Finds the sidecar in a node's etcd static pod. Returns `None` if listing pods is forbidden.
 async fn beside_etcd(client: &Client, node: &str) -> Result<Option<ServerPod>, String> {
     let pods: Api<Lenient<Pod>> = Api::namespaced(client.clone(), ETCD_POD_NAMESPACE);
     let of_etcd = ListParams::default().labels(ETCD_POD_LABELS);
@@ -99,7 +99,8 @@ async fn beside_etcd(client: &Client, node: &str) -> Result<Option<ServerPod>, S
     }))
 }
 
-/// Whether a pod is the static pod of a node, with a backup server in it. Only a kubelet can create a pod with this annotation and owner.
+/// Returns whether a pod is this node's static pod and has a backup server sidecar. Only a kubelet
+/// can create a pod with this annotation and owner.
 fn is_beside_etcd(pod: &Pod, node: &str) -> bool {
     let spec = pod.spec.clone().unwrap_or_default();
     let is_of_node = |owner: &OwnerReference| owner.kind == "Node" && owner.name == node;
@@ -114,7 +115,7 @@ fn is_beside_etcd(pod: &Pod, node: &str) -> bool {
             .any(|container| container.name == SERVER_CONTAINER)
 }
 
-/// Finds the pod of a node's volume, if it runs.
+/// Finds a node's volume pod, if it is ready.
 pub async fn of_volume(
     client: &Client,
     namespace: &str,
@@ -125,7 +126,7 @@ pub async fn of_volume(
     let pod = lenient::get(&pods, &name).await?;
     let runs = pod.is_some_and(|pod| {
         let status = pod.status.clone().unwrap_or_default();
-        // On a node that is lost, its phase stays as it was.
+        // Check readiness, because the phase does not change when a node is lost.
         let is_ready = status
             .conditions
             .iter()
@@ -144,7 +145,7 @@ pub async fn of_volume(
     }))
 }
 
-/// Whether a pod runs on this node for one of these DaemonSets.
+/// Returns whether a pod is running on `node` and belongs to one of the `owners` DaemonSets.
 fn serves(pod: &Pod, node: &str, owners: &[String]) -> bool {
     let pod_node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     let phase = pod
@@ -159,17 +160,17 @@ fn serves(pod: &Pod, node: &str, owners: &[String]) -> bool {
         && pod.metadata.deletion_timestamp.is_none()
 }
 
-/// The nodes that have backups, those with the newest one first.
+/// Returns the nodes that have a `NodeBackup`, ordered by their latest backup, newest first.
 pub async fn nodes(client: &Client) -> Result<Vec<String>, String> {
     let all: Api<Lenient<NodeBackup>> = Api::all(client.clone());
     let (mut all, _) = match lenient::list(&all, &ListParams::default()).await {
-        // Without its CRD there is no NodeBackup.
+        // The CRD is not installed.
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(Vec::new()),
         listed => listed
             .map_err(|error| format!("cannot list NodeBackups: {}", api_error_message(&error)))?,
     };
     let newest = |node: &NodeBackup| {
-        // The first entry is the newest backup that the node made. Imported ones may follow.
+        // The first entry is the node's own newest backup. Imported backups may follow.
         let mut backups = node.status.iter().flat_map(|status| &status.backups);
         std::cmp::Reverse(backups.next().map(|backup| backup.name.clone()))
     };
@@ -181,7 +182,7 @@ pub async fn nodes(client: &Client) -> Result<Vec<String>, String> {
 pub async fn node_backup(client: &Client, node: &str) -> Result<Option<NodeBackup>, String> {
     let all: Api<Lenient<NodeBackup>> = Api::all(client.clone());
     match lenient::get(&all, node).await {
-        // Without its CRD there is no NodeBackup.
+        // The CRD is not installed.
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         found => found.map_err(|error| {
             format!(

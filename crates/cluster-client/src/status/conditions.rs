@@ -4,7 +4,6 @@ use cluster_api::conditions::{ConditionType, StatusReason};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-/// A new value for a condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConditionUpdate {
     pub type_: ConditionType,
@@ -13,7 +12,6 @@ pub struct ConditionUpdate {
     pub message: String,
 }
 
-/// The current condition of a type.
 pub fn find_condition<'c>(
     conditions: impl IntoIterator<Item = &'c Condition>,
     type_: &str,
@@ -23,7 +21,7 @@ pub fn find_condition<'c>(
 }
 
 impl ConditionUpdate {
-    /// Makes the condition. Keeps the transition time if the status does not change.
+    /// Builds the condition, keeping the transition time if the status is unchanged.
     pub fn to_condition(
         &self,
         before: Option<&Condition>,
@@ -43,7 +41,7 @@ impl ConditionUpdate {
         }
     }
 
-    /// Whether the current condition is the same. Writing it again would only wake all watchers.
+    /// Returns whether `before` already has this value. Rewriting it would only wake all watchers.
     pub fn is_unchanged(&self, before: Option<&Condition>, generation: Option<i64>) -> bool {
         before.is_some_and(|before| {
             before.status == if self.is_true { "True" } else { "False" }

@@ -8,9 +8,9 @@ use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-/// Limit of the API server for a note.
+/// The API server limits the size of a note.
 const NOTE_BYTES: usize = 1000;
-/// Maximum number of events that are remembered, to count repeated ones.
+/// Maximum number of events to remember for counting repeats.
 const MAX_COUNTED: usize = 256;
 
 type ObjectAndReason = (String, &'static str);
@@ -20,13 +20,13 @@ pub struct Events {
     client: Client,
     reporter: Reporter,
     action: &'static str,
-    /// The last note and its recorder, by name of the object and reason. A recorder counts repeated events but keeps the first
-    /// note, so a new note needs a new recorder.
+    /// The last note and its recorder, by object name and reason. A recorder counts repeated events
+    /// but keeps the first note, so a new note needs a new recorder.
     published: Mutex<HashMap<ObjectAndReason, (String, Recorder)>>,
 }
 
 impl Events {
-    /// Makes a publisher with this controller name, instance and action.
+    /// Creates a publisher for the controller named `who`.
     #[must_use]
     pub fn new(client: &Client, who: &str, instance: &str, action: &'static str) -> Self {
         let reporter = Reporter {
@@ -41,7 +41,7 @@ impl Events {
         }
     }
 
-    /// The recorder of the same event, or a new one.
+    /// Returns the existing recorder for a repeated event, or a new one.
     fn recorder(&self, object: &ObjectReference, reason: StatusReason, note: &str) -> Recorder {
         let mut published = self
             .published
@@ -61,12 +61,10 @@ impl Events {
         recorder
     }
 
-    /// Publishes a `Normal` event.
     pub async fn normal(&self, object: &ObjectReference, reason: StatusReason, note: &str) {
         self.publish(EventType::Normal, object, reason, note).await;
     }
 
-    /// Publishes a `Warning` event.
     pub async fn warning(&self, object: &ObjectReference, reason: StatusReason, note: &str) {
         self.publish(EventType::Warning, object, reason, note).await;
     }

@@ -1,4 +1,8 @@
-//! What the operator reports.
+//! Writes and reads the status of an installation.
+//!
+//! - [`conditions`], [`events`], [`outcome`]: status conditions and Kubernetes Events.
+//! - [`overview`], [`write_check`]: the data that `status` prints.
+//! - [`runbook`]: the data for the printable runbook.
 
 pub mod conditions;
 pub mod events;

@@ -1,13 +1,13 @@
-//! What `status` says of copies off the cluster.
+//! Builds the `status` messages about off-site backups.
 
 use cluster_api::resources::OffsiteStatus;
 use jiff::{SignedDuration, Timestamp};
 use text::shell::ShellCommand;
 
-/// A private key that nobody has used for so long may be lost.
+/// A private key that has not been used for this long may have been lost.
 const PROVE_KEY_EACH: SignedDuration = SignedDuration::from_hours(180 * 24);
 
-/// Why the copies of a node are stale, if they are.
+/// Returns a problem if a node's off-site backups are stale.
 pub(crate) fn stale(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Option<String> {
     let stale_at: Timestamp = copies.stale_at.as_ref()?.parse().ok()?;
     if stale_at > now {
@@ -25,7 +25,8 @@ pub(crate) fn stale(node: &str, copies: &OffsiteStatus, now: Timestamp) -> Optio
     ))
 }
 
-/// Which copies of a node cannot come back. Later ones do, so this does not make the state of the cluster a bad one.
+/// Returns a warning if some off-site backups are not restorable. It is not a problem for the
+/// cluster's state, because later backups are.
 pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let lost = copies.lost.as_ref()?;
     Some(format!(
@@ -35,7 +36,8 @@ pub(crate) fn lost(node: &str, copies: &OffsiteStatus) -> Option<String> {
     ))
 }
 
-/// Whether another server copies under the names of this node. After a disaster, nobody could tell their copies apart.
+/// Returns a warning if another server uploads under this node's name. Their backups would be
+/// indistinguishable during a recovery.
 pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String> {
     let newest = copies.other_server.as_ref()?;
     Some(format!(
@@ -46,7 +48,7 @@ pub(crate) fn other_server(node: &str, copies: &OffsiteStatus) -> Option<String>
     ))
 }
 
-/// A reminder to try the private key, before it is needed.
+/// Returns a reminder to test the private key, unless it was tested recently.
 pub(crate) fn untried_key<'c>(
     copies: impl IntoIterator<Item = &'c OffsiteStatus>,
     now: Timestamp,

@@ -1,4 +1,4 @@
-//! Why the operator does not work. It cannot say this itself, so its Lease, its Deployment and its pods show it.
+//! Diagnoses an unavailable operator from its Lease, Deployment and pods.
 
 use crate::names::OPERATOR_APP;
 use crate::pods::problems::{pod_problem, with_remedy};
@@ -9,25 +9,24 @@ use kube::ResourceExt;
 use std::sync::Arc;
 use text::shell::ShellCommand;
 
-/// Time for another replica to take over, and for differences between clocks.
+/// Allows time for a failover and for clock skew.
 pub(super) const OPERATOR_RENEWS_WITHIN: SignedDuration = SignedDuration::from_secs(60);
 
-/// What the cluster shows of the operator.
 pub(super) struct Operator {
-    /// When it last renewed its Lease, if it ever did.
+    /// When the Lease was last renewed, if ever.
     pub(super) renewed_at: Option<Timestamp>,
-    /// Its Deployment. `None` if the user is not allowed to read it.
+    /// `None` if reading the Deployment is forbidden, and `Some(None)` if it does not exist.
     pub(super) deployment: Option<Option<Deployment>>,
     pub(super) namespace: String,
 }
 
 impl Operator {
-    /// Whether it was never at work in this cluster. Then what it creates cannot exist.
+    /// Returns whether the operator has never run, in which case its objects cannot exist yet.
     pub(super) fn is_new(&self) -> bool {
         self.renewed_at.is_none()
     }
 
-    /// The problem of the operator, if its Lease was not renewed.
+    /// Returns the operator's problem if its Lease has not been renewed recently.
     pub(super) fn problem(&self, pods: &[Arc<Pod>], now: Timestamp) -> Option<String> {
         let is_recent = |at: Timestamp| now.duration_since(at) < OPERATOR_RENEWS_WITHIN;
         if self.renewed_at.is_some_and(is_recent) {
@@ -50,7 +49,7 @@ impl Operator {
         Some(format!("the operator is unavailable: {why}. {effect}"))
     }
 
-    /// What its Deployment and its pods say, and what to do.
+    /// Derives the cause and a remedy from the Deployment and its pods.
     fn reason(&self, pods: &[Arc<Pod>]) -> String {
         let deployment = self.deployment.as_ref().and_then(Option::as_ref);
         let wanted = deployment.and_then(|one| one.spec.as_ref()?.replicas);
@@ -62,7 +61,7 @@ impl Operator {
                 .flag("--replicas=2");
             return format!("its Deployment is scaled to 0; run `{scale}`");
         }
-        // Quotas, Pod Security and SecurityContextConstraints refuse a pod before there is one.
+        // Rejections by quotas, Pod Security or SCCs leave no pod to inspect.
         let status = deployment.and_then(|one| one.status.as_ref());
         let conditions = status.and_then(|status| status.conditions.as_ref());
         let mut conditions = conditions.into_iter().flatten();
@@ -113,9 +112,9 @@ mod tests {
         let ago = |seconds: i64| Some(now - SignedDuration::from_secs(seconds));
         let installed = || Some(json!({"spec": {"replicas": 2, "selector": {}, "template": {}}}));
         let own = || vec![pod(OPERATOR_APP)];
-        // One replica that works is enough, even if the other one waits for something.
+        // One working replica is enough, even if the other is stuck.
         assert_eq!(operator(ago(20), installed()).problem(&own(), now), None);
-        // The clock of the machine that runs the command may be behind.
+        // The local clock may be behind.
         assert_eq!(operator(ago(-300), installed()).problem(&[], now), None);
         let refused = json!({
             "spec": {"replicas": 2, "selector": {}, "template": {}},

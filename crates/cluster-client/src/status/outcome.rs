@@ -1,4 +1,4 @@
-//! The outcome of a request in its conditions.
+//! Converts between the outcome of an `EtcdBackup` and its conditions.
 
 use crate::status::conditions::{self, ConditionUpdate};
 use cluster_api::conditions::{ConditionType, StatusReason};
@@ -6,21 +6,19 @@ use cluster_api::resources::EtcdBackup;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-/// The outcome of a request. The names are upstream's.
+/// The outcome of an `EtcdBackup`. The names match upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
-    /// The request waits or is running.
+    /// The request is waiting or running.
     Pending,
-    /// The backup was made.
     Completed,
-    /// The backup could not be made.
     Failed,
-    /// Another request runs instead.
+    /// Another request ran instead.
     Skipped,
 }
 
 impl Outcome {
-    /// The type of its condition, the reason in it, and that of its event.
+    /// Returns the value used as the condition type, condition reason and event reason.
     #[must_use]
     pub fn reason(self) -> StatusReason {
         match self {
@@ -51,7 +49,7 @@ pub fn outcome(request: &EtcdBackup) -> Option<(Outcome, Condition)> {
     Some((outcome, holds.clone()))
 }
 
-/// The conditions after a new outcome. Only the newest condition is true; earlier ones become false.
+/// Returns the conditions for a new outcome. Its condition is true, and all others become false.
 pub fn conditions(
     before: &[Condition],
     outcome: Outcome,

@@ -1,4 +1,4 @@
-//! The overview of a cluster's backups per node, from the status of `NodeBackup`s and `Backup`s.
+//! Builds a per-node overview of a cluster's backups from its `NodeBackup`s and `Backup`s.
 
 use crate::api_group::{ignored, read_group};
 use crate::cluster_info;
@@ -38,26 +38,25 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Without such a node, the operator cannot run either, so nobody else says this.
+/// Reported here because the operator cannot run without a control-plane node either.
 const NO_CONTROL_PLANE_NODE: &str = "cannot schedule backup servers: no node has a control-plane, master or etcd role label. If \
  your control-plane hosts are not registered as Kubernetes nodes (the default in k0s), run \
  `etcd-lifeboat backup-server` as a service on each host. See docs/how-to/systemd.md";
 
-/// The backups of a cluster. Scripts depend on its JSON.
+/// The state of a cluster's backups. Scripts depend on its JSON format.
 #[derive(Debug, Clone, Serialize)]
 pub struct Overview {
     /// Whether no node is stale and there is no problem.
     pub ok: bool,
-    /// Problems of the whole cluster.
+    /// Cluster-wide problems.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
-    /// What a person should do soon.
+    /// Issues that an administrator should address soon.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Whether etcd accepts writes, if that was checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd_writes: Option<EtcdWrites>,
-    /// The backups per node.
     pub nodes: Vec<NodeOverview>,
 }
 
@@ -74,44 +73,41 @@ impl Overview {
     }
 }
 
-/// The backups of a node.
+/// The state of one node's backups.
 #[derive(Debug, Clone, Serialize)]
 pub struct NodeOverview {
-    /// Name of the node.
     pub node: String,
     /// `fresh`, `pending`, `stale`, or `not-applicable`.
     pub state: &'static str,
-    /// The newest proven backup.
     pub last_verified: Option<NodeBackupEntry>,
-    /// Number of proven backups.
+    /// Number of verified backups.
     pub kept: i64,
     /// When the next run is due.
     pub next_due: Option<String>,
     /// The problem of the node, or why it has nothing to back up.
     pub problem: Option<String>,
-    /// The backups that are kept longer.
+    /// The state of tiered retention.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryStatus>,
-    /// The newest proven backups.
+    /// The newest verified backups.
     pub backups: Vec<NodeBackupEntry>,
-    /// The copies on the volume of the node, if it has one.
+    /// The node's backup volume, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<VolumeStatus>,
-    /// The copies off the cluster, if the node makes them.
+    /// The node's off-site backups, if enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offsite: Option<OffsiteStatus>,
-    /// What is known of the next upgrade of the cluster.
+    /// The result of the node's latest upgrade check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_upgrade: Option<UpgradeStatus>,
-    /// Former clusters of which the node keeps backups.
+    /// Previous clusters whose backups the node retains.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_clusters: Vec<FormerClusterStatus>,
-    /// Other etcds of the node, each with a part of the objects of Kubernetes.
+    /// Other etcd clusters on the node that store some of the Kubernetes objects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_etcds: Vec<OtherEtcdStatus>,
 }
 
-/// Reads the overview of a cluster.
 pub async fn read_overview(client: &Client, now: Timestamp) -> Result<Overview, kube::Error> {
     let info = none_if_forbidden(cluster_info::read_cluster_info(client).await)?;
     if info.as_ref().is_some_and(|info| info.external) {
@@ -140,18 +136,18 @@ pub async fn read_overview(client: &Client, now: Timestamp) -> Result<Overview, 
     Ok(overview)
 }
 
-/// What the cluster says about its backups.
+/// The API objects from which the overview is built.
 struct Objects {
     nodes: Vec<PartialObjectMeta<Node>>,
     reports: BTreeMap<String, NodeBackup>,
     backups: Vec<Backup>,
-    /// Pods of the operator and of the backup servers. `None` if the user is not allowed to read them.
+    /// The operator and backup server pods, or `None` if listing them is forbidden.
     pods: Option<Vec<Arc<Pod>>>,
-    /// `None` if the user is not allowed to read its Lease.
+    /// `None` if reading the Lease is forbidden.
     operator: Option<Operator>,
-    /// Why the last pod of a backup server was refused, if one was.
+    /// Why the most recent backup server pod was rejected, if one was.
     refused: Option<String>,
-    /// What is wrong with objects that could not be read.
+    /// Messages about unreadable or ignored objects.
     unreadable: Vec<String>,
     api_problems: ApiProblems,
 }
@@ -220,7 +216,7 @@ async fn read_operator(client: &Client, namespace: &str) -> Result<Option<Operat
     }))
 }
 
-/// A DaemonSet shows only in its events that its pods are refused.
+/// Returns why a backup server pod was last rejected. A DaemonSet reports this only in events.
 async fn refused_server(client: &Client, namespace: &str) -> Result<Option<String>, kube::Error> {
     let events: Api<Lenient<Event>> = Api::namespaced(client.clone(), namespace);
     let refusals = "involvedObject.kind=DaemonSet,reason=FailedCreate";
@@ -292,7 +288,7 @@ impl Objects {
         problems.extend(self.api_problems.iter().cloned());
         match self.default_backup() {
             Some(backup) => problems.extend(outdated_evaluation(backup, now)),
-            // The operator creates it.
+            // The operator creates it when it first runs.
             None if self.operator.as_ref().is_some_and(Operator::is_new) => {}
             None => problems.push(
                 "Backup/default does not exist, so scheduled backups to the nodes' local \
@@ -306,7 +302,7 @@ impl Objects {
         problems
     }
 
-    /// The nodes in the order of their names: all control-plane nodes, and others that have a report.
+    /// Returns the control-plane nodes and any others with a `NodeBackup`, sorted by name.
     fn rows(&self, now: Timestamp) -> Vec<NodeOverview> {
         let default = self.default_backup();
         let servers_run = default.is_some_and(|backup| has_server_pods(backup.annotations()));
@@ -364,7 +360,7 @@ fn empty_if_not_found<K>(
     }
 }
 
-/// Returns `None` if the user is not allowed to read this, so that the rest is still shown.
+/// Maps a 403 response to `None`, so that the rest of the overview is still shown.
 fn none_if_forbidden<T>(answer: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
     match answer {
         Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
@@ -372,7 +368,7 @@ fn none_if_forbidden<T>(answer: Result<T, kube::Error>) -> Result<Option<T>, kub
     }
 }
 
-/// The problems of each `Backup`. Stale nodes of `Backup/default` are in the rows of the nodes.
+/// Returns the problems in `Backup` conditions. Staleness of `Backup/default` is reported per node.
 fn condition_problems(backups: &[Backup]) -> Vec<String> {
     let mut problems = Vec::new();
     for backup in backups {
@@ -395,7 +391,7 @@ fn condition_problems(backups: &[Backup]) -> Vec<String> {
     problems
 }
 
-/// Reports if the conditions of a `Backup` were not evaluated for too long.
+/// Returns a problem if a `Backup`'s conditions have not been evaluated recently.
 fn outdated_evaluation(backup: &Backup, now: Timestamp) -> Option<String> {
     const RENEWED_WITHIN: SignedDuration = SignedDuration::from_mins(15);
     let evaluated_at = backup.status.as_ref()?.last_evaluated.as_ref()?;

@@ -1,5 +1,6 @@
-//! What the runbook of a cluster says about it, and when one was last written. The cluster remembers that in a `ConfigMap`, which the person
-//! who writes the runbook also writes: the operator needs no right for it.
+//! Collects cluster information for the printable runbook, and tracks when it was last generated.
+//!
+//! The user's command records that in a ConfigMap, so the operator needs no permissions for it.
 
 use crate::cluster_info::{read_cluster_info, read_namespace};
 use crate::error::api_error_message;
@@ -17,12 +18,12 @@ use platform::Platform;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The `ConfigMap`, and who writes it.
+/// The ConfigMap's name, field manager and keys.
 const NAME: &str = "etcd-lifeboat-runbook";
 const WRITER: &str = "kubectl-lifeboat";
 const WRITTEN_AT: &str = "writtenAt";
 const NODES: &str = "nodes";
-/// More are not named one by one.
+/// Maximum number of changes to list individually.
 const MAX_CHANGES: usize = 10;
 
 /// A control-plane node.
@@ -30,50 +31,48 @@ const MAX_CHANGES: usize = 10;
 #[serde(default)]
 pub struct RunbookNode {
     pub name: String,
-    /// Its internal address, as it reports it.
+    /// The node's `InternalIP`.
     pub address: String,
-    /// The version of its kubelet.
+    /// The kubelet version.
     pub version: String,
-    /// Its container runtime, with the version.
+    /// The container runtime and its version.
     #[serde(skip)]
     pub runtime: String,
-    /// Its operating system.
+    /// The operating system.
     #[serde(skip)]
     pub system: String,
 }
 
-/// A volume with copies of backups.
+/// A volume that holds copies of backups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunbookVolume {
-    /// Its PVC.
+    /// The name of the PersistentVolumeClaim.
     pub claim: String,
-    /// Where its data is at the storage provider, if it says so.
+    /// The volume's location at the storage provider, or else its name.
     pub place: String,
 }
 
-/// What a runbook needs to know.
+/// The cluster information in a runbook.
 #[derive(Debug, Clone)]
 pub struct RunbookFacts {
-    /// What runs etcd on the nodes.
     pub platform: Platform,
-    /// The namespace of the operator.
     pub namespace: String,
-    /// All control-plane nodes, by name.
+    /// All control-plane nodes, sorted by name.
     pub nodes: Vec<RunbookNode>,
-    /// Volumes with copies, as far as the user is allowed to see them.
+    /// The backup volumes that the user can see.
     pub volumes: Vec<RunbookVolume>,
-    /// The URLs of copies outside of the cluster, as far as the user is allowed to see them.
+    /// The URLs of the off-site destinations that the user can see.
     pub copies: Vec<String>,
     /// The image of the backup servers, if the user is allowed to see it.
     pub image: Option<String>,
 }
 
-/// When the runbook was last written, and what is different since.
+/// When the runbook was last generated, and what has changed since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RunbookStatus {
-    /// When it was written, by the clock of the machine on which that was.
+    /// By the clock of the machine that generated the runbook.
     pub written_at: String,
-    /// What changed at the control-plane nodes.
+    /// Changes to the control-plane nodes.
     pub changes: Vec<String>,
 }
 
@@ -82,7 +81,7 @@ pub async fn read_facts(client: &Client) -> Result<RunbookFacts, kube::Error> {
     let namespace = info.namespace;
     let servers = ListParams::default().labels(&format!("app={SERVER_APP}"));
     let sets: Api<Lenient<DaemonSet>> = Api::namespaced(client.clone(), &namespace);
-    // A user with fewer rights gets a shorter document.
+    // Omit whatever the user is not allowed to read.
     let sets = lenient::list(&sets, &servers).await.unwrap_or_default().0;
     let image = sets.into_iter().find_map(|set| {
         let pod = set.spec?.template.spec?;
@@ -130,7 +129,7 @@ fn node_of(node: &Node) -> RunbookNode {
     }
 }
 
-/// A volume whose PVC is in the namespace of the operator.
+/// Describes a volume if its claim is in the operator's namespace.
 fn volume_of(volume: &PersistentVolume, namespace: &str) -> Option<RunbookVolume> {
     let spec = volume.spec.as_ref()?;
     let claim = spec.claim_ref.as_ref()?;
@@ -149,7 +148,7 @@ fn volume_of(volume: &PersistentVolume, namespace: &str) -> Option<RunbookVolume
     })
 }
 
-/// Remembers that a runbook was written for these nodes.
+/// Records that a runbook was generated for these nodes.
 pub async fn remember(client: &Client, facts: &RunbookFacts, now: Timestamp) -> Result<(), String> {
     let nodes = serde_json::to_string(&facts.nodes).map_err(|error| error.to_string())?;
     let map = ConfigMap {
@@ -172,7 +171,7 @@ pub async fn remember(client: &Client, facts: &RunbookFacts, now: Timestamp) -> 
         .map_err(|error| api_error_message(&error))
 }
 
-/// When the last runbook was written. `None` if there is none, or if the user is not allowed to see it.
+/// Returns the status of the last runbook, or `None` if there is none or it cannot be read.
 pub async fn read_status(client: &Client) -> Option<RunbookStatus> {
     let namespace = read_namespace(client).await.ok()?;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);

@@ -1,13 +1,13 @@
-//! What `status` says of the next upgrade.
+//! Builds the `status` warning about the next Kubernetes upgrade.
 
 use cluster_api::resources::UpgradeStatus;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 
-/// The nodes look once a day.
+/// Older results are ignored. Nodes run the check once a day.
 const KNOWN_FOR: SignedDuration = SignedDuration::from_hours(72);
 
-/// How many findings block the next upgrade, if there are any.
+/// Returns a warning with the number of findings that block the next upgrade, if there are any.
 pub(crate) fn blocked<'n>(
     nodes: impl IntoIterator<Item = &'n UpgradeStatus>,
     now: Timestamp,
@@ -17,7 +17,7 @@ pub(crate) fn blocked<'n>(
         at.is_ok_and(|at| now.duration_since(at) < KNOWN_FOR)
     };
     let nodes: Vec<_> = nodes.into_iter().filter(is_known).collect();
-    // While the nodes are upgraded, they name different releases.
+    // During a rolling upgrade, nodes report different target releases.
     let to = nodes.iter().map(|one| &one.to).max_by_key(|to| {
         let minor = to.split('.').nth(1);
         minor.and_then(|minor| minor.parse::<u32>().ok())

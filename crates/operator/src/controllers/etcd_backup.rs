@@ -1,6 +1,8 @@
-//! Creates the Jobs for an `EtcdBackup`. A Job makes a backup and applies retention. With a PersistentVolumeClaim there is one Job;
-//! without one there is a Job on each control-plane node, one node after another. Only one request runs at a time. Of several
-//! pending requests, the first by name runs and the others are skipped, as upstream does it.
+//! Creates the Jobs for an `EtcdBackup` (a backup request).
+//!
+//! Each Job takes a backup and applies retention. A request with a PersistentVolumeClaim gets one
+//! Job; any other gets one per control-plane node, run sequentially. Only one request runs at a
+//! time. As upstream, the first pending request by name runs and the others are skipped.
 
 use super::etcd_backup_plan::{Action, JobEnd, JobView, RequestView, decide};
 use super::on_change;
@@ -32,7 +34,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Maximum length of a name in a message, because anyone can choose it.
+/// Limit on the length of an untrusted name in a message.
 const MAX_NAME_CHARS: usize = 253;
 
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
@@ -73,7 +75,7 @@ async fn reconcile(context: &Context, cache: &Cache) -> Result<(), kube::Error> 
         .filter_map(|job| job_view(job, context.cluster.group, &pods))
         .collect();
     let mut written = None;
-    // If the API server refuses something for one request, the other requests are still handled.
+    // An API error for one request must not hold up the others.
     let mut failed = None;
     for decision in decide(&views, &jobs, &nodes_to_back_up(cache)) {
         let (Action::CreateJob { request, .. } | Action::WriteOutcome { request, .. }) = &decision;
@@ -91,7 +93,7 @@ async fn reconcile(context: &Context, cache: &Cache) -> Result<(), kube::Error> 
             Err(error) => failed = Some(error),
         }
     }
-    // The object that was written last arrives in the cache last.
+    // Writes reach the cache in order, so it is enough to wait for the last one.
     if let Some(written) = written {
         cache.wait_until_cached(&cache.requests, &written).await;
     }
@@ -119,14 +121,14 @@ fn request_view(request: &EtcdBackup) -> RequestView {
     }
 }
 
-/// The problems of pods, by Job.
+/// Returns pod problems by Job name.
 fn pod_problems(cache: &Cache) -> HashMap<String, String> {
     let mut problems: HashMap<String, String> = HashMap::new();
     for pod in cache.pods.state() {
         let job = pod.labels().get("batch.kubernetes.io/job-name");
         if let (Some(job), Some(problem)) = (job, pod_problem(&pod)) {
             let known = problems.entry(job.clone()).or_default();
-            // The order of the pods must not change which problem is reported.
+            // Use `max` so that the result does not depend on pod order.
             *known = problem.max(std::mem::take(known));
         }
     }
@@ -134,7 +136,7 @@ fn pod_problems(cache: &Cache) -> HashMap<String, String> {
 }
 
 fn job_view(job: &Job, group: Group, pods: &HashMap<String, String>) -> Option<JobView> {
-    // While all objects are moved to another group, a Job belongs to the requests in both.
+    // During an API group migration, a Job has an owner in each group.
     let owner = job.owner_references().iter().find(|owner| {
         owner.kind == EtcdBackup::kind(&group)
             && owner.api_version == EtcdBackup::api_version(&group)
@@ -147,7 +149,8 @@ fn job_view(job: &Job, group: Group, pods: &HashMap<String, String>) -> Option<J
         .filter(|condition| condition.status == "True")
         .find_map(|condition| match condition.type_.as_str() {
             "Complete" => Some(JobEnd::Complete),
-            // `Failed` comes only when no pod is left, and a pod stays as long as its node is down.
+            // `Failed` is only set once all pods are gone, which never happens while a pod's node
+            // is down.
             "Failed" | "FailureTarget" => Some(JobEnd::Failed(
                 condition.message.clone().unwrap_or_else(|| "failed".into()),
             )),
@@ -163,7 +166,7 @@ fn job_view(job: &Job, group: Group, pods: &HashMap<String, String>) -> Option<J
     })
 }
 
-/// The nodes to back up: control-plane nodes, except those that are known to have no voting member.
+/// Returns the control-plane nodes, except those known to have no voting member.
 fn nodes_to_back_up(cache: &Cache) -> Vec<String> {
     let without: BTreeSet<_> = cache
         .node_backups
@@ -185,7 +188,7 @@ fn nodes_to_back_up(cache: &Cache) -> Vec<String> {
     nodes
 }
 
-/// Creates a Job and writes the status of the request. If that is not possible, writes the reason.
+/// Creates a Job and records it, or the reason for failure, in the request's status.
 async fn create_job(
     context: &Context,
     cache: &Cache,
@@ -193,7 +196,7 @@ async fn create_job(
     node: Option<String>,
 ) -> Result<Option<EtcdBackup>, kube::Error> {
     let pvc = Some(&request.spec.pvc_name).filter(|name| !name.is_empty());
-    // Anyone who can create an EtcdBackup can write any text there, and it becomes part of the path of a request.
+    // The name is untrusted and becomes part of an API request path.
     if let Some(pvc) = pvc
         && !is_origin(pvc)
     {
@@ -235,7 +238,8 @@ async fn create_job(
     };
     let made = match context.write(jobs.create(&params, &job)).await {
         Ok(made) => made,
-        // It was made before, and the status does not say so yet; or an earlier request of this name has one that is being deleted.
+        // Either we created the Job but have not recorded it yet, or it belongs to an earlier
+        // request of the same name and is being deleted.
         Err(kube::Error::Api(status)) if status.code == 409 => {
             match existing_job(cache, &jobs, request, name).await? {
                 Ok(own) => own,
@@ -259,7 +263,7 @@ async fn create_job(
     write_outcome(context, request, Outcome::Pending, message, Some(name)).await
 }
 
-/// The Job of this name if it is that of the request, or what its owner means for the request.
+/// Returns the named Job if the request owns it, or else the outcome to report for the conflict.
 async fn existing_job(
     cache: &Cache,
     jobs: &Api<Job>,
@@ -294,7 +298,7 @@ async fn existing_job(
     Ok(Err((Outcome::Pending, message)))
 }
 
-/// What a Job can read of its node. A Job for any node has the layout of the cluster.
+/// Returns the host access for a Job. A Job without a fixed node uses the cluster's layout.
 fn access(context: &Context, cache: &Cache, node: Option<&str>) -> Access {
     let labelled = node.and_then(|name| {
         let nodes = cache.nodes.state();
@@ -304,8 +308,8 @@ fn access(context: &Context, cache: &Cache, node: Option<&str>) -> Access {
     context.access(cache, labelled)
 }
 
-/// The origin and retention of a request, from the `Backup` in its annotation. Refuses a `Backup` that does not create requests,
-/// because the annotation decides which backups are removed.
+/// Returns the origin and retention policy of the `Backup` named in the request's annotation.
+/// Rejects a `Backup` that creates no requests, because the annotation decides what is pruned.
 fn origin_and_policy(cache: &Cache, request: &EtcdBackup) -> Result<(String, Policy), String> {
     let on_demand = Policy::Number(DEFAULT_NUMBER.unsigned_abs().into());
     let Some(name) = request.annotations().get(BACKUP_ANNOTATION) else {
@@ -327,12 +331,12 @@ fn origin_and_policy(cache: &Cache, request: &EtcdBackup) -> Result<(String, Pol
     let Some(backup) = cache.backups.get(&ObjectRef::<Backup>::new(name)) else {
         return refused("Backup not found");
     };
-    // If the Backup is invalid now, no backup is removed.
+    // Prune nothing if the `Backup` has become invalid.
     let policy = validate(name, &backup.spec).map_or(Policy::None, |valid| valid.policy);
     Ok((name.clone(), policy))
 }
 
-/// Writes the outcome to the status of a request. Returns the new object, or `None` if nothing has changed.
+/// Writes the outcome to a request's status. Returns the updated object, or `None` if unchanged.
 async fn write_outcome(
     context: &Context,
     request: &EtcdBackup,

@@ -1,10 +1,10 @@
-//! Decides what to do for requests: one at a time, in the order of their names, and one node after another.
+//! Plans the handling of `EtcdBackup`s: one at a time, in name order, and node by node.
 //!
-//! The name of a Job follows from the name of its request, so a step that is repeated after a crash finds its work done.
+//! Job names are derived from request names, so repeating a step after a crash is harmless.
 
 use cluster_client::status::outcome::Outcome;
 
-/// Part of the message of a running Job. After the Job's pod was deleted, the message still has the pod's problem.
+/// Marks the status message of a running Job, which preserves a pod's problem after its deletion.
 const IS_RUNNING: &str = " is running";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,20 +12,20 @@ pub(crate) struct RequestView {
     pub(crate) name: String,
     pub(crate) uid: String,
     pub(crate) pvc: Option<String>,
-    /// The only node to back up.
+    /// Restricts the backup to this node.
     pub(crate) node: Option<String>,
-    /// `None` if it has no status yet.
+    /// `None` if the request has no status yet.
     pub(crate) outcome: Option<Outcome>,
-    /// The message of its last condition.
+    /// The message of the latest condition.
     pub(crate) last_message: String,
-    /// The Job in its status.
+    /// The Job recorded in the request's status.
     pub(crate) job: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JobView {
     pub(crate) name: String,
-    /// Uid of the request.
+    /// UID of the owning request.
     pub(crate) owner_uid: String,
     pub(crate) node: Option<String>,
     pub(crate) end: Option<JobEnd>,
@@ -40,12 +40,11 @@ pub(crate) enum JobEnd {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Create a Job for a request, on a node or with its PersistentVolumeClaim.
+    /// Create a Job on `node`, or for the request's PersistentVolumeClaim if `node` is `None`.
     CreateJob {
         request: String,
         node: Option<String>,
     },
-    /// Write the outcome to the status of a request.
     WriteOutcome {
         request: String,
         outcome: Outcome,
@@ -53,7 +52,7 @@ pub(crate) enum Action {
     },
 }
 
-/// Decides on all actions. `nodes` are the nodes to back up, in order.
+/// Plans the next actions for all requests. `nodes` lists the nodes to back up, in order.
 pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String]) -> Vec<Action> {
     let mut all = Vec::new();
     let write_outcome =
@@ -72,7 +71,7 @@ pub(crate) fn decide(requests: &[RequestView], jobs: &[JobView], nodes: &[String
             .iter()
             .filter(|job| job.owner_uid == request.uid)
             .collect();
-        // The order of the Jobs must not change the message.
+        // Sort so that the message is deterministic.
         own.sort_by(|one, other| one.name.cmp(&other.name));
         if own.is_empty() && request.job.is_none() {
             waiting.push(request);
@@ -143,7 +142,7 @@ fn no_node_message(request: &RequestView) -> String {
     }
 }
 
-/// Decides on the action for a request that has a Job.
+/// Plans the next action for a request that already has a Job.
 fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Action {
     let write_outcome = |outcome, message| Action::WriteOutcome {
         request: request.name.clone(),
@@ -191,7 +190,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
             Some(JobEnd::Failed(why)) => Some(format!(
                 "{}: {}",
                 place(job),
-                // The pod's problem is more precise. The pod of an overdue Job does not exist any more.
+                // The pod's problem is more specific, but a Job past its deadline has no pod left.
                 job.pod_problem.as_ref().unwrap_or(why)
             )),
             _ => None,
@@ -210,7 +209,7 @@ fn next_action(request: &RequestView, jobs: &[&JobView], nodes: &[String]) -> Ac
         String::new()
     };
     message += &failed.join(". ");
-    // The pods do not exist any more, but the last message has the problem of one.
+    // The pods are gone, but the previous message may still describe their problem.
     let had_problem = request
         .last_message
         .split_once(IS_RUNNING)
@@ -258,7 +257,7 @@ mod tests {
         names.iter().map(|name| (*name).to_string()).collect()
     }
 
-    /// The actions in short form.
+    /// Returns a short description of each planned action.
     fn decided(requests: &[RequestView], jobs: &[JobView], on: &[&str]) -> Vec<String> {
         decide(requests, jobs, &nodes(on))
             .into_iter()

@@ -1,5 +1,7 @@
-//! Evaluates whether backups are up to date, outside of the processes that make them: for `Backup/default` on each control-plane
-//! node, for any other `Backup` by its `EtcdBackup`s. The condition names the node and the reason.
+//! Evaluates backup freshness independently of the processes that take backups.
+//!
+//! `Backup/default` is evaluated per control-plane node, and any other `Backup` by its
+//! `EtcdBackup`s. The `Degraded` condition names the stale node and the reason.
 
 use super::backup_progress::{BackupMark, BackupProgress};
 use crate::cache::Cache;
@@ -33,42 +35,40 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The field manager of this condition.
 const MANAGER: &str = "etcd-lifeboat-operator-freshness";
 const CONDITION: ConditionType = ConditionType::Degraded;
 const SETTLE: Duration = Duration::from_millis(500);
 const TRY_AGAIN: Duration = Duration::from_secs(10);
-/// How often backups are evaluated again, even without a change. The time of the evaluation is in the status.
+/// Evaluation interval when nothing changes.
 const EVALUATE_EVERY: Duration = Duration::from_secs(300);
-/// After this time, an unchanged status gets the time of the evaluation again. A little less than `EVALUATE_EVERY`.
+/// Age at which `lastEvaluated` is rewritten in an otherwise unchanged status. Slightly less than
+/// `EVALUATE_EVERY`.
 const RENEWED_EVERY: SignedDuration = SignedDuration::from_secs(290);
-/// While backups are stale: whether the node itself is the reason is not watched.
+/// Evaluation interval while backups are stale, because node readiness is not watched.
 const STALE_EVALUATED_EVERY: SignedDuration = SignedDuration::from_secs(30);
-/// How long the `NodeBackup` of a removed node is kept.
 const LEFT_NODES_KEPT: SignedDuration = SignedDuration::from_hours(24);
 
-/// How long the operator waits after its start before it reports stale nodes. After an outage of the API server, nodes write their
-/// status within 30 s.
+/// Delay after startup before stale nodes are reported. After an API server outage, nodes write
+/// their status within 30 s.
 const NODES_CATCH_UP: SignedDuration = SignedDuration::from_secs(45);
 
-/// State that is not stored in the cluster.
+/// In-memory state that is carried between evaluations.
 #[derive(Default)]
 struct EvaluationState {
     /// Time of the first evaluation.
     started: Option<Timestamp>,
-    /// The progress of the backups, by node.
+    /// Backup progress by node.
     advanced: HashMap<String, BackupProgress>,
-    /// Since when a node is a control-plane node, by node.
+    /// When each node was first seen as a control-plane node.
     joined: HashMap<String, Timestamp>,
-    /// The generation of a `Backup` and when it was first seen, by name.
+    /// The generation of each `Backup` and when it was first seen.
     generations: HashMap<String, (i64, Option<Timestamp>)>,
-    /// The last valid specification of `Backup/default`.
+    /// The last valid spec of `Backup/default`.
     valid: Option<ValidBackup>,
     /// Whether the first evaluation is complete.
     evaluated: bool,
 }
 
-/// Acts on each change, and at intervals.
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     cache.ready().await;
     let mut changes = cache.changes();
@@ -117,7 +117,7 @@ async fn evaluate(
         .filter(|backup| backup.name_any() != DEFAULT_BACKUP)
     {
         let name = backup.name_any();
-        // An invalid Backup is reported by another condition.
+        // Another condition reports an invalid `Backup`.
         let Ok(valid) = validate(&name, &backup.spec) else {
             continue;
         };
@@ -148,7 +148,7 @@ async fn evaluate_nodes(
     let default = backups
         .iter()
         .find(|backup| backup.name_any() == DEFAULT_BACKUP);
-    // Without Backup/default, no node needs backups.
+    // Without `Backup/default`, no node needs backups.
     let Some(default) = default else {
         context.state.update(|state| state.nodes.clear());
         return Ok(None);
@@ -209,7 +209,7 @@ async fn evaluate_nodes(
         verdicts.push((name.as_str(), verdict));
     }
     memory.joined.retain(|name, _| names.contains(name));
-    // If a user deletes a NodeBackup, the node writes it again. Its backups are not new then.
+    // Keep this while the node exists, so that a recreated `NodeBackup` does not count as progress.
     memory.advanced.retain(|name, _| names.contains(name));
     context.state.update(|state| state.nodes = states);
     let off: Vec<_> = names
@@ -231,7 +231,7 @@ async fn evaluate_nodes(
         .started
         .and_then(|at| at.checked_add(NODES_CATCH_UP).ok());
     if let Some(known_from) = known_from.filter(|from| judged.degraded && *from > now) {
-        // The condition stays as it is: what is wrong now may be over in a moment.
+        // Leave the condition unchanged until the nodes have had time to report.
         judged.look_again_at = Some(known_from);
         return Ok(judged.look_again_at);
     }
@@ -239,7 +239,7 @@ async fn evaluate_nodes(
     Ok(judged.look_again_at)
 }
 
-/// Judges a node. If it is stale, the API server is asked whether the node itself is the reason.
+/// Evaluates a node. If its backups are stale, checks whether node readiness is the cause.
 async fn judge_node(
     context: &Context,
     mut view: NodeView<'_>,
@@ -256,7 +256,7 @@ async fn judge_node(
 }
 
 impl EvaluationState {
-    /// When the current specification of a `Backup` was first seen.
+    /// Returns when the current spec of a `Backup` was first seen.
     fn spec_since(&mut self, backup: &Backup, now: Timestamp) -> Timestamp {
         let created = creation_time(&backup.metadata);
         let generation = backup.metadata.generation.unwrap_or_default();
@@ -270,7 +270,7 @@ impl EvaluationState {
         known.1.unwrap_or(created).max(created)
     }
 
-    /// Since when a node needs backups. It can get its role long after its creation.
+    /// Returns when a node started to need backups. It may get its role long after its creation.
     fn needs_backups_since(&mut self, node: &PartialObjectMeta<Node>, now: Timestamp) -> Timestamp {
         let since = if self.evaluated {
             now
@@ -280,7 +280,7 @@ impl EvaluationState {
         *self.joined.entry(node.name_any()).or_insert(since)
     }
 
-    /// When a node's newest proven backup was first seen.
+    /// Returns when a node's newest verified backup was first seen.
     fn newest_seen_at(&mut self, report: &NodeBackup, now: Timestamp) -> Option<Timestamp> {
         let status = report.status.as_ref()?;
         let newest = status.last_verified.as_ref()?;
@@ -301,7 +301,7 @@ impl EvaluationState {
     }
 }
 
-/// The problem of the node itself, if any.
+/// Returns a message if the node is not ready.
 async fn node_problem(context: &Context, name: &str) -> Result<Option<String>, kube::Error> {
     let nodes: Api<Lenient<Node>> = Api::all(context.client.clone());
     let node = lenient::get(&nodes, name).await?;
@@ -318,7 +318,6 @@ async fn node_problem(context: &Context, name: &str) -> Result<Option<String>, k
     }))
 }
 
-/// Evaluates a `Backup` by its `EtcdBackup`s.
 fn evaluate_requests(
     valid: &ValidBackup,
     since: Timestamp,
@@ -421,7 +420,8 @@ async fn write_condition(
         .await
 }
 
-/// Deletes the `NodeBackup`s of nodes that do not exist any more, one day after the last write. Returns the time of the next deletion.
+/// Deletes the `NodeBackup`s of removed nodes one day after their last write. Returns when the next
+/// deletion is due.
 async fn delete_old_node_backups(
     context: &Context,
     cache: &Cache,

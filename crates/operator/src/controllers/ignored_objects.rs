@@ -1,5 +1,5 @@
-//! Reports `Backup`s and `EtcdBackup`s that were written into the API group that is not in force: in the log, as an event of the object,
-//! and among the objects that cannot be read.
+//! Reports `Backup`s and `EtcdBackup`s in the inactive API group through the log, an event and the
+//! unreadable objects metric.
 
 use crate::context::Context;
 use cluster_api::conditions::StatusReason;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Also the time that a move of all objects has, in which both groups have them.
+/// Also the grace period for a migration, during which objects exist in both groups.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(context: Arc<Context>) {

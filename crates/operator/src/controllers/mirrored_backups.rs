@@ -1,7 +1,7 @@
-//! Copies the settings of OpenShift's own `Backup`s into those of ours that follow them.
+//! Syncs the settings of OpenShift's `Backup`s to those of ours that follow them.
 //!
-//! OpenShift's objects are only read. If one is missing or invalid, or its CRD is gone or has other
-//! fields, ours keeps its settings.
+//! OpenShift's objects are only read. Ours keeps its settings if the original is missing or
+//! invalid, or if its CRD is missing or incompatible.
 
 use super::on_change::{self, Answer};
 use crate::cache::Cache;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const NAME: &str = "followed-backups";
-/// OpenShift's `Backup`s are polled, because a watch would fail for as long as their CRD is missing.
+/// Polling is used because a watch would fail for as long as OpenShift's CRD is missing.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
@@ -57,7 +57,7 @@ async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), ku
         });
         let mut updated = (*follower).clone();
         match original.as_ref().map(Settings::from_backup) {
-            // Annotations that only ours has are kept.
+            // Keep annotations that only the follower has.
             Some(settings) if settings.is_valid(&name) => {
                 updated.spec = settings.spec;
                 updated.annotations_mut().extend(settings.annotations);
@@ -82,7 +82,7 @@ async fn follow(context: &Context, followers: Vec<Arc<Backup>>) -> Result<(), ku
             Ok(_) => {
                 tracing::info!("synced Backup/{name} with its OpenShift counterpart")
             }
-            // It was changed or deleted meanwhile. The next poll sees that.
+            // The next poll picks up the concurrent change or deletion.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
             Err(error) => return Err(error),
         }

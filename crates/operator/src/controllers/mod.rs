@@ -1,4 +1,13 @@
-//! One file for each controller.
+//! Contains the operator's controllers and their pure planning functions.
+//!
+//! - `default_backup`: creates `Backup/default`.
+//! - `periodic_backup`: applies the DaemonSets or CronJob of each `Backup`.
+//! - `etcd_backup`, `backup_removal`: run and clean up `EtcdBackup`s.
+//! - `freshness`: reports stale backups.
+//! - `volumes`: manages a backup volume for each node.
+//! - `saved_backups`, `mirrored_backups`: preserve and sync `Backup` settings.
+//! - `crd_problems`, `ignored_objects`: report incompatible CRDs and objects in the wrong group.
+//! - `on_change`: the shared reconcile loop.
 
 pub(crate) mod backup_progress;
 pub(crate) mod backup_removal;

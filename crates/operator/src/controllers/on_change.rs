@@ -1,4 +1,4 @@
-//! Runs a controller after each change of the cluster.
+//! Runs a controller whenever the cache changes.
 
 use crate::cache::Cache;
 use crate::context::Context;
@@ -7,13 +7,13 @@ use futures::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// Changes within this time are handled together.
 const SETTLE: Duration = Duration::from_millis(500);
 const TRY_AGAIN: Duration = Duration::from_secs(5);
-/// A controller also looks without a change: something can be late by now, and not all is watched.
+/// Controllers also run without a change, because deadlines pass and not everything is watched.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// Acts on each change, and at intervals, until the watches end. So it must not ask the API server each time: see `Answer`.
+/// Calls `act` on every change and periodically, until the watches end. Because that is often,
+/// `act` should cache its API requests with `Answer`.
 pub(crate) async fn run<'a>(
     context: &'a Context,
     cache: &'a Cache,
@@ -38,7 +38,8 @@ pub(crate) async fn run<'a>(
     }
 }
 
-/// What requests to the API server have led to. It counts until their inputs change, or for some time: most changes of a cluster do not concern them.
+/// Caches the result of API requests until their inputs change or it expires. Most changes in a
+/// cluster do not affect the result.
 pub(crate) struct Answer<I, T>(Mutex<Option<(I, T, Instant)>>);
 
 impl<I, T> Default for Answer<I, T> {
@@ -48,7 +49,8 @@ impl<I, T> Default for Answer<I, T> {
 }
 
 impl<I: PartialEq, T: Clone> Answer<I, T> {
-    /// The last answer if it still counts, or else a new one. An error is not kept.
+    /// Returns the cached value if it is still valid, and otherwise awaits `ask`. Errors are not
+    /// cached.
     pub(crate) async fn get<E>(
         &self,
         inputs: I,

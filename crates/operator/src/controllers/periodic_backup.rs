@@ -1,5 +1,7 @@
-//! Creates the objects for a `Backup`: for `Backup/default` a DaemonSet of backup servers, one on each control-plane node, and for
-//! any other a CronJob that creates `EtcdBackup`s.
+//! Applies the workloads for each `Backup`.
+//!
+//! `Backup/default` gets a DaemonSet with a backup server on each control-plane node. Any other
+//! `Backup` gets a CronJob that creates `EtcdBackup`s.
 
 use crate::cache::Cache;
 use crate::context::{Context, OtherFields};
@@ -40,12 +42,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const CONDITION: ConditionType = ConditionType::PeriodicBackupControllerDegraded;
-/// Changes within this time are handled together.
 const SETTLE: Duration = Duration::from_millis(300);
 const TRY_AGAIN: Duration = Duration::from_secs(10);
 const REFUSED_AGAIN: Duration = Duration::from_secs(60);
 
-/// Acts when a change affects the applied objects, and when the next run in a status has passed.
+/// Reconciles when an input changes, and when the `nextRun` time of a `Backup` has passed.
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     cache.configuration_ready().await;
     let mut changes = cache.changes();
@@ -70,7 +71,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     }
 }
 
-/// Everything that decides which objects are applied. Other changes, such as those of a status, need no write.
+/// Returns everything that affects the applied objects, so that status changes cause no writes.
 fn inputs(cache: &Cache) -> BTreeSet<String> {
     let mut inputs = BTreeSet::new();
     let mut add = |kind: &str, metadata: &ObjectMeta| {
@@ -114,7 +115,7 @@ fn inputs(cache: &Cache) -> BTreeSet<String> {
     inputs
 }
 
-/// The layouts in the labels of the nodes.
+/// Returns the layouts named by node labels.
 fn layouts(cache: &Cache) -> BTreeSet<NodeLayout> {
     let nodes = cache.nodes.state();
     nodes
@@ -123,7 +124,7 @@ fn layouts(cache: &Cache) -> BTreeSet<NodeLayout> {
         .collect()
 }
 
-/// Creates the objects for each `Backup`, and returns when to do so again. If one fails, the others are still handled.
+/// Reconciles every `Backup`, continuing past errors, and returns the delay until the next pass.
 async fn reconcile_all(context: &Context, cache: &Cache) -> Option<Duration> {
     let mut again: Option<Duration> = None;
     for backup in cache.backups.state() {
@@ -168,7 +169,6 @@ async fn reconcile(
     Ok(update.again)
 }
 
-/// Creates the objects for a `Backup`, and returns the result.
 async fn apply_objects(
     context: &Context,
     cache: &Cache,
@@ -194,7 +194,7 @@ async fn apply_objects(
             .or(defragment_between(annotations).err())
             .or(source(annotations).err())
         {
-            // The servers go on as they are, or as they are by default.
+            // Keep the servers running with their current or default settings.
             if !has_sidecars {
                 apply_servers(context, cache, valid, history, owner.as_ref()).await?;
             }
@@ -236,7 +236,7 @@ async fn apply_objects(
     };
     match applied {
         Ok(message) => Ok(StatusUpdate::ready(valid, message)),
-        // Only an administrator can change the answer, for example of an admission policy.
+        // A rejection, such as by an admission policy, lasts until an administrator intervenes.
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 422) => Ok(StatusUpdate {
             again: Some(REFUSED_AGAIN),
             ..StatusUpdate::degraded(StatusReason::Refused, status.message)
@@ -245,7 +245,7 @@ async fn apply_objects(
     }
 }
 
-/// The history that the backup servers keep at the moment.
+/// Returns the tiered retention that the backup servers are currently configured with.
 fn current_history(cache: &Cache) -> History {
     let sets = cache.daemon_sets.state();
     let set = sets.iter().find(|set| set.name_any() == DAEMON_SET);
@@ -254,7 +254,6 @@ fn current_history(cache: &Cache) -> History {
     args.map_or(History::DEFAULT, |args| history_of_flags(args))
 }
 
-/// Deletes all DaemonSets of backup servers.
 async fn delete_servers(context: &Context, cache: &Cache) -> Result<(), kube::Error> {
     for set in cache.daemon_sets.state() {
         delete_daemon_set(context, &set.name_any()).await?;
@@ -269,8 +268,8 @@ async fn delete_daemon_set(context: &Context, name: &str) -> Result<(), kube::Er
     ignore_not_found(context.write(sets.delete(name, &params)).await)
 }
 
-/// Applies the DaemonSets of backup servers: one for the cluster's layout, and one for each layout in a node label. Deletes
-/// DaemonSets of layouts that no node has any more.
+/// Applies one backup server DaemonSet for the cluster's layout and one for each layout named by a
+/// node label. Deletes those for unused layouts.
 async fn apply_servers(
     context: &Context,
     cache: &Cache,
@@ -302,7 +301,6 @@ async fn apply_servers(
     Ok(())
 }
 
-/// The status to write for a `Backup`.
 struct StatusUpdate {
     condition: ConditionUpdate,
     next_run: Option<Timestamp>,
@@ -329,7 +327,7 @@ impl StatusUpdate {
         let zone = TimeZone::get(&valid.time_zone).unwrap_or(TimeZone::UTC);
         let schedule = Schedule::parse(&valid.schedule).ok();
         let next_run = schedule.and_then(|schedule| schedule.next_after(now, &zone));
-        // One second is added below, so that the next run has passed by then.
+        // One second is added below, so that `next_run` has passed by then.
         let again = next_run.and_then(|next| Duration::try_from(next.duration_since(now)).ok());
         StatusUpdate {
             condition: ConditionUpdate {

@@ -33,14 +33,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const NAME: &str = "saved-backups";
-/// The field manager of these keys.
 const MANAGER: &str = "etcd-lifeboat-operator-saved-backups";
 const CRD_KEY: &str = "backupsCrdUid";
 const LEGACY_KEY: &str = "backupsAreLegacy";
 const BACKUPS_KEY: &str = "backups";
 /// A ConfigMap holds 1 MiB. The rest is left for its other keys.
 const MAX_BYTES: usize = 1000 << 10;
-/// The ConfigMap is not watched. It is written again within this time if somebody deletes it.
+/// The ConfigMap is not watched. If it is deleted, it is recreated within this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 type SettingsByName = BTreeMap<String, Settings>;
@@ -59,7 +58,6 @@ struct Listing {
     backups: Vec<Backup>,
 }
 
-/// Saves the settings whenever they change.
 pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     let saved = Answer::default();
     let act = || {
@@ -75,7 +73,7 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     on_change::run(&context, &cache, NAME, act).await;
 }
 
-/// Returns `false` if the CRD is missing or being deleted, so that nothing could be saved.
+/// Saves the settings. Returns `false` if it cannot because the CRD is missing or was replaced.
 async fn save(context: &Context) -> Result<bool, kube::Error> {
     let Some(current) = list(context, context.cluster.group).await? else {
         return Ok(false);
@@ -120,8 +118,8 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
     let originals = list(context, group.other()).await?;
     let originals = originals.filter(|other| other.crd.uid().as_ref() == Some(&saved.crd_uid));
     let on_openshift = group == Group::Lifeboat && context.cluster.platform == Platform::OpenShift;
-    // If no administrator has moved the objects, those in our group had no effect so far. They must
-    // not replace the settings in effect.
+    // Unless an administrator migrated them, the objects in our group have had no effect so far and
+    // must not override the active settings.
     let replace = on_openshift
         && match &originals {
             Some(_) => read_group(&context.client).await? == Group::OpenShift,
@@ -145,7 +143,7 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
                 current.backups.retain(|one| one.name_any() != *name);
                 current.backups.push(created);
             }
-            // One that is refused must not hold up the others.
+            // A rejected `Backup` must not hold up the others.
             Err(error) if name != DEFAULT_BACKUP && is_refusal(&error) => {
                 let (settings, problem) = (json!(settings), api_error_message(&error));
                 tracing::warn!("cannot recreate Backup/{name} with settings {settings}: {problem}");
@@ -168,8 +166,8 @@ pub(crate) async fn restore(context: &Context) -> Result<(), kube::Error> {
     .await
 }
 
-/// Creates a `Backup` with these settings, or gives them to an existing one. `followed` is the uid
-/// of the original in OpenShift's group.
+/// Creates or updates a `Backup` with these settings. `followed` is the UID of the original in
+/// OpenShift's group.
 async fn recreate(
     context: &Context,
     name: &str,
@@ -233,7 +231,7 @@ async fn adopt_workloads(context: &Context, backups: &[Backup]) -> Result<(), ku
             let patch = Patch::Merge(json!({"metadata": {"ownerReferences": [successor]}}));
             let (name, params) = (workload.name_any(), PatchParams::default());
             match ignore_not_found(context.write(all.patch(&name, &params, &patch)).await) {
-                // The admission policy refuses workloads that are not ours.
+                // The admission policy rejects workloads that are not ours.
                 Err(error) if is_refusal(&error) => {
                     let problem = api_error_message(&error);
                     tracing::warn!(
@@ -252,7 +250,7 @@ fn is_refusal(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422))
 }
 
-/// The settings in effect: a `Backup` that an edit has made invalid keeps its earlier ones.
+/// Returns the settings in effect. An invalid `Backup` keeps its `earlier` settings.
 fn last_valid(backups: &[Backup], earlier: Option<&SettingsByName>) -> SettingsByName {
     let in_effect = |backup: &Backup| {
         let (name, settings) = (backup.name_any(), Settings::from_backup(backup));
@@ -263,7 +261,8 @@ fn last_valid(backups: &[Backup], earlier: Option<&SettingsByName>) -> SettingsB
     backups.iter().map(in_effect).collect()
 }
 
-/// The `Backup`s of a group. `None` if its CRD is missing, has other fields, or is being deleted.
+/// Lists the `Backup`s of a group, or returns `None` if its CRD is missing, incompatible or being
+/// deleted.
 async fn list(context: &Context, group: Group) -> Result<Option<Listing>, kube::Error> {
     let crds: Api<CustomResourceDefinition> = Api::all(context.client.clone());
     let name = group.crd_name::<Backup>();
@@ -332,7 +331,7 @@ async fn write(context: &Context, saved: &Saved) -> Result<(), kube::Error> {
     written.await.map(drop)
 }
 
-/// The JSON of as many settings as fit, `Backup/default` first, and how many were omitted.
+/// Encodes as many settings as fit, `Backup/default` first. Also returns the number omitted.
 fn encode(backups: &SettingsByName) -> (String, usize) {
     let mut ordered: Vec<_> = backups.iter().collect();
     ordered.sort_by_key(|(name, _)| *name != DEFAULT_BACKUP);

@@ -1,4 +1,4 @@
-//! Judges the volumes of the nodes, by their pods and by what these report.
+//! Evaluates the health of each node's backup volume from its pod and the status that it reports.
 
 use crate::objects::volume_set::volume_claim_name;
 use cluster_api::conditions::StatusReason;
@@ -13,20 +13,20 @@ use kube::ResourceExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A pod that reports nothing for this time does not work.
+/// A pod that has not reported for this long is considered failed.
 const REPORTS_WITHIN: SignedDuration = SignedDuration::from_mins(5);
-/// How many nodes a message names.
 const NODES_NAMED: usize = 5;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NodeState {
     Works,
-    /// It has reported nothing yet, and had not enough time.
+    /// The pod has not reported yet, but is still within the timeout.
     Waits,
     Failed(String),
 }
 
-/// Judges the volume of a node by its report and the time of the report, by the API server's clock. `since` is the age of its StatefulSet.
+/// Evaluates a node's volume. `reported` is its status and when that was written, by the API
+/// server's clock. `since` is the creation time of its StatefulSet.
 pub(crate) fn node_state(
     node: &str,
     reported: Option<(&VolumeStatus, Timestamp)>,
@@ -41,14 +41,14 @@ pub(crate) fn node_state(
     if let Some(pod) = pods.iter().find(of_node)
         && let Some(problem) = pod_problem(pod)
     {
-        // A new volume takes a while, and until then the scheduler has no node for its pod.
+        // The pod cannot be scheduled until its new volume has been provisioned.
         let is_new = now.duration_since(creation_time(&pod.metadata)) <= REPORTS_WITHIN;
         return match is_unscheduled(pod) && is_new {
             true => NodeState::Waits,
             false => NodeState::Failed(problem),
         };
     }
-    // What an earlier pod has reported says nothing about this one.
+    // Ignore reports from a previous StatefulSet's pod.
     let reported = reported.filter(|(_, at)| since.is_none_or(|since| *at >= since));
     if let Some(problem) = reported.and_then(|(status, _)| status.problem.clone()) {
         return NodeState::Failed(problem);
@@ -142,7 +142,7 @@ mod tests {
         };
         assert_eq!(state(None, ago(1)), NodeState::Waits);
         assert_eq!(state(ago(1), ago(60)), NodeState::Works);
-        // From a StatefulSet that was there before.
+        // The report predates the StatefulSet.
         assert_eq!(state(ago(3), ago(2)), NodeState::Waits);
         for (reported, since) in [(None, ago(6)), (ago(6), ago(60))] {
             let found = state(reported, since);

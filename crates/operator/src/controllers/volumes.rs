@@ -1,8 +1,8 @@
-//! Gives each control-plane node a volume for copies of its backups, if that is wanted: a StatefulSet for each node. The backups on the disks
-//! of the nodes go on in any case.
+//! Gives each control-plane node a StatefulSet that copies its backups to a volume, if enabled.
+//! Backups to the local disk are unaffected.
 //!
-//! A volume is never deleted here. A StatefulSet is deleted when its node has left or volumes are no longer wanted; its
-//! PersistentVolumeClaim, and the backups on it, stay until a person removes them.
+//! Volumes are never deleted. A StatefulSet is deleted when its node is removed or volumes are
+//! disabled, but its PersistentVolumeClaim remains until an administrator deletes it.
 
 use super::on_change::{self, Answer};
 use super::volume_state::{NodeState, node_state, sum_up};
@@ -37,11 +37,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use text::shell::ShellCommand;
 
-/// The field manager of this condition.
 const MANAGER: &str = "etcd-lifeboat-operator-volumes";
 const CONDITION: ConditionType = ConditionType::VolumesDegraded;
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
-/// StorageClasses, drivers and the infrastructure are not watched: they are looked at again after this time, and sooner while one is missing.
+/// StorageClasses, CSI drivers and the infrastructure are polled at this interval, or more often
+/// while one is missing.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 const MISSING_LOOK_AGAIN: Duration = Duration::from_secs(10);
 
@@ -51,25 +51,24 @@ pub(crate) async fn run(context: Arc<Context>, cache: Arc<Cache>) {
     on_change::run(&context, &cache, NAME, act).await;
 }
 
-/// What decides about the volumes, and is watched.
+/// The watched state that determines which volumes are provisioned.
 #[derive(Debug, PartialEq)]
 struct Inputs {
     uid: Option<String>,
     generation: Option<i64>,
     annotations: BTreeMap<String, String>,
     nodes: BTreeSet<String>,
-    /// Names and generations of the StatefulSets, which somebody else may have changed.
+    /// StatefulSet generations by name, to detect changes by other clients.
     sets: BTreeMap<String, Option<i64>>,
 }
 
-/// What the nodes have.
 #[derive(Debug, Clone)]
 enum Provided {
-    /// Each node has a StatefulSet, and there may be something to know about its volume.
+    /// Every node has a StatefulSet. `note` describes a change that could not be applied.
     Volumes { note: Option<String> },
-    /// None are wanted, and why.
+    /// Volumes are disabled for this reason.
     NotWanted(String),
-    /// They are wanted, and something is missing or wrong.
+    /// Volumes are enabled, but a prerequisite is missing or invalid.
     Impossible(String),
 }
 
@@ -92,7 +91,7 @@ async fn reconcile(
         context.state.update(|state| state.volumes.clear());
         return delete_sets(context, cache, &BTreeSet::new()).await;
     };
-    // What is wrong with the annotations is reported with the servers, and the volumes stay as they are.
+    // `periodic_backup` reports invalid annotations. Leave the volumes unchanged.
     let Ok(placement) = Placement::read(backup.annotations()) else {
         return Ok(());
     };
@@ -136,7 +135,7 @@ async fn reconcile(
         .await
 }
 
-/// Gives each node a volume, if that is wanted and possible.
+/// Applies a StatefulSet for each node, if volumes are enabled and available.
 async fn provide(
     context: &Context,
     cache: &Cache,
@@ -146,7 +145,7 @@ async fn provide(
     nodes: &BTreeSet<String>,
 ) -> Result<Provided, kube::Error> {
     let wish = placement.storage.unwrap_or(context.options.storage);
-    // Where only the disks count, the API server is not asked.
+    // Local storage needs no API requests.
     let around = match wish {
         Storage::Auto | Storage::HostPath => Surroundings::default(),
         Storage::AutoPvc | Storage::Pvc => surroundings(context).await?,
@@ -187,7 +186,7 @@ async fn provide(
             owner.as_ref(),
         );
         match context.apply(&set).await {
-            // A volume keeps its class, size and access mode. All else can be changed.
+            // A volume's class, size and access mode are immutable. Apply everything else.
             Err(kube::Error::Api(status)) if status.code == 422 => {
                 let name = set.name_any();
                 let delete = ShellCommand::new("kubectl")
@@ -216,7 +215,7 @@ async fn provide(
     Ok(Provided::Volumes { note })
 }
 
-/// Judges the volume of each node by what is in the cache.
+/// Evaluates every node's volume from the cache.
 fn judge(
     context: &Context,
     cache: &Cache,
@@ -254,7 +253,8 @@ fn judge(
     }
 }
 
-/// Whether a provisioner is a CSI driver. Others have names that no driver can have, such as `kubernetes.io/no-provisioner`.
+/// Returns whether a provisioner is a CSI driver. Other provisioners, such as
+/// `kubernetes.io/no-provisioner`, have names that are invalid for a driver.
 async fn is_csi(context: &Context, provisioner: &str) -> Result<bool, kube::Error> {
     if !is_origin(provisioner) {
         return Ok(false);
@@ -272,7 +272,7 @@ async fn surroundings(context: &Context) -> Result<Surroundings, kube::Error> {
             let annotation = class.annotations().get(DEFAULT_CLASS);
             annotation.is_some_and(|value| value == "true")
         })
-        // Of several, Kubernetes takes the newest.
+        // If there are several defaults, Kubernetes uses the newest.
         .max_by_key(|class| {
             class
                 .metadata
@@ -289,7 +289,7 @@ async fn surroundings(context: &Context) -> Result<Surroundings, kube::Error> {
     })
 }
 
-/// Deletes the StatefulSets of all other nodes. Their PersistentVolumeClaims stay.
+/// Deletes the StatefulSets of nodes not in `nodes`, retaining their PersistentVolumeClaims.
 async fn delete_sets(
     context: &Context,
     cache: &Cache,
@@ -342,7 +342,7 @@ mod tests {
                 "metadata": {"name": "local"},
                 "provisioner": "kubernetes.io/no-provisioner",
             }),
-            // It does not exist yet.
+            // The Lease does not exist yet.
             "etcd-lifeboat-operator" => return None,
             _ => list(json!([])),
         })
@@ -392,7 +392,7 @@ mod tests {
         let asked: Vec<_> = asked.iter().filter(of_volumes).collect();
         let set = "PATCH /apis/apps/v1/namespaces/etcd-lifeboat/statefulsets/etcd-backup-volume-a";
         assert!(asked.contains(&&set.to_string()), "{asked:?}");
-        // The infrastructure is OpenShift's, and the other two are the StorageClass and all of them.
+        // One request each to list the StorageClasses, get one and apply the StatefulSet.
         assert_eq!(asked.len(), 3, "{asked:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! Admission policies that restrict our service accounts and the cluster's tenants, where RBAC is not precise enough.
+//! Builds admission policies that restrict our service accounts and the cluster's tenants where
+//! RBAC is too coarse.
 
 use crate::install::pod_policy::{self, PodPolicy};
 use crate::objects::pod::READ_CAPABILITY;
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 
 const API_VERSION: &str = "admissionregistration.k8s.io/v1";
 
-/// All policies and their bindings. `earlier` is the namespace where an earlier installation may still be at work.
+/// Returns all policies and their bindings. `earlier` is the namespace in which an earlier
+/// installation may still be running.
 pub(crate) fn all(
     home: &str,
     earlier: Option<&str>,
@@ -58,7 +60,7 @@ fn policy(name: &str, spec: Value) -> [Value; 2] {
     ]
 }
 
-/// A backup server can write only the `NodeBackup` of the node that its token names.
+/// Restricts a backup server to the `NodeBackup` of the node that its token is bound to.
 fn own_node_only(home: &str) -> [Value; 2] {
     let expression = of_own_node("object.metadata.name");
     policy(
@@ -83,8 +85,8 @@ fn own_node_only(home: &str) -> [Value; 2] {
     )
 }
 
-/// A backup server in a static pod can renew its token only for the node that its token names. A token without a node would be valid on
-/// every machine.
+/// Lets a sidecar renew its token only for its own node. An unbound token would be valid on every
+/// machine.
 fn own_token_only(home: &str) -> [Value; 2] {
     let node = of_own_node("object.spec.boundObjectRef.name");
     policy(
@@ -108,7 +110,7 @@ fn own_token_only(home: &str) -> [Value; 2] {
     )
 }
 
-/// Whether the token of the request is bound to this node.
+/// Returns a CEL expression that is true if the request's token is bound to the node `name`.
 fn of_own_node(name: &str) -> String {
     let node = "request.userInfo.extra['authentication.kubernetes.io/node-name']";
     format!(
@@ -116,8 +118,8 @@ fn of_own_node(name: &str) -> String {
     )
 }
 
-/// The `Backup` that an `EtcdBackup` names decides which older backups are removed. So only the service account of the CronJobs can
-/// set this annotation. Owner references can be forged, accounts cannot.
+/// Reserves the annotation that links an `EtcdBackup` to a `Backup` for the CronJobs' service
+/// account, because it decides which backups are pruned. Owner references could be forged.
 fn asked_by_a_backup(home: &str, earlier: Option<&str>) -> [Value; 2] {
     let annotation = |object: &str| {
         format!(
@@ -154,8 +156,8 @@ fn asked_by_a_backup(home: &str, earlier: Option<&str>) -> [Value; 2] {
     )
 }
 
-/// The operator updates the CRD of `OffsiteTarget`. A conversion webhook there could rewrite the
-/// destination and the recipients of off-site backups.
+/// Forbids conversion webhooks. The operator updates the `OffsiteTarget` CRD, where a webhook could
+/// rewrite the destination and recipients of off-site backups.
 fn no_conversion(home: &str) -> [Value; 2] {
     policy(
         "etcd-lifeboat-no-conversion",
@@ -176,7 +178,7 @@ fn no_conversion(home: &str) -> [Value; 2] {
     )
 }
 
-/// With the operator's token, an attacker could otherwise create pods that control the node.
+/// Restricts the operator's pods, so that its token cannot be used to take over a node.
 fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
     let [mut policy, binding] = policy(
         "etcd-lifeboat-own-pods-only",
@@ -201,7 +203,7 @@ fn own_pods_only(home: &str, pods: &PodPolicy<'_>) -> [Value; 2] {
             "validations": pods.rules(),
         }),
     );
-    // For whoever reads the manifests before they are applied.
+    // This description is for administrators who review the manifests.
     let capabilities = format!(
         "Backup server pods run with no capabilities, except for {READ_CAPABILITY} on platforms \
          where it is needed to read etcd files owned by a non-root user: {}.",

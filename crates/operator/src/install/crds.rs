@@ -1,6 +1,7 @@
 //! Creates the namespace and the CRDs that the operator needs.
 //!
-//! The CRDs are updated before the backup servers: an older CRD would drop what newer servers report.
+//! The CRDs are updated before the backup servers, because an older CRD would drop new status
+//! fields.
 
 use cluster_api::api_group::Group;
 use cluster_api::resources::{self, Backup};
@@ -27,8 +28,8 @@ pub(crate) async fn create_namespace(client: &Client, name: &str) -> Result<(), 
     ignore_conflict(namespaces.create(&PostParams::default(), &namespace).await)
 }
 
-/// Creates missing CRDs, and updates CRDs that this operator created before. Never changes CRDs of another owner. On OpenShift,
-/// it neither creates nor changes a CRD in OpenShift's groups, because that could block an upgrade.
+/// Creates missing CRDs and updates those that this operator created, but no others. On OpenShift,
+/// never touches CRDs in OpenShift's groups, because that could block an upgrade.
 pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result<(), kube::Error> {
     let all: Api<CustomResourceDefinition> = Api::all(client.clone());
     for mut definition in resources::crds(cluster.group) {
@@ -36,7 +37,7 @@ pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result
         if !own && cluster.platform == Platform::OpenShift {
             continue;
         }
-        // In our own group the name says whose it is, and Helm writes its own label.
+        // CRDs in our own group need no ownership label, and Helm sets its own.
         if !own {
             let labels = definition.metadata.labels.get_or_insert_default();
             labels.insert(MANAGED_BY.into(), US.into());
@@ -62,7 +63,7 @@ pub(crate) async fn apply_crds(client: &Client, cluster: &ClusterInfo) -> Result
     Ok(())
 }
 
-/// Tells backup servers and commands that our own group is in use, if the CRDs do not show it yet.
+/// Marks our own group as in use for backup servers and commands, unless the CRDs already show it.
 pub(crate) async fn mark_own_group(client: &Client) -> Result<(), kube::Error> {
     if read_group(client).await? == Group::Lifeboat {
         return Ok(());
@@ -82,7 +83,6 @@ async fn is_managed_by_us(
     Ok(found.is_some_and(|found| is_ours(found.labels())))
 }
 
-/// Ignores the error that the object already exists.
 fn ignore_conflict<T>(created: Result<T, kube::Error>) -> Result<(), kube::Error> {
     match created {
         Ok(_) => Ok(()),

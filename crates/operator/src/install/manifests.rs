@@ -1,5 +1,5 @@
-//! The manifests to install the operator: namespace, service accounts, roles, admission policies, Deployment and
-//! monitoring.
+//! Builds the installation manifests: namespace, service accounts, RBAC, admission policies,
+//! Deployment and monitoring.
 
 use crate::install::admission_policies;
 use crate::install::monitoring::{
@@ -24,22 +24,22 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The cluster that the manifests are for.
+/// The kind of cluster to install into.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// Any but those below.
+    /// Any cluster other than OpenShift or MicroShift.
     Kubernetes,
-    /// It has SecurityContextConstraints, and nothing else of OpenShift.
+    /// MicroShift, which has SecurityContextConstraints but no other OpenShift APIs.
     MicroShift,
-    /// OpenShift, in a namespace of our own.
+    /// OpenShift, in a dedicated namespace.
     OpenShift,
-    /// OpenShift, in the namespace of OpenShift's own etcd, where earlier versions are installed. SecurityContextConstraints and Pod
-    /// Security do nothing there.
+    /// OpenShift, in its etcd namespace, which earlier versions used. SecurityContextConstraints
+    /// and Pod Security are not enforced there.
     OpenShiftEtcd,
 }
 
 impl Target {
-    /// The namespace of the operator.
+    /// Returns the operator's namespace.
     #[must_use]
     pub fn namespace(self) -> &'static str {
         default_namespace(self == Target::OpenShiftEtcd)
@@ -50,22 +50,21 @@ impl Target {
     }
 }
 
-/// Options of the manifests.
+/// Options for generating the manifests.
 #[derive(Debug, Clone)]
 pub struct InstallOptions {
     /// The image of the operator and of the pods that it creates.
     pub image: String,
     /// The namespace of the operator: [`Target::namespace`], or a placeholder.
     pub namespace: String,
-    /// The cluster.
     pub target: Target,
-    /// Whether to begin with the CRDs.
+    /// Whether to include the CRDs.
     pub crds: bool,
     /// Whether to add objects for the Prometheus operator.
     pub monitoring: bool,
-    /// Directories of the nodes that pods mount in addition.
+    /// Additional host directories for pods to mount.
     pub node_directories: Vec<String>,
-    /// Secrets in the operator's namespace with which nodes pull the image.
+    /// Image pull Secrets in the operator's namespace.
     pub image_pull_secrets: Vec<String>,
     /// The base of each alert's `runbook_url`, as returned by
     /// [`parse_docs_url`](crate::install::monitoring::parse_docs_url). Defaults to `docs`.
@@ -73,10 +72,10 @@ pub struct InstallOptions {
 }
 
 const METRICS_PORT: u16 = 8080;
-/// Of the API server's Service, and of its pods. A network plugin may look at either.
+/// The API server's Service port and pod port. A network plugin may match either.
 const API_SERVER_PORTS: [u16; 2] = [443, 6443];
 
-/// All objects, in the order in which to create them.
+/// Returns all objects in creation order.
 #[must_use]
 pub fn all(install: &InstallOptions) -> Vec<Value> {
     let (home, target) = (&install.namespace, install.target);
@@ -87,7 +86,7 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     if target != Target::OpenShiftEtcd {
         all.push(namespace(home, target, install.monitoring));
     }
-    // Only etcd's static pod can have a backup server beside it. On OpenShift, that pod belongs to OpenShift's own operator.
+    // On OpenShift, etcd's static pod belongs to OpenShift's operator, so it cannot have a sidecar.
     let sidecar = (target == Target::Kubernetes).then_some(SIDECAR_ACCOUNT);
     let accounts = [OPERATOR_ACCOUNT, AGENT_ACCOUNT, REQUEST_ACCOUNT];
     for account in accounts.into_iter().chain(sidecar) {
@@ -116,7 +115,7 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
         OPERATOR_ACCOUNT,
         &operator_rules_in_namespace(),
     ));
-    // Events for cluster-scoped objects are in this namespace.
+    // Events for cluster-scoped objects are stored in the `default` namespace.
     for account in [OPERATOR_ACCOUNT, AGENT_ACCOUNT].into_iter().chain(sidecar) {
         let rules = json!([rule("events.k8s.io", &["events"], &["create", "patch"])]);
         all.extend(granted(home, Some("default"), account, &rules));
@@ -146,7 +145,8 @@ pub fn all(install: &InstallOptions) -> Vec<Value> {
     all
 }
 
-/// The API server gives each pod of an account its pull secrets, also those that the operator creates.
+/// Builds a service account. The API server adds its pull secrets to every pod that uses it,
+/// including those that the operator creates.
 fn service_account(name: &str, install: &InstallOptions) -> Value {
     let mut account = json!({
         "apiVersion": "v1",
@@ -161,8 +161,8 @@ fn service_account(name: &str, install: &InstallOptions) -> Value {
     account
 }
 
-/// Gives an object outside of the namespace a name of its own. OpenShift can have two installations for a while: an earlier one, and this
-/// one, which waits for it. Neither may replace or delete what the other one needs.
+/// Adds a suffix to the name of an object outside our namespace. On OpenShift, this installation
+/// can coexist with an earlier one, and neither may replace or delete the other's objects.
 fn set_apart(object: &mut Value, home: &str) {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str);
     let is_shared = matches!(
@@ -172,7 +172,7 @@ fn set_apart(object: &mut Value, home: &str) {
     if is_shared || text("/metadata/namespace") == Some(home) {
         return;
     }
-    // A binding has the name of what it binds.
+    // Rename the references in bindings as well.
     for path in ["/metadata/name", "/roleRef/name", "/spec/policyName"] {
         if let Some(Value::String(name)) = object.pointer_mut(path) {
             name.push_str(OWN_NAMESPACE);
@@ -180,11 +180,12 @@ fn set_apart(object: &mut Value, home: &str) {
     }
 }
 
-/// The CRDs. They also decide the API group: without them, the operator uses the legacy groups. On
-/// OpenShift it does so only if their CRDs exist already.
+/// Returns the CRDs. They also select the API group: without them, the operator uses the legacy
+/// groups (on OpenShift, only if those CRDs already exist).
 fn definitions() -> Vec<Value> {
-    // All objects of a CRD are deleted with it. So the tools that delete what is no longer in their source leave these: Helm, Argo CD
-    // (docs/user-guide/sync-options.md) and Flux (kustomize-controller: docs/spec/v1/kustomizations.md). All three apply CRDs first.
+    // Deleting a CRD deletes its objects, so exempt the CRDs from pruning by Helm, Argo CD
+    // (docs/user-guide/sync-options.md) and Flux (kustomize-controller:
+    // docs/spec/v1/kustomizations.md). All three apply CRDs first.
     let annotations = json!({
         "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
         "helm.sh/resource-policy": "keep",
@@ -202,8 +203,8 @@ fn definitions() -> Vec<Value> {
     .collect()
 }
 
-/// Pods that make backups mount directories of the node, which only the level `privileged` allows. The API server still
-/// warns about each deviation from `restricted`.
+/// Builds the namespace. Backup pods mount host paths, which requires the `privileged` Pod Security
+/// level. The API server still warns about violations of `restricted`.
 fn namespace(name: &str, target: Target, monitoring: bool) -> Value {
     let mut metadata = json!({
         "name": name,
@@ -213,14 +214,14 @@ fn namespace(name: &str, target: Target, monitoring: bool) -> Value {
             "pod-security.kubernetes.io/audit": "restricted",
         },
     });
-    // A default node selector of the cluster would keep pods away from control-plane nodes (openshift-docs:
+    // A cluster-wide default node selector would keep pods off control-plane nodes (openshift-docs:
     // modules/nodes-pods-daemonsets-creating.adoc).
     if let Some(metadata) = metadata.as_object_mut().filter(|_| target.is_openshift()) {
         let annotations = json!({"openshift.io/node-selector": ""});
         metadata.insert("annotations".into(), annotations);
     }
-    // OpenShift's own Prometheus looks only into namespaces with this label (openshift/cluster-monitoring-operator:
-    // assets/prometheus-k8s/prometheus.yaml).
+    // OpenShift's Prometheus only monitors namespaces with this label
+    // (openshift/cluster-monitoring-operator: assets/prometheus-k8s/prometheus.yaml).
     let labels = metadata.get_mut("labels").and_then(Value::as_object_mut);
     if let Some(labels) = labels.filter(|_| monitoring && target == Target::OpenShift) {
         labels.insert("openshift.io/cluster-monitoring".into(), "true".into());
@@ -228,7 +229,8 @@ fn namespace(name: &str, target: Target, monitoring: bool) -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
 }
 
-/// The Deployment of the operator. It has two replicas, so that the second takes over when a node fails.
+/// Builds the operator's Deployment, PodDisruptionBudget and NetworkPolicy. The second replica
+/// takes over if a node fails.
 fn deployment(install: &InstallOptions) -> Vec<Value> {
     let home = &install.namespace;
     let labels = json!({"app": APP});
@@ -265,7 +267,8 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
                         "runAsUser": 65534,
                         "seccompProfile": {"type": "RuntimeDefault"},
                     },
-                    // On a cluster with one node, both replicas run on it.
+                    // Anti-affinity is only preferred, so that both replicas fit on a single-node
+                    // cluster.
                     "affinity": {
                         "nodeAffinity": control_plane_affinity().node_affinity,
                         "podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred},
@@ -311,8 +314,9 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
         }
         *pod = json!(typed);
     }
-    // Backups go on without the operator, and with one node, a budget that keeps one replica would never let a drain end. Earlier
-    // installations have such a budget, and `kubectl apply` deletes nothing: so this one takes its place.
+    // Backups continue without the operator, and requiring a replica would block draining a
+    // single-node cluster. This budget overwrites the stricter one of earlier installations, which
+    // `kubectl apply` would not delete.
     let budget = json!({
         "apiVersion": "policy/v1",
         "kind": "PodDisruptionBudget",
@@ -324,8 +328,9 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
         "policyTypes": ["Ingress"],
         "ingress": [{"ports": [{"protocol": "TCP", "port": METRICS_PORT}]}],
     });
-    // From 4.22 on, OpenShift denies all traffic of pods in its namespace that no policy allows (openshift/cluster-etcd-operator:
-    // bindata/etcd/networkpolicy-default-deny.yaml). Elsewhere, a rule for outgoing traffic would begin to deny the rest.
+    // Since 4.22, OpenShift denies all pod traffic in its etcd namespace by default
+    // (openshift/cluster-etcd-operator: bindata/etcd/networkpolicy-default-deny.yaml). Elsewhere,
+    // an egress rule would itself deny all other egress.
     if let Some(rules) = rules
         .as_object_mut()
         .filter(|_| install.target == Target::OpenShiftEtcd)
@@ -334,7 +339,7 @@ fn deployment(install: &InstallOptions) -> Vec<Value> {
         let ports = API_SERVER_PORTS.map(|port| json!({"protocol": "TCP", "port": port}));
         rules.insert("egress".into(), json!([{"ports": ports}]));
     }
-    // All other pods use the host's network, where a NetworkPolicy has no effect.
+    // All other pods use the host network, where a NetworkPolicy has no effect.
     let policy = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",

@@ -1,6 +1,13 @@
-//! What is installed in a cluster.
+//! Generates and migrates the objects that make up an installation.
 //!
-//! Policies and manifests are JSON and not typed objects, because they contain CEL and templates. The API server checks them in the tests.
+//! Manifests and policies are built as JSON because they contain CEL and templates. The tests
+//! validate them against an API server.
+//!
+//! - [`manifests`], [`monitoring`]: the operator's manifests, monitors and alerts.
+//! - `rbac`, `admission_policies`, `pod_policy`, `security_context`: permissions and their limits.
+//! - [`policy_exceptions`]: exceptions for Kyverno.
+//! - [`sidecar`]: the backup server as a container in etcd's static pod.
+//! - `crds`, [`move_resources`]: CRD creation and migration between API groups.
 
 mod admission_policies;
 pub(crate) mod crds;

@@ -1,7 +1,8 @@
-//! What `--monitoring` adds: Prometheus reads the metrics of the operator and of the backup servers, with TLS and with a right of its own.
+//! Builds the objects for `--monitoring`, with which Prometheus scrapes the operator and the backup
+//! servers over TLS, using a dedicated service account.
 //!
-//! The fields are those of the Prometheus operator (`Documentation/api-reference/api.md`, and `pkg/prometheus/promcfg.go` for what becomes of
-//! them).
+//! For the fields, see the Prometheus operator's `Documentation/api-reference/api.md` and
+//! `pkg/prometheus/promcfg.go`.
 
 use crate::install::rbac::{bound, rule};
 use crate::objects::secure_metrics::{CERTIFICATE_SECRET, OPERATOR_PORT, SERVER_PORT};
@@ -9,15 +10,15 @@ use cluster_client::metrics_access::{METRICS_PATH, METRICS_VERB};
 use cluster_client::names::{AGENT_ACCOUNT, OPERATOR_ACCOUNT, OPERATOR_APP as APP, SERVER_APP};
 use serde_json::{Value, json};
 
-/// The port of the operator's metrics with TLS, in its pod and in its Service.
+/// Name of the operator's TLS metrics port in its pod and Service.
 pub(crate) const SECURE_PORT_NAME: &str = "https";
-/// May read the metrics.
+/// The service account and role that can read metrics.
 const READER: &str = "etcd-lifeboat-metrics-reader";
-/// May ask who can read them.
+/// The role that can create token and access reviews.
 const REVIEWER: &str = "etcd-lifeboat-metrics-auth";
 const SERVERS: &str = "etcd-lifeboat-servers";
 const DASHBOARD: &str = "etcd-lifeboat-dashboard";
-/// OpenShift's authority for the certificates of Services.
+/// The ConfigMap with OpenShift's service CA.
 const SERVICE_CA: &str = "etcd-lifeboat-service-ca";
 const SERVER_ALERTS: &str = include_str!("../../../../deploy/prometheus/alerts.yaml");
 const DASHBOARD_JSON: &str = include_str!("../../../../deploy/grafana/dashboard.json");
@@ -28,9 +29,8 @@ const URL_PUNCTUATION: &str = "._~:/%@+=-";
 
 /// Validates the base URL of the manual and removes trailing slashes.
 ///
-/// # Errors
-/// The URL is empty or contains a character that is not allowed. Prometheus expands annotations as
-/// templates, which rules out braces, and a path is appended, which rules out `?` and `#`.
+/// Braces are rejected because Prometheus expands annotations as templates, and `?` and `#` because
+/// a path is appended.
 pub fn parse_docs_url(url: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || URL_PUNCTUATION.contains(c);
     if url.is_empty() || !url.chars().all(is_allowed) {
@@ -42,7 +42,7 @@ pub fn parse_docs_url(url: &str) -> Result<String, String> {
     Ok(url.trim_end_matches('/').into())
 }
 
-/// Everything but the operator's own pod. `port` is that of its metrics without TLS, and `docs` is
+/// Returns all monitoring objects. `port` is the operator's plaintext metrics port, and `docs` is
 /// the base URL of the manual.
 pub(crate) fn monitoring(home: &str, openshift: bool, port: u16, docs: &str) -> Vec<Value> {
     let mut all = vec![service(home, openshift, port), network_policy(home)];
@@ -79,7 +79,7 @@ fn service(home: &str, openshift: bool, port: u16) -> Value {
     let labels = json!({"app": APP});
     let mut metadata = json!({"name": APP, "namespace": home, "labels": labels});
     if openshift && let Some(metadata) = metadata.as_object_mut() {
-        // OpenShift writes a certificate for the name of the Service into this Secret (openshift-docs:
+        // OpenShift writes a serving certificate to this Secret (openshift-docs:
         // modules/add-service-certificate.adoc).
         let annotations =
             json!({"service.beta.openshift.io/serving-cert-secret-name": CERTIFICATE_SECRET});
@@ -100,7 +100,7 @@ fn service(home: &str, openshift: bool, port: u16) -> Value {
     })
 }
 
-/// In addition to the operator's own policy.
+/// Allows ingress to the TLS metrics port, in addition to the operator's main policy.
 fn network_policy(home: &str) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
@@ -114,8 +114,9 @@ fn network_policy(home: &str) -> Value {
     })
 }
 
-/// Prometheus sends the token of an account that can do nothing else. So whoever takes the place of a backup server does not get the token of
-/// Prometheus itself. A PodMonitor could not name that anyway, and OpenShift refuses monitors that do.
+/// Builds a service account that can only read metrics, so that an impostor backup server cannot
+/// obtain Prometheus's own token. A PodMonitor could not reference that token anyway, and OpenShift
+/// rejects monitors that do.
 fn reader(home: &str) -> Vec<Value> {
     let account = json!({
         "apiVersion": "v1",
@@ -123,7 +124,7 @@ fn reader(home: &str) -> Vec<Value> {
         "metadata": {"name": READER, "namespace": home},
         "automountServiceAccountToken": false,
     });
-    // Kubernetes writes the token into it.
+    // Kubernetes populates this Secret with the token.
     let token = json!({
         "apiVersion": "v1",
         "kind": "Secret",
@@ -140,7 +141,8 @@ fn reader(home: &str) -> Vec<Value> {
     all
 }
 
-/// OpenShift writes the certificate of its authority into it (openshift-docs: modules/add-service-certificate-configmap.adoc).
+/// Builds the ConfigMap into which OpenShift injects its service CA (openshift-docs:
+/// modules/add-service-certificate-configmap.adoc).
 fn service_ca(home: &str) -> Value {
     json!({
         "apiVersion": "v1",
@@ -153,14 +155,14 @@ fn service_ca(home: &str) -> Value {
     })
 }
 
-/// What both monitors say of an endpoint.
+/// Returns the endpoint settings that both monitors share.
 fn endpoint(home: &str, openshift: bool) -> serde_json::Map<String, Value> {
     let tls = match openshift {
         true => json!({
             "serverName": format!("{APP}.{home}.svc"),
             "ca": {"configMap": {"name": SERVICE_CA, "key": "service-ca.crt"}},
         }),
-        // Elsewhere, each process makes a certificate for itself, unless the administrator has one.
+        // Elsewhere, certificates are self-signed unless the administrator provides one.
         false => json!({"insecureSkipVerify": true}),
     };
     let endpoint = json!({
@@ -185,7 +187,7 @@ fn service_monitor(home: &str, openshift: bool) -> Value {
 
 fn pod_monitor(home: &str, openshift: bool) -> Value {
     let mut endpoint = endpoint(home, openshift);
-    // The pods declare no port, so their addresses come without one.
+    // The pods declare no port, so it must be appended to their addresses.
     let address = |regex: &str, address: &str| {
         json!({
             "sourceLabels": ["__meta_kubernetes_pod_ip"],
@@ -199,7 +201,7 @@ fn pod_monitor(home: &str, openshift: bool) -> Value {
         json!([
             address("([^:]+)", "$1"),
             address("(.+:.+)", "[$1]"),
-            // A node keeps its name, and a new pod on it does not begin new time series.
+            // Label by node, so that replacing a pod does not start new time series.
             {"sourceLabels": ["__meta_kubernetes_pod_node_name"], "targetLabel": "instance"},
             {"action": "labeldrop", "regex": "pod|container"},
         ]),
@@ -238,7 +240,8 @@ fn with_runbook_urls(mut spec: Value, docs: &str) -> Value {
     spec
 }
 
-/// Grafana's sidecar looks for this label (grafana/helm-charts: charts/grafana/values.yaml, `sidecar.dashboards`).
+/// Builds the dashboard ConfigMap, labeled for Grafana's sidecar (grafana/helm-charts:
+/// charts/grafana/values.yaml, `sidecar.dashboards`).
 fn dashboard(home: &str) -> Value {
     json!({
         "apiVersion": "v1",
@@ -248,7 +251,8 @@ fn dashboard(home: &str) -> Value {
     })
 }
 
-/// OpenShift's own Prometheus finds what it reads only with this right (openshift-docs: modules/cert-manager-enable-metrics.adoc).
+/// Grants OpenShift's Prometheus the permissions to discover our targets (openshift-docs:
+/// modules/cert-manager-enable-metrics.adoc).
 pub(crate) fn openshift_discovery(home: &str) -> [Value; 2] {
     let read = ["get", "list", "watch"];
     let found = json!([
@@ -268,12 +272,11 @@ pub(crate) fn openshift_discovery(home: &str) -> [Value; 2] {
     [role, binding]
 }
 
-/// The alerts on the metrics of the backup servers. `deploy/prometheus/alerts.yaml` has them for everyone.
+/// Returns the backup server alerts from `deploy/prometheus/alerts.yaml`.
 fn server_alerts() -> Value {
     serde_saphyr::from_str(SERVER_ALERTS).unwrap_or_default()
 }
 
-/// The alerts on the operator's own metrics.
 fn alerts() -> Value {
     let alert = |name: &str, expr: &str, wait: &str, severity: &str, summary: &str, what: &str| {
         json!({
@@ -284,7 +287,8 @@ fn alerts() -> Value {
             "annotations": {"summary": summary, "description": what},
         })
     };
-    // One Prometheus can have many clusters, and only one of them has lost its operator.
+    // One Prometheus may monitor many clusters, so `absent` alone would miss a single lost
+    // operator.
     let lately = |metric: &str| format!("last_over_time(etcd_lifeboat_operator_{metric}[1d])");
     let evaluated = lately("last_evaluation_timestamp_seconds");
     let leader = lately("leader");

@@ -1,4 +1,4 @@
-//! What `move-resources` does to CRDs.
+//! Implements the CRD changes of `move-resources`.
 //!
 //! Deleting a CRD deletes its objects, so a legacy CRD is first made read-only. Only then is a list
 //! of its objects final. Each write is conditional on the version of the CRD whose ownership was
@@ -18,13 +18,13 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The message with which a read-only CRD refuses a write.
+/// The message with which a read-only CRD rejects a write.
 pub(super) const READ_ONLY: &str = "this resource is being moved by `kubectl lifeboat move-resources`: use apiVersion lifeboat.etcd.io/v1alpha1";
 /// Another replica takes over after 15 s, and a kubelet may wait before it restarts a container.
 const MAX_WAIT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why objects cannot be moved, and what to do.
+/// A migration failure, with a remedy in its message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct MoveError(pub(super) String);
@@ -35,7 +35,7 @@ impl From<kube::Error> for MoveError {
     }
 }
 
-/// Tests interrupt a move before each of its writes.
+/// Sends a write request. Tests use this hook to interrupt a migration before each write.
 pub(super) async fn write<T>(
     request: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, kube::Error> {
@@ -43,7 +43,7 @@ pub(super) async fn write<T>(
     request.await
 }
 
-/// Polls until a condition is true. `problem` is the error if that takes too long.
+/// Polls until a condition is true, or fails with `problem` after `MAX_WAIT`.
 pub(super) async fn wait_until<F>(problem: &str, is_true: impl Fn() -> F) -> Result<(), MoveError>
 where
     F: Future<Output = Result<bool, MoveError>>,
@@ -65,7 +65,7 @@ impl Crds {
         Crds(Api::all(client.clone()))
     }
 
-    /// Who owns a CRD. `None` if it does not exist or is being deleted.
+    /// Returns who owns a CRD, or `None` if it does not exist or is being deleted.
     pub(super) async fn ownership(&self, name: &str) -> Result<Option<Ownership>, MoveError> {
         let found = self.0.get_metadata_opt(name).await?;
         let found = found.filter(|crd| crd.metadata.deletion_timestamp.is_none());
@@ -93,7 +93,7 @@ impl Crds {
             })
             .await?;
             match write(self.0.create(&params, &crd)).await {
-                // An interrupted move may have made it read-only or stopped serving it.
+                // An interrupted migration may have left the CRD read-only or unserved.
                 Err(kube::Error::Api(status)) if status.code == 409 => {
                     if group == Group::OpenShift {
                         self.change_versions(&name, |_| json!(crd.spec.versions))
@@ -106,7 +106,7 @@ impl Crds {
         Ok(())
     }
 
-    /// Puts a group in use. The label of the legacy CRD of `Backup` decides, so it is written last.
+    /// Activates a group. The label on the legacy `Backup` CRD is decisive, so it is written last.
     pub(super) async fn switch(&self, to: Group) -> Result<(), MoveError> {
         let value = match to {
             Group::Lifeboat => MOVE_MANAGER,
@@ -126,7 +126,7 @@ impl Crds {
         Ok(())
     }
 
-    /// Lets the API server refuse to create and update objects of a CRD. They can still be deleted.
+    /// Makes the API server reject creates and updates for a CRD. Deletes are still allowed.
     pub(super) async fn make_read_only(&self, name: &str) -> Result<(), MoveError> {
         let rules = json!([{"rule": "false", "message": READ_ONLY}]);
         self.change_each_version(name, |version| {

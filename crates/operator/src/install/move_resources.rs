@@ -1,15 +1,17 @@
-//! Moves all `Backup`s and `EtcdBackup`s of a cluster to the other API group, while backups go on.
+//! Migrates all `Backup`s and `EtcdBackup`s to the other API group without interrupting backups.
 //!
-//! First each object is copied, and the operator ignores the copies. Then one label of a CRD changes: from then on, the copies are in force.
-//! When the operator works with them, the originals go. Each step does only what is not done yet. So a move that was interrupted goes on
-//! when it is started again, in either direction.
+//! Each object is first copied, and the operator ignores the copies. Changing one CRD label then
+//! activates them. Once the operator has switched, the originals are deleted. Every step is
+//! idempotent, so an interrupted migration can be resumed in either direction.
 //!
-//! - A legacy CRD is deleted only if it is ours alone, and only after its objects were compared with
-//!   their copies while it was read-only. Other CRDs stay, with their objects.
-//! - The Lease says with which group the operator works. The originals stay until it is the new one. An operator that knows only one group is noticed.
-//! - A copy keeps the owners of its fields, because the operator can remove only conditions that are its own. Until the copy is complete, this
-//!   command owns fields of it.
-//! - Jobs get both requests as owners, so that the operator finds them before and after the move.
+//! - A legacy CRD is deleted only if it is exclusively ours, and only after its objects were
+//!   compared with their copies while it was read-only. Other CRDs and their objects are left
+//!   alone.
+//! - The originals remain until the Lease shows that the operator uses the new group. This also
+//!   detects an operator that supports only one group.
+//! - A copy keeps the original's field managers, because the operator can only remove conditions
+//!   that it owns. A copy with fields owned by this command is incomplete.
+//! - Jobs are owned by both requests, so that the operator finds them throughout the migration.
 
 pub use super::move_crds::MoveError;
 use super::move_crds::{Crds, READ_ONLY, wait_until, write};
@@ -39,36 +41,33 @@ use std::time::Duration;
 use text::escape::counted;
 use text::shell::ShellCommand;
 
-/// How long until every API server has applied a change of a CRD. It took a second with one API
-/// server. Several ones hear of a change one after another.
+/// Time allowed for every API server to apply a CRD change. A single API server took one second,
+/// and several learn of a change at different times.
 const CRD_PROPAGATION: Duration = Duration::from_secs(10);
 
-/// A move that can begin.
+/// A prepared migration to another API group.
 pub struct Move {
     client: Client,
     crds: Crds,
-    /// The namespace of the operator.
+    /// The operator's namespace.
     namespace: String,
     to: Group,
-    /// The resources whose objects are copied, each with its destination.
+    /// The source and destination of each resource to copy.
     resources: Vec<(ApiResource, ApiResource)>,
-    /// The settings of each original when this command copied it, by its uid.
+    /// The settings of each original at the time it was copied, by UID.
     copied: HashMap<String, Wanted>,
-    /// What is in the other group, as `Kind/name`.
+    /// The objects to migrate, as `Kind/name`.
     pub objects: Vec<String>,
-    /// The CRDs that the move deletes.
+    /// The CRDs that the migration deletes.
     pub deleted_crds: Vec<String>,
-    /// What the move leaves as it is, and why.
+    /// Messages that explain what is left unchanged.
     pub notes: Vec<String>,
     /// Whether nothing is left to do.
     pub is_done: bool,
 }
 
 impl Move {
-    /// Looks at the cluster, and changes nothing.
-    ///
-    /// # Errors
-    /// The objects of this cluster cannot be moved, or the API server does not answer.
+    /// Inspects the cluster and plans the migration without changing anything.
     pub async fn prepare(client: Client, to: Group) -> Result<Move, MoveError> {
         let cluster = read_cluster_info(&client).await?;
         let is_openshift = cluster.platform == Platform::OpenShift;
@@ -85,7 +84,8 @@ impl Move {
             is_done: false,
         };
         let own = Group::Lifeboat.crd_name::<Backup>();
-        // On OpenShift, adding --crds would install a second operator, so the move creates them.
+        // On OpenShift, adding --crds would install a second operator, so the migration creates
+        // them.
         if !is_openshift && plan.crds.ownership(&own).await?.is_none() {
             return Err(MoveError(format!(
                 "the CRD {own} is not installed. Run `etcd-lifeboat manifests --image IMAGE \
@@ -97,7 +97,7 @@ impl Move {
             Group::Lifeboat => plan.plan_forward(cluster.group, is_openshift).await?,
             Group::OpenShift => plan.plan_back(is_openshift).await?,
         }
-        // Without this, it is of an earlier version, which knows only one group.
+        // An operator that records no group in its Lease is too old to support both.
         if lease::group(&plan.client, &plan.namespace).await?.is_none() {
             return Err(MoveError(
                 "the operator is not running or is too old to support the migration. Run \
@@ -125,7 +125,7 @@ impl Move {
             let Some(ownership) = self.crds.ownership(&name).await? else {
                 continue;
             };
-            // Once our own group is in use, the objects of another owner's CRD are not ours.
+            // Once our own group is in use, objects of a CRD that we do not own are not ours.
             if ownership == Ownership::Ours || in_use != self.to {
                 self.resources.push(pair);
             }
@@ -201,10 +201,7 @@ impl Move {
         Ok(())
     }
 
-    /// Moves everything.
-    ///
-    /// # Errors
-    /// Something is in the way, or the API server does not answer. Nothing is lost, and another call goes on.
+    /// Runs the migration. After an error, nothing is lost and another call resumes it.
     pub async fn run(&mut self, report: &dyn Fn(&str)) -> Result<(), MoveError> {
         self.crds.create(self.to).await?;
         // After an interruption, a read-only CRD would also refuse the removal of a finalizer.
@@ -221,7 +218,7 @@ impl Move {
         report("switched to the target API group; waiting for the operator to pick up the change");
         self.wait_for_operator().await?;
         self.make_originals_read_only().await?;
-        // What was created or changed since the first pass.
+        // Pick up objects that were created or changed since the first pass.
         let copies = self.copy_all(true).await?;
         self.give_to_copies(&copies, true).await?;
         self.delete_originals(&copies, report).await
@@ -241,7 +238,7 @@ impl Move {
         Ok(())
     }
 
-    /// Waits until the API server serves a resource, and accepts or refuses new objects.
+    /// Waits until the API server serves a resource and accepts or rejects writes, per `accepted`.
     async fn wait_for_writes(
         &self,
         resource: &ApiResource,
@@ -268,7 +265,7 @@ impl Move {
                 Err(kube::Error::Api(status)) if status.message.contains(READ_ONLY) => {
                     Ok(!accepted)
                 }
-                // Admission policies, which may refuse the probe, run after the CRD's own rules.
+                // Admission policies, which may reject the probe, run after the CRD's own rules.
                 Ok(_) | Err(kube::Error::Api(_)) => Ok(accepted),
                 Err(error) => Err(error.into()),
             }
@@ -276,8 +273,8 @@ impl Move {
         .await
     }
 
-    /// The objects of a resource. An interrupted move may have stopped serving it. That counts as
-    /// no objects, except in the final list, which decides that the CRD can be deleted.
+    /// Lists a resource. If an interrupted migration left it unserved, it counts as empty, except
+    /// in the final list, which decides whether the CRD can be deleted.
     async fn list(
         &self,
         resource: &ApiResource,
@@ -290,7 +287,7 @@ impl Move {
         }
     }
 
-    /// Copies what is not copied yet.
+    /// Creates or updates the copy of every object.
     async fn copy_all(&mut self, is_final: bool) -> Result<Vec<Copied>, MoveError> {
         let mut copies = Vec::new();
         for (from, to) in &self.resources {
@@ -325,7 +322,7 @@ impl Move {
         Ok(copies)
     }
 
-    /// Brings an existing copy up to date, if only one of the two has changed since it was copied.
+    /// Updates an existing copy. Fails if both it and the original have changed.
     async fn update_copy(
         &self,
         resource: &ApiResource,
@@ -417,7 +414,7 @@ impl Move {
                 replaced => drop(replaced?),
             }
         }
-        // A field keeps its owner in the copy. Otherwise the operator could not remove its own conditions any more.
+        // Preserve the field managers, or the operator could not remove its own conditions.
         let mut fields = json!(original.managed_fields());
         for entry in fields.as_array_mut().into_iter().flatten() {
             entry["apiVersion"] = json!(resource.api_version);
@@ -439,7 +436,7 @@ impl Move {
         let path = DynamicObject::url_path(resource, None);
         let request = Request::new(path).create(params, json);
         let mut request = request.map_err(kube::Error::BuildRequest)?;
-        // An admission policy lets only this account say for which `Backup` a request is.
+        // An admission policy lets only this service account set the annotation.
         if copy.annotations().contains_key(BACKUP_ANNOTATION) {
             let account = format!("system:serviceaccount:{}:{REQUEST_ACCOUNT}", self.namespace);
             let account = HeaderValue::try_from(account);
@@ -449,8 +446,8 @@ impl Move {
         self.client.request(request).await
     }
 
-    /// Makes the copies owners of what the operator created for the originals, so that nothing is deleted with these. Until the move is
-    /// complete, both are owners.
+    /// Makes the copies own the originals' workloads, so that those are not garbage collected. The
+    /// originals remain co-owners unless `complete` is set.
     async fn give_to_copies(&self, copies: &[Copied], complete: bool) -> Result<(), MoveError> {
         let copies: HashMap<_, _> = copies.iter().map(|one| (&one.uid, &one.copy)).collect();
         let owned = [
@@ -477,7 +474,8 @@ impl Move {
                     let params = PatchParams::default();
                     let (name, patch) = (object.name_any(), Patch::Merge(patch));
                     match write(all.patch(&name, &params, &patch)).await {
-                        // A controller has changed it meanwhile, such as the status of a Job that runs.
+                        // A controller updated the object concurrently, such as the status of a
+                        // running Job.
                         Err(kube::Error::Api(status)) if status.code == 409 => {
                             current = all.get_opt(&name).await?;
                         }
@@ -508,7 +506,7 @@ impl Move {
         report: &dyn Fn(&str),
     ) -> Result<(), MoveError> {
         if self.to == Group::OpenShift {
-            // Their CRDs belong to the manifests.
+            // Keep the CRDs of our own group, which belong to the manifests.
             for copied in copies {
                 let all: Api<DynamicObject> = Api::all_with(self.client.clone(), &copied.from);
                 let params = DeleteParams::orphan().preconditions(Preconditions {
@@ -528,8 +526,8 @@ impl Move {
             report("deleted the original objects");
             return Ok(());
         }
-        // A backup server of an earlier version takes a deleted `Backup` for the wish to have no backups. When the API server does not serve
-        // it any more, it ends all watches, and such a server goes on as it is.
+        // Older backup servers treat a deleted `Backup` as a request to disable backups. Unserving
+        // the CRD first ends their watches, so they continue with their current settings.
         for name in &self.deleted_crds {
             self.crds.stop_serving(name).await?;
         }
@@ -560,7 +558,7 @@ fn resources(group: Group) -> [ApiResource; 2] {
     ]
 }
 
-/// What decides which backups are made: the spec, and our annotations.
+/// The settings that determine which backups are taken: the spec and our annotations.
 type Wanted = (Option<Value>, BTreeMap<String, String>);
 
 fn wanted(object: &DynamicObject) -> Wanted {
@@ -569,7 +567,8 @@ fn wanted(object: &DynamicObject) -> Wanted {
     (object.data.get("spec").cloned(), annotations)
 }
 
-/// The owners of an object, with the copies of its owners.
+/// Adds the copies of an object's owners to its owner references, and removes the originals if
+/// `complete` is set.
 fn owners(
     before: &[OwnerReference],
     copies: &HashMap<&String, &OwnerReference>,

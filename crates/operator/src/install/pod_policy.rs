@@ -1,10 +1,10 @@
-//! The rules of the admission policy that limits which pods the operator's token can create.
+//! Defines the admission rules that limit which pods the operator's token can create.
 //!
 //! Our pods run as root with the node's PKI mounted, so anything that changes what they execute,
-//! read or connect to leads to the cluster's keys. The rules are therefore allow-lists: a field,
-//! flag, variable or mount that the operator's own pods do not need is refused, including fields
-//! that later Kubernetes releases add. The rules must also admit the pods of earlier operators,
-//! because the manifests are applied while the previous version is still running.
+//! read or connect to exposes the cluster's keys. The rules are therefore allow-lists: a field,
+//! flag, variable or mount that our pods do not need is rejected, including fields that later
+//! Kubernetes releases add. The rules must also admit the pods of earlier operators, because the
+//! manifests are applied while the previous version is still running.
 
 use crate::objects::offsite;
 use crate::objects::pod::{PVC_MOUNT, READ_CAPABILITY};
@@ -63,7 +63,7 @@ const RUNTIME_ANNOTATIONS: [&str; 6] = [
     "io.containerd.",
     "io.kubernetes.cri",
 ];
-/// Flags that can continue with any value, because none of them names a file or another host.
+/// Flags that may take any value, because none of them names a file or another host.
 const FLAG_PREFIXES: [&str; 17] = [
     "--backup=",
     "--keep-daily=",
@@ -84,14 +84,14 @@ const FLAG_PREFIXES: [&str; 17] = [
     "--type=",
 ];
 
-/// What the manifests allow in addition to the defaults.
+/// The installation-specific parts of the allow-lists.
 pub(crate) struct PodPolicy<'p> {
     pub(crate) image: &'p str,
     pub(crate) node_directories: &'p [String],
     pub(crate) secure_metrics: bool,
 }
 
-/// The CEL variables that the rules use.
+/// Returns the CEL variables that the rules use.
 pub(crate) fn variables() -> Value {
     let template = "object.kind == 'CronJob' ? dyn(object).spec.jobTemplate.spec.template : dyn(object).spec.template";
     let all = [
@@ -108,7 +108,7 @@ pub(crate) fn variables() -> Value {
 }
 
 impl PodPolicy<'_> {
-    /// The validations. The API server reports the first one that fails.
+    /// Returns the validations. The API server reports the first one that fails.
     pub(crate) fn rules(&self) -> Vec<Value> {
         let mut rules = self.process_rules();
         rules.extend(privilege_rules());
@@ -116,7 +116,7 @@ impl PodPolicy<'_> {
         rules
     }
 
-    /// What a pod executes.
+    /// Returns the rules that restrict what a pod executes.
     fn process_rules(&self) -> Vec<Value> {
         let repository = repository_of(self.image);
         let mut exact_flags = offsite::flags().to_vec();
@@ -151,7 +151,7 @@ impl PodPolicy<'_> {
             ),
             only_fields("variables.pod", &POD_FIELDS),
             only_fields("variables.container", &CONTAINER_FIELDS),
-            // Any version, because both versions run during an upgrade of the operator.
+            // Allow any version, because two versions run during an operator upgrade.
             rule(
                 &format!(
                     "[variables.container.image].all(image, image == '{repository}' || ((image.startsWith('{repository}:') || image.startsWith('{repository}@')) && !image.substring(size('{repository}')).contains('/')))"
@@ -193,7 +193,7 @@ impl PodPolicy<'_> {
         ]
     }
 
-    /// What a pod can see and write.
+    /// Returns the rules that restrict what a pod can read and write.
     fn volume_rules(&self) -> Vec<Value> {
         let mounts = || NodeLayout::all().flat_map(NodeLayout::mounts);
         let mut paths: Vec<_> = mounts().map(|mount| mount.path).collect();
@@ -285,7 +285,7 @@ impl PodPolicy<'_> {
     }
 }
 
-/// What a pod is permitted to do, and where it runs.
+/// Returns the rules that restrict a pod's privileges and placement.
 fn privilege_rules() -> Vec<Value> {
     let (of_pod, of_container) = (
         "variables.pod.securityContext",
@@ -358,12 +358,12 @@ fn rule(expression: &str, requirement: &str) -> Value {
     json!({"expression": expression, "message": format!("an etcd-lifeboat pod {requirement}")})
 }
 
-/// CEL for "this object has no fields but these". A policy sees objects as maps.
+/// Returns CEL that is true if `object` has only these fields. A policy sees objects as maps.
 fn has_only(object: &str, fields: &[&str]) -> String {
     format!("{object}.all(field, field in {})", json!(fields))
 }
 
-/// A rule that names the first field that is not allowed.
+/// Returns a rule whose message names the first disallowed field.
 fn only_fields(object: &str, fields: &[&str]) -> Value {
     json!({
         "expression": has_only(object, fields),
@@ -375,7 +375,7 @@ fn only_fields(object: &str, fields: &[&str]) -> Value {
     })
 }
 
-/// An image without its tag and digest.
+/// Strips the tag and digest from an image reference.
 fn repository_of(image: &str) -> &str {
     let image = image.split_once('@').map_or(image, |(name, _)| name);
     match image.rsplit_once(':') {

@@ -1,6 +1,7 @@
-//! Exceptions from the usual policies of Kyverno (kyverno/policies: `pod-security`, `best-practices`) for our pods.
+//! Generates exceptions to Kyverno's standard policies (kyverno/policies: `pod-security`,
+//! `best-practices`) for our pods.
 //!
-//! Each pod is excepted only from what it does not follow, so Kyverno still sees everything else.
+//! Each pod is exempted only from the policies that it violates.
 
 use crate::install::manifests::{InstallOptions, Target, all};
 use crate::objects::cron_job::cron_job;
@@ -20,15 +21,15 @@ use platform::Platform;
 use policy::retention::tiers::History;
 use serde_json::{Value, json};
 
-/// Kyverno has two sorts of policies, and exceptions of their own for each.
+/// The kind of Kyverno policy. Each kind has its own exception format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PolicyKind {
     ClusterPolicy,
-    /// With rules in CEL, from Kyverno 1.16 on.
+    /// CEL-based policies, available since Kyverno 1.16.
     ValidatingPolicy,
 }
 
-/// The exceptions, one for each object that has pods.
+/// Returns one exception for each workload.
 #[must_use]
 pub fn kyverno_exceptions(kind: PolicyKind) -> Vec<Value> {
     let all = objects().into_iter();
@@ -80,7 +81,7 @@ pub fn kyverno_exceptions(kind: PolicyKind) -> Vec<Value> {
     .collect()
 }
 
-/// The policies that a pod does not follow.
+/// Returns the names of the policies that a pod violates.
 fn not_followed(pod: &Value) -> impl Iterator<Item = &'static str> {
     let has = |path: &str| pod.pointer(path).is_some();
     let is = |path: &str, value: Value| pod.pointer(path) == Some(&value);
@@ -101,7 +102,7 @@ fn not_followed(pod: &Value) -> impl Iterator<Item = &'static str> {
         ("disallow-host-namespaces", is_in_host_network),
         ("disallow-host-path", mounts_the_node),
         ("disallow-selinux", has_selinux_type),
-        // It asks for this name in the list, also where that has ALL.
+        // This policy requires dropping NET_RAW by name, even if ALL is dropped.
         ("drop-cap-net-raw", true),
         ("podsecurity-subrule-baseline", is_not_baseline),
         ("podsecurity-subrule-restricted", is_not_restricted),
@@ -110,7 +111,7 @@ fn not_followed(pod: &Value) -> impl Iterator<Item = &'static str> {
             is_not_restricted,
         ),
         ("podsecurity-subrule-restricted-seccomp", is_not_restricted),
-        // It asks for the label `app.kubernetes.io/name`.
+        // This policy requires the label `app.kubernetes.io/name`.
         ("require-labels", true),
         ("require-pod-probes", !has("/containers/0/readinessProbe")),
         (
@@ -127,12 +128,12 @@ fn not_followed(pod: &Value) -> impl Iterator<Item = &'static str> {
     not_followed.map(|(policy, _)| policy)
 }
 
-/// Each object with pods that the operator or `kubectl lifeboat` creates, and the operator's own.
+/// Returns the operator's Deployment and every workload that it or `kubectl lifeboat` creates.
 fn objects() -> Vec<Value> {
     const IMAGE: &str = "etcd-lifeboat";
     const NODE: &str = "node";
     let namespace = Target::Kubernetes.namespace();
-    // Where files of etcd have another owner than root, a pod needs the most.
+    // Pods need the most privileges where etcd's files are not owned by root.
     let layout = NodeLayout::Talos;
     let cluster = ClusterInfo {
         platform: Platform::Kubeadm,

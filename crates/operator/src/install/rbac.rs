@@ -1,4 +1,4 @@
-//! What each service account is allowed to do, as roles and their bindings.
+//! Builds the roles and bindings for each service account.
 
 use cluster_api::offsite_target::DEFAULT_TARGET;
 use cluster_api::resources::DEFAULT_BACKUP;
@@ -24,18 +24,18 @@ pub(crate) fn named(group: &str, resource: &str, names: &[&str], verbs: &[&str])
     })
 }
 
-/// Permissions of the operator in the whole cluster.
+/// Returns the operator's cluster-wide permissions.
 pub(crate) fn operator_rules(openshift: bool) -> Value {
     let mut rules = operator_rules_anywhere(openshift);
     if let Some(rules) = rules.as_array_mut().filter(|_| openshift) {
-        // To find another operator, in the other namespace.
+        // Needed to detect an operator in the other namespace.
         let binding = format!("{OPERATOR_ACCOUNT}{OWN_NAMESPACE}");
         let group = "rbac.authorization.k8s.io";
         rules.extend([
             named(group, "clusterrolebindings", &[&binding], &["get"]),
             named("apps", "deployments", &[OPERATOR_APP], &["get"]),
         ]);
-        // To copy the settings of OpenShift's own Backups into ours.
+        // Needed to sync the settings of OpenShift's `Backup`s to ours.
         rules.push(rule("lifeboat.etcd.io", &["backups"], &["update"]));
     }
     rules
@@ -82,7 +82,7 @@ fn operator_rules_anywhere(openshift: bool) -> Value {
             &["get", "list", "watch", "create"]
         ),
         rule_in(&BACKUP_GROUPS, &["backups/status"], &["patch"]),
-        // Needed to name a Backup as the owner of the objects that are created for it.
+        // Needed to set a `Backup` as the owner of its workloads.
         rule_in(&BACKUP_GROUPS, &["backups/finalizers"], &["update"]),
         rule_in(
             &REQUEST_GROUPS,
@@ -120,7 +120,6 @@ fn operator_rules_anywhere(openshift: bool) -> Value {
     ])
 }
 
-/// Permissions of the operator in its namespace.
 pub(crate) fn operator_rules_in_namespace() -> Value {
     json!([
         rule("coordination.k8s.io", &["leases"], &["create"]),
@@ -137,7 +136,7 @@ pub(crate) fn operator_rules_in_namespace() -> Value {
             &["etcd-lifeboat-default-backup"],
             &["get", "patch"]
         ),
-        // OpenShift's admission requires the permission to delete an object from an account that sets its owner.
+        // OpenShift's admission requires delete permission on an object in order to set its owner.
         rule(
             "apps",
             &["daemonsets", "statefulsets"],
@@ -158,7 +157,7 @@ pub(crate) fn operator_rules_in_namespace() -> Value {
     ])
 }
 
-/// To find out in which API group the cluster has its `Backup`s.
+/// Returns the permission needed to detect the active API group.
 fn find_the_group() -> Value {
     let names = ["backups.lifeboat.etcd.io", "backups.config.openshift.io"];
     named(
@@ -169,7 +168,7 @@ fn find_the_group() -> Value {
     )
 }
 
-/// Permissions of a backup server: read `Backup/default`, and write `NodeBackup`s. An admission policy restricts this to its own node.
+/// Returns a backup server's permissions. An admission policy limits it to its own `NodeBackup`.
 pub(crate) fn agent_rules() -> Value {
     json!([
         json!({
@@ -190,7 +189,7 @@ pub(crate) fn agent_rules() -> Value {
     ])
 }
 
-/// Permissions of `request-backup`.
+/// Returns the permissions of `request-backup`.
 pub(crate) fn request_rules() -> Value {
     json!([
         rule_in(
@@ -202,7 +201,7 @@ pub(crate) fn request_rules() -> Value {
     ])
 }
 
-/// A role and its binding, in a namespace or in the cluster. Both have the name of the account.
+/// Builds a role and a binding, both named after the account.
 pub(crate) fn granted(
     home: &str,
     namespace: Option<&str>,
@@ -212,7 +211,7 @@ pub(crate) fn granted(
     bound(home, namespace, account, &[account], rules)
 }
 
-/// A role that several accounts have, and its binding.
+/// Builds a role and binds it to `accounts`. Both are cluster-scoped if `namespace` is `None`.
 pub(crate) fn bound(
     home: &str,
     namespace: Option<&str>,

@@ -1,10 +1,10 @@
-//! The SecurityContextConstraints (SCC) of our pods, for OpenShift and MicroShift.
+//! Builds the SecurityContextConstraints (SCCs) for our pods on OpenShift and MicroShift.
 
 use cluster_client::names::{AGENT_ACCOUNT, OPERATOR_ACCOUNT, REQUEST_ACCOUNT};
 use serde_json::{Value, json};
 
-/// One for pods that see the node, and one for all others. OpenShift's own ones do not fit the others: those without root want a user
-/// from the range of the namespace.
+/// Returns one SCC for pods that mount host paths and one for the rest. OpenShift's non-root SCCs
+/// do not fit the latter, because they require a UID from the namespace's range.
 pub(crate) fn constraints(home: &str) -> [Value; 2] {
     let users = |accounts: &[&str]| -> Value {
         let user = |account| format!("system:serviceaccount:{home}:{account}");
@@ -28,7 +28,8 @@ pub(crate) fn constraints(home: &str) -> [Value; 2] {
         "runAsUser": any,
         "fsGroup": any,
         "supplementalGroups": any,
-        // The pods ask for the type spc_t. MustRunAs would also want the level of the namespace, which they cannot know.
+        // The pods request the type spc_t. MustRunAs would also require the namespace's SELinux
+        // level, which they cannot know.
         "seLinuxContext": any,
         "seccompProfiles": ["runtime/default"],
         "volumes": ["hostPath", "persistentVolumeClaim", "projected"],
@@ -39,7 +40,7 @@ pub(crate) fn constraints(home: &str) -> [Value; 2] {
         "kind": "SecurityContextConstraints",
         "metadata": {"name": "etcd-lifeboat-nonroot"},
         "allowHostDirVolumePlugin": false,
-        // Pods of request-backup work without a pod network.
+        // `request-backup` must work without a pod network.
         "allowHostNetwork": true,
         "allowHostPorts": false,
         "allowHostIPC": false,
@@ -80,12 +81,13 @@ mod tests {
     use policy::retention::rules::Policy;
     use policy::retention::tiers::History;
 
-    /// The level that the cluster gives to a namespace, and its range of users.
+    /// The SELinux level and UID range that the cluster assigns to a namespace.
     const LEVEL: &str = "s0:c26,c5";
     const USERS: std::ops::Range<i64> = 1_000_650_000..1_000_660_000;
 
-    /// Why a constraint refuses a pod, by the rules of openshift/apiserver-library-go, pkg/securitycontextconstraints (sccmatching,
-    /// capabilities, seccomp, selinux, user). What a pod leaves open, OpenShift fills in.
+    /// Returns the reasons why an SCC rejects a pod, following openshift/apiserver-library-go:
+    /// pkg/securitycontextconstraints (sccmatching, capabilities, seccomp, selinux, user).
+    /// OpenShift defaults the fields that a pod leaves unset.
     fn refusals(scc: &Value, pod: &Value) -> Vec<String> {
         let mut why = Vec::new();
         let mut check = |allowed: bool, what: &str| {
@@ -104,7 +106,7 @@ mod tests {
         ] {
             check(pod[field] != true || scc[allowed] == true, field);
         }
-        // The token is a volume, too.
+        // The service account token is also a volume.
         let token = (pod["automountServiceAccountToken"] != false).then(|| json!({"projected": 1}));
         let volumes = pod["volumes"].as_array().into_iter().flatten();
         for volume in volumes.chain(&token) {
@@ -160,7 +162,7 @@ mod tests {
             for name in dropped.into_iter().flatten().filter_map(Value::as_str) {
                 check(has(&own["capabilities"]["drop"], name), "capabilities");
             }
-            // On the host's network, each port is one of the host.
+            // On the host network, every port is a host port.
             for port in container["ports"].as_array().into_iter().flatten() {
                 let on_host = !port["hostPort"].is_null() || pod["hostNetwork"] == true;
                 check(!on_host || scc["allowHostPorts"] == true, "host port");
@@ -169,7 +171,7 @@ mod tests {
         why
     }
 
-    /// Every pod that there can be, by the name of its object.
+    /// Returns every kind of pod spec, each with a description.
     fn pods(platform: Platform, layout: NodeLayout, target: Target) -> Vec<(&'static str, Value)> {
         let options = Options {
             image: "image:1".into(),

@@ -1,5 +1,7 @@
-//! A backup server as a container of etcd's own static pod. It is the last container, has no probe, and is never pulled: nothing of it can
-//! hold up etcd's start.
+//! Adds a backup server to etcd's static pod as a sidecar.
+//!
+//! The sidecar must never delay etcd's startup, so it is the last container, has no probes, and its
+//! image is never pulled.
 
 use crate::objects::pod::{field_variable, quantities, restricted, runtime_seccomp};
 use cluster_api::resources::DEFAULT_BACKUP;
@@ -10,19 +12,18 @@ use k8s_openapi::api::core::v1::{
 use platform::NodeLayout;
 use serde_json::{Value, json};
 
-/// The container of etcd in its static pod.
 const ETCD: &str = "etcd";
 const MEMORY_LIMIT: &str = "128Mi";
 
-/// Where a person stores the credentials for copies. The directory may be missing, so it is no volume of its own: etcd could not start then.
+/// The directory for off-site credentials. It is not a separate volume, because etcd could not
+/// start if it were missing.
 const COPY_CREDENTIALS: &str = "/var/lib/etcd-auto-backup/.sidecar/offsite";
 
-/// Why a manifest cannot get the container.
+/// The reason why the sidecar cannot be added to a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NotSupported(String);
 
-/// The beginning of the names of its volumes.
 const VOLUMES: &str = "etcd-lifeboat-";
 
 struct Directory {
@@ -33,7 +34,7 @@ struct Directory {
     has_mounts: bool,
 }
 
-/// The directory of the backups, and what a pod sees of such a node.
+/// Returns the backup directory and the host paths of the static pod layout.
 fn directories() -> Vec<Directory> {
     let backups = Directory {
         volume: format!("{VOLUMES}backups"),
@@ -56,7 +57,6 @@ fn directories() -> Vec<Directory> {
     std::iter::once(backups).chain(seen).collect()
 }
 
-/// The container, and the volumes that it needs.
 fn parts(image: &str) -> (Container, Vec<Volume>) {
     let directories = directories();
     let volumes = directories.iter().map(|directory| Volume {
@@ -84,7 +84,7 @@ fn parts(image: &str) -> (Container, Vec<Volume>) {
     let container = Container {
         name: SERVER_CONTAINER.into(),
         image: Some(image.into()),
-        // The kubelet starts the containers of a pod one after another, and a pull can take long.
+        // The kubelet starts a pod's containers sequentially, and a pull can be slow.
         image_pull_policy: Some("Never".into()),
         args: Some(vec![
             "backup-server".into(),
@@ -106,9 +106,10 @@ fn parts(image: &str) -> (Container, Vec<Volume>) {
     (container, volumes.collect())
 }
 
-/// A JSON patch for etcd's manifest, as `kubeadm --patches` takes it.
+/// Returns a JSON patch for `kubeadm --patches` that adds the sidecar.
 ///
-/// A strategic merge patch would put the container before etcd, and the kubelet starts containers in their order.
+/// A strategic merge patch would put the sidecar before etcd, and the kubelet starts containers in
+/// order.
 #[must_use]
 pub fn kubeadm_patch(image: &str) -> Value {
     let (container, volumes) = parts(image);
@@ -121,7 +122,7 @@ pub fn kubeadm_patch(image: &str) -> Value {
     Value::Array(patch)
 }
 
-/// The manifest of etcd's static pod with the container. If it has one already, that one is replaced.
+/// Adds the sidecar to etcd's static pod manifest, replacing any existing one.
 pub fn with_sidecar(mut manifest: Value, image: &str) -> Result<Value, NotSupported> {
     let refused = |why: &str| Err(NotSupported(why.into()));
     let text = |path: &str| manifest.pointer(path).and_then(Value::as_str);

@@ -1,4 +1,4 @@
-//! The CronJob of a `Backup` that is not `default`.
+//! Builds the CronJob for a `Backup` other than `default`.
 
 use super::pod::{
     control_plane_affinity, field_variable, quantities, restricted, runtime_seccomp,
@@ -17,19 +17,18 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use std::collections::BTreeMap;
 
-/// History limits of a CronJob, the same as upstream's.
+/// Job history limits, matching upstream.
 const SUCCESSFUL_KEPT: i32 = 5;
 const FAILED_KEPT: i32 = 10;
-/// Time limit of a request, so that one that cannot start does not block the next ones.
+/// Keeps a request that cannot start from blocking later ones.
 const REQUEST_TIMEOUT_S: i64 = 3600;
-/// A user that exists on no node.
 const NOBODY: i64 = 65534;
 
 pub(crate) fn cron_job_name(backup: &str) -> String {
     shortened(backup, CRON_JOB_CHARS)
 }
 
-/// The CronJob to apply. Its pods only create `EtcdBackup`s and mount nothing of the node.
+/// Builds the CronJob. Its pods only create `EtcdBackup`s and mount no host paths.
 pub(crate) fn cron_job(
     cluster: &ClusterInfo,
     options: &Options,
@@ -99,7 +98,7 @@ fn request_pod(options: &Options, name: &str, valid: &ValidBackup) -> PodSpec {
             name: JOB_CONTAINER.into(),
             image: Some(options.image.clone()),
             args: Some(args),
-            // The same variables as upstream's request-backup has.
+            // These variables match upstream's `request-backup`.
             env: Some(vec![
                 field_variable("MY_JOB_NAME", &label("job-name")),
                 field_variable("MY_JOB_UID", &label("controller-uid")),

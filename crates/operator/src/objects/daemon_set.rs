@@ -1,6 +1,6 @@
-//! The DaemonSet of backup servers.
+//! Builds the backup server DaemonSet.
 //!
-//! Its pods have no probes. Nothing in Kubernetes depends on `/readyz` of a backup server.
+//! Its pods have no probes, because nothing in Kubernetes depends on their readiness.
 
 use super::offsite;
 use super::pod::{BackupTarget, backup_pod, layout_affinity};
@@ -25,7 +25,7 @@ use platform::Platform;
 use policy::retention::tiers::History;
 use std::collections::BTreeMap;
 
-/// Name of the DaemonSet for nodes with this layout label, or for all other nodes.
+/// Returns the DaemonSet name for nodes with this layout label, or for unlabeled nodes.
 pub(crate) fn daemon_set_name(layout: Option<NodeLayout>) -> String {
     match layout {
         None => DAEMON_SET.into(),
@@ -33,7 +33,7 @@ pub(crate) fn daemon_set_name(layout: Option<NodeLayout>) -> String {
     }
 }
 
-/// The DaemonSet to apply, for nodes with a layout label or for all other nodes, which have the layout of the cluster.
+/// Builds the DaemonSet for the nodes that `access` describes.
 pub(crate) fn daemon_set(
     cluster: &ClusterInfo,
     access: Access,
@@ -55,7 +55,7 @@ pub(crate) fn daemon_set(
     }
     args.extend(offsite::flags());
     args.extend(options.server_flags.iter().cloned());
-    // In OpenShift's own namespace, the name stays as commands of released versions know it.
+    // In OpenShift's etcd namespace, keep the container name that released commands expect.
     let container = match cluster.platform {
         Platform::OpenShift if cluster.namespace == default_namespace(false) => {
             SERVER_CONTAINER_ON_OPENSHIFT
@@ -70,7 +70,7 @@ pub(crate) fn daemon_set(
     if options.secure_metrics {
         add_to(&mut pod);
     }
-    // The selector of a DaemonSet cannot be changed. So the DaemonSet without a layout label keeps its selector without a layout.
+    // Selectors are immutable, so the DaemonSet for unlabeled nodes cannot gain a layout label.
     let mut labels = BTreeMap::from([("app".to_string(), SERVER_APP.to_string())]);
     if let Some(layout) = by_label {
         labels.insert(LABEL.into(), layout.name().into());
@@ -91,7 +91,8 @@ pub(crate) fn daemon_set(
             update_strategy: Some(DaemonSetUpdateStrategy {
                 type_: Some("RollingUpdate".into()),
                 rolling_update: Some(RollingUpdateDaemonSet {
-                    // Nodes that are down count, too. As long as there is a quorum, they are fewer than this.
+                    // Nodes that are down count as unavailable, but are under 50% while there is a
+                    // quorum.
                     max_unavailable: Some(IntOrString::String("50%".into())),
                     ..RollingUpdateDaemonSet::default()
                 }),
@@ -229,7 +230,7 @@ mod tests {
         ] {
             let set = built(layout, Policy::Number(3));
             let pod = &set["spec"]["template"]["spec"];
-            // Not the class of etcd's own pod, because etcd must survive longer.
+            // Lower than etcd's own priority class, so that etcd outlives the backup server.
             assert_eq!(pod["priorityClassName"], "system-cluster-critical");
             let container = &pod["containers"][0];
             assert_eq!(container["resources"]["limits"]["memory"], "128Mi");
@@ -252,7 +253,8 @@ mod tests {
                 let path = mount["mountPath"].as_str().unwrap_or_default();
                 let writable = mount["readOnly"] != true;
                 assert_eq!(writable, path == REPOSITORY, "{path}");
-                // A mount of a pod must not stay in use here when the kubelet removes it.
+                // Propagation keeps this pod from holding mounts of other pods that the kubelet has
+                // removed.
                 let follows = mount["mountPropagation"] == "HostToContainer";
                 assert_eq!(
                     follows,

@@ -1,6 +1,7 @@
-//! The Jobs that make backups: for an `EtcdBackup`, and for a person where no `EtcdBackup` can be written.
+//! Builds backup Jobs, either for an `EtcdBackup` or on demand where none can be created.
 //!
-//! Retention runs in the same container as the backup. With two containers, a failure of one would make the work of the other look failed.
+//! Retention runs in the same container as the backup. With two containers, a failure of one would
+//! make the other appear to have failed too.
 
 use super::pod::{BackupTarget, backup_pod, node_affinity, taints_of_a_node_that_works};
 use super::retention_flags::retention_flags;
@@ -19,19 +20,17 @@ use kube::{Resource, ResourceExt};
 use policy::retention::rules::Policy;
 use std::collections::BTreeMap;
 
-/// Time limit of a backup.
 const JOB_TIMEOUT_S: i64 = 900;
-/// The Job's limit is a little later than the pod's, so that the pod's message is not lost.
+/// The Job's deadline is slightly later than the pod's, so that the pod's message is not lost.
 const JOB_MARGIN_S: i64 = 30;
-/// How long to wait while another run uses the same disk.
+/// How long to wait for another backup run on the same disk.
 const LOCK_TIMEOUT_S: i64 = 600;
-/// How long the Job of a person is kept after its end, for whoever reads its log.
+/// How long a finished on-demand Job is retained so that its log can be read.
 const KEPT_S: i32 = 24 * 3600;
 
-/// What a Job backs up, and how.
 pub(crate) struct JobOptions<'j> {
     pub(crate) namespace: &'j str,
-    /// The group of the request.
+    /// The API group of the request.
     pub(crate) group: Group,
     pub(crate) access: Access,
     /// The node to back up; `None` with a PersistentVolumeClaim.
@@ -40,7 +39,6 @@ pub(crate) struct JobOptions<'j> {
     pub(crate) policy: Policy,
 }
 
-/// The Job to create.
 pub(crate) fn job(options: &Options, request: &EtcdBackup, of: &JobOptions<'_>) -> Job {
     let request_name = request.name_any();
     let name = match of.node {
@@ -86,7 +84,7 @@ pub(crate) fn job(options: &Options, request: &EtcdBackup, of: &JobOptions<'_>) 
     one_try(metadata, labels, pod)
 }
 
-/// The Job to create on a node for a person: with the pod of the node's backup server.
+/// Builds an on-demand Job for a node from the pod template of its backup server.
 pub(crate) fn on_demand_job(set: &DaemonSet, node: &str) -> Job {
     let template = set
         .spec
@@ -118,7 +116,7 @@ pub(crate) fn on_demand_job(set: &DaemonSet, node: &str) -> Job {
     job
 }
 
-/// A Job with one pod. A failed backup is requested again by a person or by the pod of a CronJob.
+/// Builds a Job without retries. The user or the CronJob's pod requests a failed backup again.
 fn one_try(metadata: ObjectMeta, labels: BTreeMap<String, String>, mut pod: PodSpec) -> Job {
     pod.restart_policy = Some("Never".into());
     pod.active_deadline_seconds = Some(JOB_TIMEOUT_S);

@@ -1,4 +1,8 @@
-//! Builds the objects that make backups. Pure functions; the objects are typed, so that a misspelt field does not compile.
+//! Builds the workloads that take backups, using pure functions and typed objects so that a
+//! misspelled field does not compile.
+//!
+//! `daemon_set`, `cron_job`, `job` and `volume_set` each build one kind of workload. The other
+//! modules provide shared pod settings.
 
 pub(crate) mod cron_job;
 pub(crate) mod daemon_set;

@@ -1,5 +1,6 @@
-//! What a backup server needs to copy backups to the `OffsiteTarget` of the cluster. It reads the target itself: so an attacker with the operator's
-//! token cannot send the backups elsewhere.
+//! Provides the flags and credentials that a backup server needs for off-site backups.
+//!
+//! The server reads the `OffsiteTarget` itself, so the operator's token cannot redirect uploads.
 
 use super::optional_secret::OptionalSecret;
 use cluster_api::offsite_target::CREDENTIALS_SECRET;

@@ -1,10 +1,9 @@
-//! A Secret of the administrator that a pod mounts. It may be missing.
+//! Mounts an administrator-provided Secret that may not exist.
 
 use k8s_openapi::api::core::v1::{
     PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeMount, VolumeProjection,
 };
 
-/// A Secret, and where it is in a pod.
 pub(crate) struct OptionalSecret {
     pub(crate) secret: &'static str,
     pub(crate) volume: &'static str,
@@ -12,7 +11,7 @@ pub(crate) struct OptionalSecret {
 }
 
 impl OptionalSecret {
-    /// A projected volume, because OpenShift's constraints allow these anyway, for the token of the service account.
+    /// Returns a projected volume, a type that OpenShift's SCCs already allow for account tokens.
     pub(crate) fn volume(&self) -> Volume {
         let secret = SecretProjection {
             name: self.secret.into(),
@@ -41,7 +40,7 @@ impl OptionalSecret {
         }
     }
 
-    /// Mounts it in all containers of a pod.
+    /// Mounts the Secret in all containers of a pod.
     pub(crate) fn add_to(&self, pod: &mut PodSpec) {
         pod.volumes.get_or_insert_default().push(self.volume());
         for container in &mut pod.containers {

@@ -1,4 +1,4 @@
-//! The common parts of all pods that the operator creates: nodes, permissions and mounts.
+//! Builds the scheduling, security and volume settings that the operator's pods share.
 
 use crate::options::Options;
 use cluster_client::names::ROLES;
@@ -16,19 +16,17 @@ use std::collections::BTreeMap;
 
 /// Where a Job's pod mounts its PersistentVolumeClaim.
 pub(crate) const PVC_MOUNT: &str = "/backups";
-/// A run needs 23 MiB for a database of 1 GiB, and 32 bytes more for each further 64 KiB. The limit is low so that the kernel does not
-/// kill etcd if memory runs out.
+/// A backup run needs 23 MiB for a 1 GiB database, plus 32 bytes per additional 64 KiB. The limit
+/// is low so that the kernel does not kill etcd if memory runs out.
 const MEMORY_LIMIT: &str = "128Mi";
 
-/// Reads files of every user, and changes none.
+/// Allows reading any user's files, but not modifying them.
 pub(crate) const READ_CAPABILITY: &str = "DAC_READ_SEARCH";
 
 /// Where a pod stores its backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BackupTarget<'t> {
-    /// The node's own disk.
     Node,
-    /// A PersistentVolumeClaim.
     Pvc(&'t str),
 }
 
@@ -40,7 +38,7 @@ impl BackupTarget<'_> {
         }
     }
 
-    /// `kind` is the type of a directory of the node.
+    /// Builds the backup volume. `kind` is the `hostPath` type.
     fn volume(self, kind: &str) -> Volume {
         let mut volume = Volume {
             name: "backups".into(),
@@ -61,7 +59,6 @@ impl BackupTarget<'_> {
     }
 }
 
-/// A directory of the node as a volume.
 pub(crate) fn host_path_volume(name: &str, path: &str, type_: &str) -> Volume {
     Volume {
         name: name.into(),
@@ -77,12 +74,11 @@ fn host_path(path: &str, type_: &str) -> HostPathVolumeSource {
     }
 }
 
-/// Node affinity for all control-plane nodes.
 pub(crate) fn control_plane_affinity() -> Affinity {
     role_affinity(&[])
 }
 
-/// Node affinity for control-plane nodes with this layout label, or without a layout label.
+/// Selects control-plane nodes with this layout label, or with none.
 pub(crate) fn layout_affinity(layout: Option<NodeLayout>) -> Affinity {
     role_affinity(&[match layout {
         None => requirement(LABEL, "DoesNotExist", None),
@@ -102,7 +98,7 @@ fn role_affinity(more: &[NodeSelectorRequirement]) -> Affinity {
     required_node_affinity(terms.collect())
 }
 
-/// The security context of a pod that reads files of the node. With SELinux, only this type can.
+/// Returns the security context for reading host files, which under SELinux requires `spc_t`.
 pub(crate) fn reads_files_of_the_node() -> PodSecurityContext {
     PodSecurityContext {
         run_as_user: Some(0),
@@ -122,7 +118,6 @@ pub(crate) fn node_affinity(name: &str) -> Affinity {
     }])
 }
 
-/// Node affinity for every node but this one.
 pub(crate) fn not_on_node(name: &str) -> Affinity {
     required_node_affinity(vec![NodeSelectorTerm {
         match_expressions: None,
@@ -150,7 +145,6 @@ fn required_node_affinity(terms: Vec<NodeSelectorTerm>) -> Affinity {
     }
 }
 
-/// An environment variable with the value of a field of the pod.
 pub(crate) fn field_variable(name: &str, field_path: &str) -> EnvVar {
     EnvVar {
         name: name.into(),
@@ -171,7 +165,7 @@ pub(crate) fn quantities(all: &[(&str, &str)]) -> BTreeMap<String, Quantity> {
         .collect()
 }
 
-/// A security context without privileges, except for these capabilities.
+/// Returns an unprivileged security context with only these capabilities.
 pub(crate) fn restricted(capabilities: &[&str]) -> SecurityContext {
     let added: Vec<String> = capabilities.iter().map(|name| (*name).into()).collect();
     SecurityContext {
@@ -197,7 +191,7 @@ pub(crate) fn every_taint() -> Vec<Toleration> {
     vec![tolerated(None, None)]
 }
 
-/// Tolerates the taints with this key and effect, or with any.
+/// Tolerates taints with this key and effect. `None` matches any.
 fn tolerated(key: Option<&str>, effect: Option<&str>) -> Toleration {
     Toleration {
         key: key.map(Into::into),
@@ -207,7 +201,8 @@ fn tolerated(key: Option<&str>, effect: Option<&str>) -> Toleration {
     }
 }
 
-/// For a pod that may run on any control-plane node: not on one that is down, where it would wait for ever.
+/// Returns tolerations for any control-plane node that is up. On a node that is down, the pod would
+/// wait forever.
 pub(crate) fn taints_of_a_node_that_works() -> Vec<Toleration> {
     let keys = [
         "node-role.kubernetes.io/control-plane",
@@ -223,8 +218,8 @@ pub(crate) fn taints_of_a_node_that_works() -> Vec<Toleration> {
     keys.map(|key| tolerated(Some(key), None)).into()
 }
 
-/// The effects and keys of taints that a pod with a volume tolerates: all that a control-plane node has, also one that is not ready. But not
-/// the taint of a node that is out of service: there the pod must be removed, so that its volume can be attached to another node.
+/// Returns tolerations for a pod with a volume. They cover control-plane and not-ready taints, but
+/// not `out-of-service`, which must evict the pod so that its volume can be attached elsewhere.
 pub(crate) fn taints_of_a_node_in_service() -> Vec<Toleration> {
     let effects = ["NoSchedule", "PreferNoSchedule"];
     let mut all = effects.map(|effect| tolerated(None, Some(effect))).to_vec();
@@ -240,7 +235,7 @@ pub(crate) fn taints_of_a_node_in_service() -> Vec<Toleration> {
     all
 }
 
-/// A pod that makes backups of its node's member, with one container.
+/// Builds a single-container pod that backs up its node's etcd member.
 pub(crate) fn backup_pod(
     access: Access,
     options: &Options,
@@ -265,7 +260,8 @@ pub(crate) fn backup_pod(
             .map(|(path, number)| {
                 Volume {
                     name: directory_name(number),
-                    // On a node without it, it is reported as missing from the archive.
+                    // If a node lacks the directory, it is reported as missing from the
+                    // control-plane archive.
                     host_path: Some(host_path(path, "")),
                     ..Volume::default()
                 }
@@ -308,8 +304,8 @@ pub(crate) fn backup_pod(
         // A broken pod network must not stop backups.
         host_network: Some(true),
         tolerations: Some(every_taint()),
-        // With this class, disk pressure does not evict the pod. With the class of the node's own pods, the kernel would protect this pod
-        // as much as etcd if memory runs out, but etcd must survive longer.
+        // This class prevents eviction under disk pressure. With `system-node-critical`, the OOM
+        // killer would protect this pod as much as etcd, which must outlive it.
         priority_class_name: Some("system-cluster-critical".into()),
         service_account_name: Some(AGENT_ACCOUNT.into()),
         automount_service_account_token: Some(false),
@@ -335,7 +331,6 @@ pub(crate) fn backup_pod(
     }
 }
 
-/// The name of the volume of an additional directory.
 fn directory_name(number: usize) -> String {
     format!("directory-{number}")
 }

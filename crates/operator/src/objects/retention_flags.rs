@@ -1,4 +1,4 @@
-//! The flags for a retention policy.
+//! Converts a retention policy to command-line flags.
 
 use policy::retention::rules::Policy;
 

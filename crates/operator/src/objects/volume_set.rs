@@ -1,6 +1,7 @@
-//! The StatefulSet of a node: one pod, which copies the node's backups to a volume of its own.
+//! Builds the single-pod StatefulSet that copies a node's backups to a volume.
 //!
-//! One StatefulSet for all nodes would remove the pod with the highest number when a node leaves, and not the pod of that node.
+//! Each node has its own, because scaling down a shared one would remove the highest-numbered pod
+//! instead of the removed node's pod.
 
 use super::pod::{
     host_path_volume, node_affinity, quantities, reads_files_of_the_node, restricted,
@@ -24,21 +25,20 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, 
 use policy::retention::rules::Policy;
 use std::collections::BTreeMap;
 
-/// The volumes of all nodes.
+/// The storage settings for all backup volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct VolumeClass {
     pub(crate) class: String,
     pub(crate) size: String,
-    /// Whether one pod alone can use a volume. Only CSI drivers know this mode.
+    /// Whether to use `ReadWriteOncePod`, which only CSI drivers support.
     pub(crate) for_one_pod: bool,
 }
 
-/// The name of the PersistentVolumeClaim that a StatefulSet makes for its only pod.
+/// Returns the name of the PersistentVolumeClaim that a node's StatefulSet creates.
 pub(crate) fn volume_claim_name(node: &str) -> String {
     format!("{VOLUME}-{}-0", volume_set_name(node))
 }
 
-/// The StatefulSet to apply.
 pub(crate) fn volume_set(
     options: &Options,
     namespace: &str,
@@ -136,7 +136,7 @@ fn pod(options: &Options, node: &str, policy: Policy) -> PodSpec {
         tolerations: Some(taints_of_a_node_in_service()),
         priority_class_name: Some("system-cluster-critical".into()),
         service_account_name: Some(AGENT_ACCOUNT.into()),
-        // What it reports goes into the NodeBackup of its node.
+        // The pod reports its status in the node's `NodeBackup`.
         automount_service_account_token: Some(true),
         security_context: Some(reads_files_of_the_node()),
         affinity: Some(node_affinity(node)),
@@ -157,7 +157,7 @@ fn pod(options: &Options, node: &str, policy: Policy) -> PodSpec {
             ]),
             ..Container::default()
         }],
-        // The backup server on this node creates it. The kubelet of Talos cannot see it, so it can check no type.
+        // The backup server creates this directory. Talos's kubelet cannot see it, so set no type.
         volumes: Some(vec![host_path_volume("backups", REPOSITORY, "")]),
         ..PodSpec::default()
     }

@@ -1,4 +1,4 @@
-//! Creates an `EtcdBackup` and waits for its result. If it is skipped, creates it again.
+//! Creates an `EtcdBackup` and waits for its result, retrying if it is skipped.
 
 use crate::requests::jobs;
 use cluster_api::api_group::Group;
@@ -22,9 +22,9 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// Delay before the first retry of a skipped request. Each further delay is twice as long.
+/// Delay before the first retry of a skipped request. It doubles with each retry.
 const FIRST_RETRY: Duration = Duration::from_secs(5);
-/// After this time without a status, the command reports that the operator does not react.
+/// How long to wait for a status before warning that the operator has not responded.
 const OPERATOR_REACTS_WITHIN: Duration = Duration::from_secs(20);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
@@ -33,7 +33,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(60);
 pub struct Owner {
     /// Name of the Job, which is in the operator's namespace.
     pub name: String,
-    /// Uid of the Job. When no Job has it any more, the operator deletes the `EtcdBackup`.
+    /// UID of the Job. The operator deletes the `EtcdBackup` once this Job is gone.
     pub uid: String,
 }
 
@@ -41,19 +41,17 @@ pub struct Owner {
 pub struct RequestOptions {
     /// Name of the `EtcdBackup`. If `None`, the API server generates one.
     pub name: Option<String>,
-    /// Name of the `Backup` that the request belongs to, or `None` for a backup on demand.
+    /// Name of the `Backup` that the request belongs to, or `None` for an on-demand backup.
     pub backup: Option<String>,
     /// The only node to back up, or `None` for all.
     pub node: Option<String>,
-    /// The PersistentVolumeClaim. Empty for the disks of the nodes.
+    /// The PersistentVolumeClaim, or empty for the nodes' local disks.
     pub pvc_name: String,
-    /// The Job that owns the request, if any.
     pub owner: Option<Owner>,
-    /// How long to wait for the result, with all retries.
+    /// How long to wait for the result, including retries.
     pub timeout: Duration,
 }
 
-/// Creates the `EtcdBackup` and waits for its result.
 pub async fn run(
     client: Client,
     options: &RequestOptions,
@@ -78,7 +76,7 @@ pub async fn run(
         }
     }
     let mut group = read_group(&client).await?;
-    // A timeout that no clock can hold never ends.
+    // A timeout that overflows the clock means no deadline.
     let deadline = Instant::now().checked_add(options.timeout);
     let mut delay = FIRST_RETRY;
     let mut number = 0u32;
@@ -111,7 +109,7 @@ pub async fn run(
                     delay.as_secs()
                 ));
                 let requests: Api<EtcdBackup> = Api::all_with(client.clone(), &group);
-                // If the user is not allowed to delete it, it stays. It has ended, so it does no harm.
+                // A skipped request is harmless, so continue if it cannot be deleted.
                 if let Err(error) = requests.delete(&name, &DeleteParams::default()).await {
                     report(&format!(
                         "cannot delete EtcdBackup {name}: {}",
@@ -130,11 +128,10 @@ pub async fn run(
     }
 }
 
-/// Who acts on an `EtcdBackup`.
 enum Handler {
-    /// Also if the user is not allowed to read who does.
+    /// Also assumed if the cluster's configuration cannot be read.
     ThisOperator,
-    /// The CRD has not the fields that are written.
+    /// The CRD lacks fields that we write.
     Nobody { problem: String, namespace: String },
 }
 
@@ -183,7 +180,8 @@ fn request(group: Group, options: &RequestOptions, number: u32) -> EtcdBackup {
     request
 }
 
-/// Waits for the result of a request, also if it is moved to another API group. Returns `None` if it was deleted.
+/// Waits for a request's outcome, even across an API group migration. Returns `None` if the request
+/// was deleted.
 async fn wait_for_end(
     client: &Client,
     group: &mut Group,
@@ -235,7 +233,7 @@ async fn wait_for_outcome(
             Ok(watcher::Event::Delete(_)) => return None,
             Ok(watcher::Event::InitDone) if !listed => return None,
             Ok(watcher::Event::InitDone) => continue,
-            // The API server does not serve the resource any more.
+            // The API server has stopped serving the resource.
             Err(
                 watcher::Error::InitialListFailed(kube::Error::Api(status))
                 | watcher::Error::WatchStartFailed(kube::Error::Api(status)),

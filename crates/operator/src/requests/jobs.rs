@@ -1,5 +1,6 @@
-//! Makes backups by Jobs, without an `EtcdBackup`: for clusters in which another owner has the CRD. The Jobs run on the nodes that have a
-//! backup server, with its own pod template, one node after another.
+//! Takes on-demand backups with plain Jobs, for clusters whose `EtcdBackup` CRD is incompatible.
+//!
+//! The Jobs run sequentially on the nodes that have a backup server, and reuse its pod template.
 
 use crate::objects::job::on_demand_job;
 use cluster_client::lenient;
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Creates a Job on each node with a backup server, or on one, and waits for their ends.
+/// Runs a Job on each node with a backup server, or on the node `only`, and waits for the results.
 pub(crate) async fn run(
     client: &Client,
     namespace: &str,
@@ -90,7 +91,7 @@ pub(crate) async fn run(
     })
 }
 
-/// Waits for the end of a Job. The inner error is why it made no backup.
+/// Waits for a Job to finish. The inner error explains why it took no backup.
 async fn wait_for_end(
     client: &Client,
     namespace: &str,

@@ -1,3 +1,5 @@
+//! Tests how a migration rewrites owner references.
+
 use super::*;
 
 #[test]
