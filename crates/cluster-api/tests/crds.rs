@@ -1,11 +1,11 @@
-//! CRDs that are in clusters stay compatible: no later version takes back what a version has defined.
+//! Tests that the CRDs stay compatible with those of every released version.
 
 use cluster_api::api_group::Group;
 use cluster_api::resources::crds;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The definitions as each version has made them.
+/// The CRDs of each released version.
 const BEFORE: [(&str, &str); 1] = [("0.1.0", include_str!("crds/version-0.1.0.json"))];
 
 #[test]
@@ -19,7 +19,8 @@ fn the_definitions_of_this_version_are_kept_for_those_to_come() {
 
 #[test]
 fn whatever_a_version_before_has_written_is_taken_and_kept() {
-    // The stored ones are in OpenShift's groups. Those in our own have the same fields, so that objects can move.
+    // The recorded CRDs are in OpenShift's groups. Ours must have the same fields, so that objects
+    // can move between the groups.
     let both = [Group::OpenShift, Group::Lifeboat].map(|group| BEFORE.map(|old| (group, old)));
     for (group, (version, text)) in both.into_iter().flatten() {
         let now = serde_json::to_value(crds(group)).unwrap();
@@ -43,7 +44,7 @@ fn whatever_a_version_before_has_written_is_taken_and_kept() {
     }
 }
 
-/// What the schema now would refuse or drop of what the one before took.
+/// Collects the ways in which schema `now` would reject or drop what `before` accepted.
 fn compare(path: &str, before: &Value, now: &Value, broken: &mut Vec<String>) {
     if before["type"] != now["type"] {
         broken.push(format!("{path}: {} became {}", before["type"], now["type"]));
@@ -56,7 +57,7 @@ fn compare(path: &str, before: &Value, now: &Value, broken: &mut Vec<String>) {
     if !required(now).is_subset(&required(before)) {
         broken.push(format!("{path}: more is required"));
     }
-    // Neither may it grow: a server of this version may meet the definition of the one before.
+    // An enum may not grow either: a server of this version may run against the older CRD.
     if words(before, "enum") != words(now, "enum") {
         broken.push(format!("{path}: other values"));
     }

@@ -1,4 +1,4 @@
-//! Integration tests of the backup directory and its change log.
+//! Tests the change log on disk and the watch that feeds it.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! Random histories: what the log answers is what a model of the cluster knows.
+//! Tests that the log agrees with a model of the cluster for random histories.
 
 use crate::model::{Cluster, Log};
 use change_log::{History, State};
@@ -6,10 +6,10 @@ use proptest::prelude::*;
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Changes of one transaction: the key, and whether it is put.
+    /// One transaction. Each entry is a key, and whether it is put or deleted.
     Change(Vec<(u8, bool)>),
     DeleteAll,
-    /// Compacts up to so many revisions before the newest one.
+    /// Compacts up to this many revisions before the newest one.
     Compact(i64),
     Read,
     LosePlaces,

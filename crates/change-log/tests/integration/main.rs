@@ -1,4 +1,4 @@
-//! Integration tests of the change log, against an in-memory model of a cluster.
+//! Tests the change log against an in-memory model of a cluster.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! What the log costs with writes like those of Kubernetes.
+//! Measures the log's CPU time and size under a workload like that of Kubernetes.
 
 use crate::model::Log;
 use change_log::merge;
@@ -9,13 +9,13 @@ use test_support::etcd_content::Store;
 const NODES: u64 = 100;
 const PODS: u64 = 3000;
 
-/// A number that looks random, and is the same each time.
+/// Returns a deterministic pseudorandom number.
 fn random(seed: u64) -> u64 {
     let mixed = (seed ^ 0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     (mixed ^ mixed >> 29).wrapping_mul(0x94d0_49bb_1331_11eb) ^ mixed >> 32
 }
 
-/// An object with what all of them have: names, an uid, times, and who wrote which fields.
+/// Builds an object with the usual metadata: names, a UID, timestamps and managed fields.
 fn object(kind: &str, name: &str, created: u64, changed: u64, status_bytes: usize) -> Vec<u8> {
     let uid = random(created ^ name.len() as u64);
     let mut text = format!(
@@ -52,7 +52,7 @@ fn object(kind: &str, name: &str, created: u64, changed: u64, status_bytes: usiz
     text.into_bytes()
 }
 
-/// The writes of one second: Leases, the state of nodes, pods that come, change and go, and Events.
+/// Applies one second of writes: Leases, node status, pod churn and Events.
 fn second(store: &mut Store, now: u64) {
     for node in (now % 10..NODES).step_by(10) {
         let key = format!("/registry/leases/kube-node-lease/node-{node}");
@@ -81,7 +81,7 @@ fn second(store: &mut Store, now: u64) {
     }
 }
 
-/// Processor time of this thread, in milliseconds.
+/// Returns this thread's CPU time in milliseconds.
 fn cpu_ms() -> f64 {
     let times = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     times.split(' ').next().unwrap().parse::<f64>().unwrap() / 1e6
@@ -101,13 +101,13 @@ fn what_an_hour_of_a_cluster_with_a_hundred_nodes_costs() {
         let before = cpu_ms();
         log.read_file(&file);
         read_ms.push(cpu_ms() - before);
-        // As the API server does it: up to where it was five minutes ago.
+        // Like the API server, compact up to the revision of five minutes ago.
         if compacted > 0 {
             store.compact(compacted);
         }
         compacted = store.revision;
     }
-    // The first reading also looks at everything that there is.
+    // The first reading also scans the entire database.
     read_ms.remove(0);
     read_ms.sort_by(f64::total_cmp);
     let all = log.in_order();

@@ -1,4 +1,4 @@
-//! A cluster that remembers everything, and a log of it in memory.
+//! Models a cluster that remembers every version of every key, and an in-memory log of it.
 #![allow(dead_code)]
 
 use change_log::key_index::{Places, Table};
@@ -31,7 +31,7 @@ impl Default for Cluster {
     }
 }
 
-/// The key of a record. It has less than 128 bytes.
+/// Returns a record's key, which must be shorter than 128 bytes.
 fn key_of(record: &[u8]) -> &[u8] {
     &record[2..2 + usize::from(record[1])]
 }
@@ -41,14 +41,14 @@ impl Cluster {
         format!("/registry/pods/{number}").into_bytes()
     }
 
-    /// The record of a key at a revision, and its revision.
+    /// Returns the record that a key had at a revision, with the revision that wrote it.
     pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<(i64, Option<Vec<u8>>)> {
         let versions = self.versions.get(key)?;
         let newest = versions.iter().rfind(|(at, _)| *at <= revision)?;
         newest.1.clone().map(|record| (newest.0, Some(record)))
     }
 
-    /// One transaction. A key is changed once, as etcd demands it.
+    /// Applies one transaction. Each key changes at most once, as etcd requires.
     pub(crate) fn change(&mut self, changes: &[(u8, bool)]) {
         let main = self.revision + 1;
         let mut sub = 0;
@@ -108,7 +108,7 @@ impl Cluster {
         *sub += 1;
     }
 
-    /// Removes what etcd removes: of each key all records up to the revision but its newest put.
+    /// Compacts as etcd does: of each key's records up to the revision, only a final put remains.
     pub(crate) fn compact(&mut self, to: i64) {
         if to <= self.compacted {
             return;
@@ -157,7 +157,7 @@ impl Cluster {
 #[derive(Default)]
 pub(crate) struct Log {
     pub(crate) files: BTreeMap<String, (SegmentName, Head, Vec<u8>)>,
-    /// The table of all places, and that of the recent ones.
+    /// The key index: its full table, and the table of recent changes.
     pub(crate) places: Option<(Vec<u8>, Option<Vec<u8>>)>,
     pub(crate) read_up_to: i64,
     pub(crate) reads: i64,
@@ -186,7 +186,7 @@ impl Log {
         self.in_order().into_iter().map(open).collect()
     }
 
-    /// Reads a minute after the last reading.
+    /// Reads the cluster a minute after the previous reading.
     pub(crate) fn read(&mut self, cluster: &Cluster) {
         self.read_file(&cluster.database());
         self.read_up_to = cluster.revision;
@@ -257,7 +257,7 @@ impl Log {
         }
     }
 
-    /// Merges the first two segments that follow one another. Returns whether there were some.
+    /// Merges the first two adjacent segments. Returns `false` if there are none.
     pub(crate) fn merge(&mut self) -> bool {
         let all = self.segments();
         let names: Vec<_> = self

@@ -1,9 +1,10 @@
-//! Segments that are damaged, of another life of the cluster, or have long values.
+//! Tests that segments handle corruption, new cluster incarnations, and large values and
+//! transactions.
 
 use crate::model::{Cluster, Log};
 use change_log::{Database, History, Segment, SegmentError, Start, State, has_same_past, merge};
 
-/// Some keys with several versions, read twice.
+/// Returns a cluster whose keys have several versions, and a log that has read it twice.
 fn logged() -> (Cluster, Log) {
     let (mut cluster, mut log) = (Cluster::default(), Log::default());
     for round in 0..20u8 {
@@ -96,7 +97,7 @@ fn another_life_of_the_cluster_begins_a_history_of_its_own() {
     assert_eq!(start(&cluster, 0).life.number, 1, "it continues");
     assert_eq!(start(&cluster, 7).life.number, 2, "another cluster ID");
     assert_eq!(start(&Cluster::default(), 0).life.number, 2, "emptied");
-    // Restored from a backup, and then changed in another way.
+    // A cluster that was restored from a backup and then diverged.
     let (mut restored, _) = logged();
     restored.put(b"other", b"");
     assert_eq!(start(&restored, 0).life.number, 1, "the same up to here");
@@ -122,7 +123,7 @@ fn a_cluster_has_the_same_past_as_itself_and_not_as_one_that_was_built_in_its_pl
             cluster.put(&key, value);
         }
     };
-    // Several pages.
+    // The larger sizes span several pages.
     for size in [1, 6, 7, 8, 50, 300] {
         let mut old = Cluster::default();
         assert_eq!(same(&old, &old), None);
@@ -134,7 +135,7 @@ fn a_cluster_has_the_same_past_as_itself_and_not_as_one_that_was_built_in_its_pl
             old.compact(compacted.min(old.revision));
             let file = old.database();
             let now = Database::open(&file).unwrap();
-            // Where all that is old was compacted, nothing is left to compare.
+            // Compaction can remove every record that the two databases have in common.
             let is_comparable = compacted == 0;
             let found = has_same_past(&now, &before).unwrap();
             assert_ne!(found, Some(false), "{size} {later}");

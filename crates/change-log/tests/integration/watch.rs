@@ -1,4 +1,4 @@
-//! Properties of the log that a watch feeds, for random streams of events.
+//! Tests that a log fed by random watch events dates each change correctly and accepts no gap.
 
 use change_log::key_index::{Places, Table};
 use change_log::{
@@ -34,7 +34,7 @@ fn changes(revision: i64, keys: usize, received_at: Timestamp) -> Vec<WatchedCha
     all
 }
 
-/// The start of a log for an empty etcd, and its places.
+/// Returns the start of a log for an empty etcd, and its key index.
 fn empty_log() -> (Start, Places<'static>) {
     let file = write(&Store::default().database(), &Options::default());
     let database = Database::open(&file).unwrap();

@@ -1,5 +1,5 @@
-//! The seeds of the fuzz targets: made here, so that they are never stale, and tried here, so that a
-//! seed that once crashed never does again.
+//! Tests that the seeds of the fuzz targets are up to date, and that no input in the corpus causes
+//! a panic.
 
 use etcd_file::Scratch;
 use etcd_file::check::{Origin, check};
@@ -41,7 +41,8 @@ fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     };
     let mut snapshot = b"0123456789abcdef".repeat(32);
     snapshot.extend([7; 32]);
-    // Puts, a deletion and a transaction, each after its length; their length is in the last two bytes.
+    // Length-prefixed puts, a deletion and a transaction. The file's last two bytes hold their
+    // total length.
     let requests: &[&[u8]] = &[
         b"\x22\x06\x0a\x01a\x12\x01v",
         b"\x22\x08\x0a\x01b\x12\x01v\x18\x07",

@@ -1,4 +1,4 @@
-//! Files that somebody or something has damaged on purpose: told, in bounded work, never a panic.
+//! Tests that malformed databases are reported with bounded work and never cause a panic.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -114,8 +114,8 @@ fn every_field_of_a_meta_out_of_range_is_told_or_falls_back_to_the_other_meta() 
                 }
                 let told = structure_errors(&file);
                 let unchanged = file == whole;
-                // No free list is what the sample says already; root 3 is a page of it, and a root of
-                // another tree is a matter of content.
+                // The sample has no free list to begin with. Page 3 exists, so a root of 3 is valid
+                // in structure and wrong only in content.
                 if !unchanged && (offset, value) != (32, 3) {
                     assert_ne!(told, "", "offset {offset}, value {value}, {right_checksum}");
                 }
@@ -165,12 +165,12 @@ fn every_field_of_a_page_out_of_range_is_told_with_its_page() {
                     let mut file = whole.clone();
                     put(&mut file, at + offset, &value.to_le_bytes()[..width]);
                     let told = structure_errors(&file);
-                    // 2^30 is 0 in two bytes: an empty leaf page, which is no damage to see by itself,
-                    // or a branch page without children, which is.
+                    // 2^30 truncates to 0 in two bytes. An empty leaf page is valid, but a branch
+                    // page without children is not.
                     let empty_leaf = flag == 2 && (offset, value) == (10, 1 << 30);
                     if !empty_leaf {
                         let named = format!("page {page}, ");
-                        // A wrong child is told of the page it names.
+                        // An invalid child pointer is reported for the page that it points to.
                         let named = told.contains(&named) || flag == 1 && offset >= 40;
                         assert!(
                             named,
@@ -196,7 +196,8 @@ fn cycles_and_shared_pages_are_told_and_not_followed() {
                 continue;
             }
             let told = structure_errors(&file);
-            // A branch that jumps over a level loses keys, and shares no page: only the depth tells.
+            // A branch that skips a level loses keys but shares no page, so only the depth reveals
+            // it.
             let uneven = check_bytes(&file)
                 .structure
                 .of(Severity::Warning)
@@ -225,7 +226,7 @@ fn overflow_over_pages_in_use_is_told() {
 #[test]
 fn keys_out_of_order_are_told_with_page_and_bucket() {
     let mut file = sample();
-    // In the second element's key of a leaf of bucket "key", the main revision.
+    // Zero the main revision in the second key of a leaf of bucket "key".
     let page = pages_with(&file, 2)
         .into_iter()
         .find(|page| {
@@ -291,7 +292,7 @@ fn inline_buckets_that_lie_are_told() {
     let tree = Tree::from([(b"meta".to_vec(), values([("key", "value")]))]);
     let whole = write(&tree, &options);
     let page = 2 * 4096;
-    // Behind page header, one element and the name "meta" comes the bucket's header, then its page.
+    // The page header, one element and the name "meta" precede the bucket's header and its page.
     let inline = page + 16 + 16 + 4 + 16;
     for (at, bytes, told) in [
         (inline, &[9u8][..], "inline bucket page has ID 9"),
@@ -326,7 +327,7 @@ fn free_lists_that_lie_are_told() {
         };
         write(&Store::default().database(), &options)
     };
-    // Pages 0, 1 metas, 2 the list, 3 the tree, from 4 on unused.
+    // Pages 0 and 1 are meta pages, 2 is the free list, 3 is the tree, and the rest are unused.
     assert_eq!(structure_errors(&list(vec![4, 5], 2)), "");
     for (ids, unused, told) in [
         (vec![5, 4], 2, "free list is not sorted"),
@@ -354,7 +355,7 @@ fn free_lists_that_lie_are_told() {
         let found = structure_errors(&file);
         assert!(found.contains(told), "expected {told:?} in {found:?}");
     }
-    // With 65,535 ids or more their number stands in front of them.
+    // A free list of 65,535 or more IDs stores its count before them.
     let many: Vec<u64> = (0x21..0x21 + 0x10000).collect();
     let file = {
         let mut ids = vec![many.len() as u64];

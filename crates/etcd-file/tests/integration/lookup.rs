@@ -1,4 +1,4 @@
-//! The values of a few keys in a database.
+//! Tests that individual keys can be looked up without reading the entire database.
 
 use etcd_file::ReadAt;
 use etcd_file::keyspace::{newest_values, values_at};
@@ -8,7 +8,7 @@ use std::io;
 use test_support::bolt_file::{Options, write};
 use test_support::etcd_content::Store;
 
-/// Counts what is read.
+/// A file that counts the bytes read from it.
 struct Counting {
     file: Vec<u8>,
     read_bytes: Cell<u64>,

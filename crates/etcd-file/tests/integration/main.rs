@@ -1,4 +1,4 @@
-//! Integration tests of the readers and writers of etcd's file formats.
+//! Tests the readers and writers of etcd's file formats.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,5 @@
-//! Databases from which records are missing, as in a copy of the file of a running member.
+//! Tests that the check detects missing records, as in a database file that was copied from a
+//! running member.
 
 use etcd_file::check::{Checked, Origin, check};
 use etcd_file::finding::{Findings, Severity};
@@ -23,7 +24,7 @@ fn errors(findings: &Findings) -> Vec<String> {
     errors.map(ToString::to_string).collect()
 }
 
-/// What is missing from a database that is intact otherwise.
+/// Returns the errors about missing records, and asserts that there are no others.
 fn missing(tree: &Tree) -> String {
     let checked = checked(&write(tree, &Options::default()));
     assert_eq!(errors(&checked.structure), [""; 0]);
@@ -73,7 +74,7 @@ fn a_compaction_removes_records_and_nothing_is_missing() {
         store.put(b"b", b"again");
         store.compact(compacted);
         assert_eq!(missing(&store.database()), "", "{compacted}");
-        // Until etcd has removed them all.
+        // A compaction that has not finished yet.
         let mut tree = store.database();
         set(&mut tree, "meta", "finishedCompactRev", revision(1, 0));
         assert_eq!(missing(&tree), "", "{compacted}");

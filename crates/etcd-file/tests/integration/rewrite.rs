@@ -1,4 +1,5 @@
-//! What a change of a database leaves: the same elements as before, with the change, in a file without a fault.
+//! Tests that rewriting a database applies the change, preserves all other elements and produces a
+//! valid file.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -39,7 +40,7 @@ fn apply(file: &[u8], change: impl FnOnce(&mut Rewrite<'_, '_>)) -> Vec<u8> {
     changed
 }
 
-/// All elements, after a check that finds nothing.
+/// Returns all elements, and asserts that the structural check has no findings.
 fn contents(file: &Vec<u8>) -> BTreeMap<Vec<u8>, Entries> {
     let bolt = Bolt::open(file).unwrap();
     let mut findings = Findings::default();
@@ -96,7 +97,7 @@ fn changed_as_expected(tree: &Tree, options: &Options) {
         .or_default()
         .insert(b"99999999".to_vec(), Vec::new());
     assert_eq!(contents(&changed), expected);
-    // What was changed once can be changed again, also without a single page of the first writer.
+    // A rewritten file can be rewritten again, even if none of its original pages remain.
     let again = apply(&changed, |rewrite| {
         rewrite.append(b"key", b"99999999x", &[1; 9000]).unwrap();
     });

@@ -1,4 +1,4 @@
-//! Which parts of a database a copy can leave out.
+//! Tests that the unused pages of a database are found correctly and with few reads.
 
 use etcd_file::ReadAt;
 use etcd_file::bolt::{Bolt, unused_blocks, unused_blocks_with_few_reads};
@@ -24,7 +24,7 @@ impl ReadAt for Counted {
 fn the_unused_pages_are_found_without_a_request_to_the_disk_for_each_page() {
     let mut store = Store::default();
     for number in 0..2000usize {
-        // Some are longer than what is read at once.
+        // Some values are longer than a single read.
         let bytes = if number % 500 == 7 {
             1_200_000
         } else {

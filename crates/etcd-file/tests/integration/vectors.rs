@@ -1,4 +1,5 @@
-//! The published test vectors of etcd and bbolt.
+//! Tests that hashes and findings match the published test vectors of etcd and bbolt, and that
+//! inconsistent content is reported.
 
 use etcd_file::bolt::Bolt;
 use etcd_file::check::{Checked, Origin, check};

@@ -1,4 +1,5 @@
-//! Tests on a real Kubernetes control plane with simulated nodes, whose pods run as local processes.
+//! Tests etcd-lifeboat on a real Kubernetes control plane with simulated nodes, whose pods run as
+//! local processes.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,5 @@
-//! Each command in the documentation works as it is written: in the order of the pages, on a real API server and its nodes.
+//! Tests that the commands in the documentation work as written, in page order, on a real API
+//! server and its nodes.
 
 use crate::support::cluster::{Operated, bare_cluster, get};
 use crate::support::manual::{Shell, blocks, page};
@@ -39,7 +40,7 @@ fn each_command_in_the_pages_works_as_it_is_written() {
     let Some(shell) = Shell::new(&cluster) else {
         return;
     };
-    // Its rights may go before it does.
+    // The operator's permissions may be deleted before its pods.
     cluster.may_be_refused = true;
     let gone = |cluster: &Operated| {
         wait_until("its namespace to go", || {

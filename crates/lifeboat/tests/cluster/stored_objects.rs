@@ -1,4 +1,4 @@
-//! Objects out of backups, beside a real API server.
+//! Tests that every object decoded from a backup matches what a real API server serves.
 
 use crate::simulator::options;
 use crate::support::node::{lifeboat, told};
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use test_support::kubernetes::cluster::Cluster;
 use test_support::kubernetes::examples::{Example, upstream_examples};
 
-/// Asks the API server. `None` if it refuses.
+/// Lists `path`, or creates `body` there. Returns `None` if the API server refuses.
 fn ask(cluster: &Cluster, path: &str, body: Option<Vec<u8>>) -> Option<Value> {
     let request = Request::new(path);
     let request = match body {
@@ -20,7 +20,7 @@ fn ask(cluster: &Cluster, path: &str, body: Option<Vec<u8>>) -> Option<Value> {
     serde_json::from_str(&answer.ok()?).ok()
 }
 
-/// Where the API server serves the objects of a version: `/apis/apps/v1`.
+/// Returns the path of an API version, such as `/apis/apps/v1`.
 fn root_of(api_version: &str) -> String {
     let root = if api_version.contains('/') {
         "apis"
@@ -30,7 +30,7 @@ fn root_of(api_version: &str) -> String {
     format!("/{root}/{api_version}")
 }
 
-/// The resources of a version that can be listed, by their kinds: plural, and whether they are in namespaces.
+/// Maps each listable kind of an API version to its plural and whether it is namespaced.
 fn resources(cluster: &Cluster, api_version: &str) -> BTreeMap<String, (String, bool)> {
     let all = ask(cluster, &root_of(api_version), None).unwrap_or_default();
     let all = all["resources"].as_array().cloned().unwrap_or_default();
@@ -96,7 +96,7 @@ fn every_object_in_a_backup_reads_as_kubectl_shows_it() {
             .entry(api_version.clone())
             .or_insert_with(|| resources(&cluster, &api_version));
         let Some((plural, _)) = known.get(&kind) else {
-            // Stored, and not served: such as the ranges of addresses.
+            // Some objects, such as IP range allocations, are stored but not served.
             continue;
         };
         let items = served

@@ -1,5 +1,4 @@
-//! Databases that change each minute, and how a change log takes them.
-// Each test file uses a part of it.
+//! Builds databases that change every minute, and feeds them to a change log.
 #![allow(dead_code)]
 
 use change_log::State;
@@ -16,14 +15,15 @@ use test_support::etcd_content::Store;
 pub(crate) const CLUSTER: u64 = 7;
 pub(crate) const MINUTE_S: i64 = 60;
 pub(crate) const PER_MINUTE: i64 = 9;
-/// Readings of the test. They are in several hours, so some segments are merged.
+/// The minutes at which the tests read a database. They span several hours, so some segments are
+/// merged.
 pub(crate) const READINGS: [i64; 9] = [5, 10, 15, 20, 58, 62, 67, 121, 125];
 
 pub(crate) fn log_in(dir: &Path) -> ChangeLog {
     ChangeLog::of(&Repository::open(dir).unwrap())
 }
 
-/// The log, and all its events.
+/// Returns the log and the events that it reports.
 pub(crate) fn observed_in(dir: &Path) -> (ChangeLog, Arc<Mutex<Vec<ChangeLogEvent>>>) {
     let events = Arc::new(Mutex::new(Vec::new()));
     let all = events.clone();
@@ -35,12 +35,12 @@ pub(crate) fn at(minute: i64) -> Timestamp {
     Timestamp::from_second(1_800_000_000 + minute * MINUTE_S).unwrap()
 }
 
-/// Takes a database of a minute, while almost all space can be used.
+/// Feeds the database of `minute` to the log, with almost no space reserved.
 pub(crate) fn take(log: &ChangeLog, database: &[u8], minute: i64) -> Result<Taken, ChangeLogError> {
     take_later(log, database, minute, minute, 1)
 }
 
-/// Takes a database of a minute at a later one, while so many bytes must stay free.
+/// Feeds the database of `minute` to the log at minute `now`, keeping `reserve_bytes` free.
 pub(crate) fn take_later(
     log: &ChangeLog,
     database: &[u8],
@@ -54,7 +54,7 @@ pub(crate) fn take_later(
     };
     let writer = loop {
         match log.writer(Some(reserve_bytes), at(now), Arc::new(Silent)) {
-            // A process that another test starts has the lock, too, until it runs its program.
+            // A child that another test has forked also holds the lock until it calls exec.
             Err(ChangeLogError::Locked) => std::thread::sleep(Duration::from_millis(10)),
             writer => break writer?,
         }
@@ -65,7 +65,8 @@ pub(crate) fn take_later(
     Ok(taken)
 }
 
-/// The database after so many minutes. In each, some keys change, and one is deleted. An hour of history is kept.
+/// Returns the store after `minutes`. Each minute changes some keys and deletes one. Compaction
+/// retains an hour of history.
 pub(crate) fn store(minutes: i64) -> Store {
     let mut store = Store::default();
     for minute in 0..minutes {
@@ -87,7 +88,7 @@ pub(crate) fn database(minutes: i64) -> Vec<u8> {
     write(&store(minutes).database(), &Options::default())
 }
 
-/// The log has every change up to a minute, as if nothing had happened.
+/// Asserts that the log is readable and, unless it has gaps, has the changes up to `minute`.
 pub(crate) fn assert_whole(log: &ChangeLog, minute: i64) {
     let (history, problems) = log.history(None).unwrap();
     assert!(problems.is_empty(), "{problems:?}");
@@ -102,7 +103,7 @@ pub(crate) fn assert_whole(log: &ChangeLog, minute: i64) {
     }
 }
 
-/// A database after so many minutes, whose changes take 16 KiB a minute in the log and on the disk: they cannot be compressed.
+/// Returns a database with 16 KiB of incompressible changes per minute.
 pub(crate) fn noisy_database(minutes: i64) -> Vec<u8> {
     let mut store = Store::default();
     let mut state = 0x9e37_79b9_7f4a_7c15u64;

@@ -1,4 +1,5 @@
-//! The change log on a disk: what a crash, a full disk or damage leaves (`change_log_space`: one that is nearly full), and what a real etcd says about the same history.
+//! Tests that the change log on disk survives crashes, a full disk and corruption, and that it
+//! agrees with a real etcd about each key's history.
 
 mod fixture;
 mod requests;
@@ -22,7 +23,7 @@ use test_support::etcd_content::Store;
 use test_support::etcd_server::Server;
 use test_support::faulty_disk::{FaultyDisk, Filesystem};
 
-/// Does all readings in a process that a fault ends or disturbs. Only the last lines of the test run in it.
+/// Names the directory in which a child process runs all readings while a fault is injected.
 const CHILD: &str = "LIFEBOAT_TEST_CHANGE_LOG_IN";
 
 fn readings_in(dir: &Path, variable: &str, fault: &str) -> std::process::Output {
@@ -47,7 +48,7 @@ fn the_readings_of_another_process() {
     };
     let log = log_in(Path::new(&dir));
     for minute in READINGS {
-        // A full disk must not end anything.
+        // A full disk fails one reading; the later ones must still run.
         if let Err(error) = take(&log, &database(minute), minute) {
             println!("failed: {error}");
         }
@@ -99,7 +100,7 @@ fn a_disk_that_is_full_at_any_step_fails_a_reading_and_not_the_next_one() {
         let log = log_in(dir.path());
         assert_eq!(take(&log, &database(125), 125).unwrap().gap, None, "{step}");
         assert_whole(&log, 125);
-        // A note that is not written fails nothing. It has six steps.
+        // One optional file takes six steps to write, and failing to write it is not an error.
         harmless = match String::from_utf8_lossy(&output.stdout).contains("failed: ") {
             true => 0,
             false => harmless + 1,
@@ -133,14 +134,14 @@ fn a_damaged_segment_is_set_aside_and_taken_again_or_shown_as_a_gap() {
     let taken = take(&log, &database(15), 15).unwrap();
     assert_eq!((damaged(), taken.gap), (1, None));
     assert_whole(&log, 15);
-    // Its changes are compacted by now.
+    // etcd has compacted this segment's changes, so they cannot be read again.
     cut(&path(1));
     let taken = take(&log, &database(200), 200).unwrap();
-    // The first one is removed now.
+    // The second event reports that the first corrupt segment was removed.
     assert_eq!(damaged(), 2);
     assert!(taken.gap.is_some());
     assert_eq!(log.reach().unwrap().unwrap().gaps, 1);
-    // Damage to the places is no harm.
+    // A corrupt key index is rebuilt.
     for name in ["places", "places.recent"] {
         let _ = std::fs::write(dir.path().join(".changes").join(name), "damaged");
     }
@@ -172,7 +173,7 @@ fn kinds_that_nobody_wants_are_left_out_and_what_the_log_has_of_them_goes() {
     let without = log.clone().without(Some(secrets));
     take(&without, &database(10), 10).unwrap();
     assert!(!knows("secrets", 8) && knows("pods", 8));
-    // A server that cannot ask the cluster yet goes on as before.
+    // A server that cannot reach the API server yet keeps the previous exclusions.
     take(&log, &database(15), 15).unwrap();
     assert!(!knows("secrets", 13) && knows("pods", 13));
     // After two days, the segments of a day are merged.
@@ -184,7 +185,8 @@ fn kinds_that_nobody_wants_are_left_out_and_what_the_log_has_of_them_goes() {
     assert!(knows("secrets", later + 3) && knows("pods", later + 3));
 }
 
-/// Such as a snapshot that took so long that the member was read meanwhile, and the newest backup after a start.
+/// An earlier state can be a slow snapshot that a later reading has overtaken, or the newest
+/// backup, which is read again after a restart.
 #[test]
 fn an_earlier_state_adds_nothing_and_another_life_begins_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -218,14 +220,14 @@ fn one_process_writes() {
     ));
 }
 
-/// Lets the disk, and not the memory, answer who reads a file next.
+/// Drops a file from the page cache, so that the next read goes to the disk.
 fn forget_cached(file: &Path) {
     let file = std::fs::File::open(file).unwrap();
     file.sync_all().unwrap();
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
 }
 
-/// Damages a segment on its disk, which then answers with an error: btrfs notices that the device has other data than was written.
+/// Corrupts a segment on the device. Reads then fail, because btrfs detects the checksum mismatch.
 fn damage(disk: &FaultyDisk, segment: &Path, from_block: usize) {
     disk.sync();
     assert!(disk.corrupt(segment, from_block, 1) > 0);
@@ -255,9 +257,9 @@ fn one_bad_sector_costs_one_part_of_the_log_and_the_log_goes_on() {
         take(&log, &noisy_database(minute), minute).unwrap();
     }
     assert_eq!(log.reach().unwrap().unwrap().gaps, 0);
-    // Another one, which is found when the segments of an hour are merged.
+    // Corruption in a second segment is found when the hour's segments are merged.
     damage(&disk, &path_of(&log, disk.path(), 1), 3);
-    // An hour after it was found, the first one is removed.
+    // The first corrupt segment is removed an hour after it was found.
     for minute in [70, 75, 85] {
         take(&log, &noisy_database(minute), minute).unwrap();
     }
@@ -285,7 +287,7 @@ fn a_part_that_cannot_be_read_for_a_while_comes_back() {
     for minute in [5, 10, 15] {
         take(&log, &database(minute), minute).unwrap();
     }
-    // The newest one of all, and the only one that has these changes when etcd has compacted them.
+    // Once etcd has compacted these changes, only the newest segment has them.
     let newest = path_of(&log, dir.path(), 2);
     let healthy = std::fs::read(&newest).unwrap();
     std::fs::write(&newest, "other data").unwrap();
@@ -321,7 +323,7 @@ fn a_bad_sector_in_the_places_costs_nothing() {
     };
     let log = log_in(disk.path());
     take(&log, &noisy_database(1000), 5).unwrap();
-    // Made again, the first file has all keys, with 20 bytes for each.
+    // After a rebuild, the first index file has all keys, at 20 bytes each.
     for name in ["places", "places.recent"] {
         std::fs::remove_file(disk.path().join(".changes").join(name)).unwrap();
     }
@@ -344,14 +346,14 @@ fn a_damaged_part_that_cannot_be_removed_does_not_end_the_log() {
     }
     let newest = path_of(&log, disk.path(), 1);
     std::fs::write(&newest, "damaged").unwrap();
-    // Not even root can remove it then.
+    // Not even root can remove an immutable file.
     let chattr = |how: &str| {
         let changed = Command::new("chattr").arg(how).arg(&newest).status();
         assert!(changed.unwrap().success());
     };
     chattr("+i");
     for minute in [15, 20, 70, 75] {
-        // The changes are taken, and what cannot be removed is reported.
+        // The changes are logged, and the failed removal is reported.
         let problem = take(&log, &database(minute), minute).unwrap_err();
         assert!(problem.to_string().contains("cannot remove"), "{problem}");
     }
@@ -374,7 +376,8 @@ fn a_backup_whose_changes_are_lost_is_not_taken_for_another_cluster() {
     assert_eq!((taken.gap, taken.is_new_life), (None, false));
 }
 
-/// A run that needed space took it from the log and failed, and the server that starts again reads the newest backup again.
+/// A backup run shortened the log to free space and then failed. After a restart, the server reads
+/// the newest backup again.
 #[test]
 fn a_backup_from_before_the_beginning_of_the_log_is_not_taken_for_another_cluster() {
     for backup_at in [12, 15] {
@@ -395,7 +398,7 @@ fn a_backup_from_before_the_beginning_of_the_log_is_not_taken_for_another_cluste
     }
 }
 
-/// What a real etcd does with transactions, range deletions, leases and compactions.
+/// Covers transactions, range deletions, leases and compactions.
 #[test]
 fn the_log_has_what_a_real_etcd_had_at_each_revision() {
     if require_usual().is_none() {
@@ -436,7 +439,7 @@ fn the_log_has_what_a_real_etcd_had_at_each_revision() {
             let snapshot = std::fs::read(server.snapshot(&format!("{round}.db"), &[])).unwrap();
             let taken = take(&log, &snapshot[..snapshot.len() - 32], round * 5).unwrap();
             assert_eq!((taken.gap, taken.is_new_life), (None, false));
-            // As the API server does it: up to where etcd was one reading before.
+            // Like the API server, compact up to an earlier revision.
             client.compact(revision - 10);
         }
         let (history, problems) = log.history(None).unwrap();

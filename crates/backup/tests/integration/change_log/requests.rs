@@ -1,4 +1,5 @@
-//! A command that asks the server for the newest changes sees success only if the server reports it.
+//! Tests that a command that asks the server for the newest changes sees success only if the server
+//! reports it.
 
 use crate::change_log::fixture::{at, database, log_in, take};
 use disk::progress::Silent;

@@ -1,4 +1,5 @@
-//! The space of the change log: what a disk that is nearly full costs, and what it does not.
+//! Tests that the change log never fills the disk, and loses history only in a lasting shortage of
+//! space.
 
 use crate::change_log::fixture::{
     READINGS, assert_whole, database, log_in, noisy_database, observed_in, take, take_later,
@@ -14,7 +15,7 @@ fn changes_that_would_fill_the_disk_are_refused() {
     let log = log_in(disk.path());
     take(&log, &noisy_database(5), 5).unwrap();
     disk.leave_free(2);
-    // They have 3 MiB.
+    // These changes take 3 MiB.
     let refused = take(&log, &noisy_database(200), 10).unwrap_err();
     assert!(
         matches!(refused, ChangeLogError::NoRoom { .. }),
@@ -23,7 +24,7 @@ fn changes_that_would_fill_the_disk_are_refused() {
     assert_eq!(take(&log, &noisy_database(30), 15).unwrap().gap, None);
 }
 
-/// More than any disk has: nothing is free above it.
+/// A reserve larger than any disk, which simulates a shortage of space.
 const ALL: u64 = u64::MAX / 2;
 
 #[test]
@@ -36,7 +37,7 @@ fn a_young_log_has_no_gap_when_the_disk_is_short_of_space_for_a_while() {
     }
     assert_eq!(log.reach().unwrap().unwrap().gaps, 0);
     assert_whole(&log, 20);
-    // One that begins in a shortage goes on, too.
+    // A log that starts during a shortage also continues.
     let dir = tempfile::tempdir().unwrap();
     let log = log_in(dir.path());
     for minute in [5, 10, 15] {
@@ -75,7 +76,7 @@ fn restarts_in_a_shortage_cost_no_history() {
         take(&log, &database(2 * hour + 1), hour * 60).unwrap();
     }
     let before = log.reach().unwrap().unwrap();
-    // A day later, there was no newer backup. Each start reads it again, and then the member.
+    // A day later, there is still no newer backup. Each restart reads that backup, then the member.
     let (backup_at, now) = (29 * 60, 54 * 60);
     for restart in 0..4 {
         take_later(&log, &database(59), backup_at, now + restart, ALL).unwrap();
@@ -102,7 +103,7 @@ fn a_backup_that_is_being_made_takes_space_and_costs_no_history() {
     assert_eq!((now.since, now.gaps), (before.since, 0));
     assert!(now.until > before.until);
     assert_eq!(*events.lock().unwrap(), []);
-    // A shortage that lasts for days costs the oldest changes, and is reported.
+    // A shortage that lasts for days removes the oldest changes, and is reported.
     for day in 1..5 {
         take(&log, &noisy_database(130 + day), 130 + day * 24 * 60).unwrap();
     }

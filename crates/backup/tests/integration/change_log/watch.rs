@@ -1,4 +1,5 @@
-//! A log that is fed by a watch is compared with one that is fed by snapshots of the same member.
+//! Tests that a log fed by a watch matches one fed by snapshots of the same member, and that it
+//! handles reconnects, bursts and a lost quorum.
 
 use crate::change_log::fixture::{log_in, observed_in};
 use backup::change_feed::follower::{Connected, Follower};

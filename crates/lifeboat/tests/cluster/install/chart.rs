@@ -1,4 +1,5 @@
-//! The Helm chart has the same objects as the manifests, and says which of its values is wrong.
+//! Tests that the Helm chart renders the same objects as `manifests`, and rejects invalid values by
+//! name.
 
 use crate::support::node::{lifeboat, told};
 use serde_json::Value;
@@ -152,7 +153,7 @@ fn the_chart_says_which_value_is_wrong() {
     }
 }
 
-/// The objects of a stream of YAML, whatever their order is.
+/// Returns the objects of a YAML stream as a set, ignoring their order.
 fn objects(yaml: &str) -> std::collections::BTreeSet<String> {
     yaml.split("---\n")
         .map(|object| serde_saphyr::from_str::<Value>(object).unwrap_or_default())

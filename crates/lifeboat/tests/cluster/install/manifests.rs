@@ -1,4 +1,4 @@
-//! Installed as its documentation says: by its manifests, on a real API server.
+//! Tests that the documented installation, with manifests or Helm, works on a real API server.
 
 use crate::support::cluster::{
     IMAGE, METRICS, Operated, SHARED_MACHINE, bare_cluster, cluster, get, kept, manifests, stale,
@@ -13,7 +13,7 @@ use test_support::kubernetes::binaries;
 use test_support::kubernetes::faults::Fault;
 use test_support::kubernetes::openshift::Flavour;
 
-/// Tells of a node with somebody's token; says what is refused.
+/// Patches a node's `NodeBackup` status with this token. Returns the error if it is denied.
 fn tell_as(cluster: &Operated, token: &str, node: &str) -> Result<(), String> {
     let config = std::fs::read_to_string(cluster.outside_kubeconfig()).unwrap();
     let user = config.find("users: [").unwrap();
@@ -88,8 +88,8 @@ fn installed_by_its_manifests_it_works_and_takes_over_and_goes_again() {
         (!holds && message.starts_with("3 nodes have")).then_some(())
     });
 
-    // A backup server tells of its own node only, also if somebody has its token.
-    // The changed schedule may still replace the pod, and with it the token.
+    // A backup server's token can report only on its own node, even if it is stolen. The changed
+    // schedule may still replace the pod, and with it the token.
     let token = wait_until("that the token of node-1 is accepted", || {
         let pods = get(
             &cluster,
@@ -118,11 +118,11 @@ fn installed_by_its_manifests_it_works_and_takes_over_and_goes_again() {
         "{refused}"
     );
 
-    // Taken away, it leaves the backups and what says how they are to be made.
+    // Uninstalling keeps the backups and the `Backup` object.
     let path = cluster.dir().join("all.yaml");
     std::fs::write(&path, &all).unwrap();
     let before = kept(&cluster);
-    // Its rights may go before it does.
+    // The operator's permissions may be deleted before its pods.
     cluster.may_be_refused = true;
     let _ = cluster.kubectl_ok(&["delete", "-f", path.to_str().unwrap()]);
     wait_until("its pods to go", || {
@@ -175,7 +175,7 @@ fn what_its_pods_need_beyond_a_restricted_pod_is_this_and_no_more() {
         assert!(output.status.success(), "{}", told(&output));
         String::from_utf8(output.stderr).unwrap().trim().to_string()
     };
-    // What reads etcd's certificates and the node's files, and writes to its disk.
+    // Backup pods read etcd's certificates and the node's files, and write to its disk.
     let master = |path: &str, name: &str| {
         format!(
             "Warning: {path}.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[1].matchExpressions[0].key: \
@@ -191,14 +191,14 @@ fn what_its_pods_need_beyond_a_restricted_pod_is_this_and_no_more() {
              runAsUser=0 (pod must not set runAsUser=0)"
         )
     };
-    // OpenShift's nodes have the older role label only, so it is asked for, too.
+    // OpenShift's nodes have only the older role label, so the affinity includes it.
     assert_eq!(
         warned(get(&cluster, &crate::support::cluster::SET).unwrap()),
         master("spec.template.spec", &container("etcd-backup-server"))
     );
     let job = get(&cluster, &["-n", "etcd-lifeboat", "job", "once-node-1"]).unwrap();
     assert_eq!(warned(job), container("cluster-backup"));
-    // What only asks, on the host's network, since a broken one of the pods must not stop it.
+    // Request pods need only the host network, so that a broken pod network cannot stop them.
     let cron_job = get(&cluster, &["-n", "etcd-lifeboat", "cronjob", "own"]).unwrap();
     assert_eq!(
         warned(cron_job),
@@ -207,7 +207,7 @@ fn what_its_pods_need_beyond_a_restricted_pod_is_this_and_no_more() {
             "Warning: would violate PodSecurity \"restricted:latest\": host namespaces (hostNetwork=true)"
         )
     );
-    // The operator itself needs nothing.
+    // The operator itself meets the restricted level.
     let deployment = manifests(IMAGE, &[])
         .split("---\n")
         .find(|object| object.contains("kind: Deployment\n"))
@@ -234,7 +234,7 @@ fn on_openshift_it_brings_constraints_of_its_own() {
         return;
     };
     cluster.apply(&manifests(IMAGE, &["--openshift"]));
-    // OpenShift denies all traffic that no policy allows, and others do not.
+    // Only OpenShift denies all traffic that no policy allows.
     let allowed = |flags: &[&str]| {
         let text = manifests(IMAGE, flags);
         let mut objects = text.split("---\n");
@@ -257,7 +257,8 @@ fn on_openshift_it_brings_constraints_of_its_own() {
             .any(|backups| !backups.is_empty())
             .then_some(())
     });
-    // A project of the operator's other name belongs to whoever creates it: what is there is not taken for a volume of backups.
+    // On OpenShift, any user can create a project named etcd-lifeboat. Its claims must not be
+    // mistaken for backup volumes.
     cluster.apply("{apiVersion: v1, kind: Namespace, metadata: {name: etcd-lifeboat}}");
     cluster.apply(
         "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: volume-etcd-backup-volume-node-1-0, namespace: etcd-lifeboat, \
@@ -362,7 +363,7 @@ fn a_cluster_of_one_dedicated_server_has_backups_and_can_be_drained() {
     let Some(cluster) = bare_cluster(1, None) else {
         return;
     };
-    // As RKE2 and k3s document it.
+    // The taint that RKE2 and k3s document for dedicated servers.
     let taint = "CriticalAddonsOnly=true:NoExecute";
     let _ = cluster.kubectl_ok(&["taint", "node", "node-1", taint]);
     cluster.apply(&manifests(IMAGE, &[]));
@@ -393,7 +394,7 @@ fn helm_installs_upgrades_and_uninstalls_it() {
         return;
     };
     let kubeconfig = cluster.kubeconfig().to_path_buf();
-    // As elsewhere: what pods that share one machine can't have.
+    // A post-renderer changes the flags that would conflict between pods on one machine.
     let changes = cluster.dir().join("changes");
     let script = format!(
         "#!/bin/sh\nexec sed 's|^\\( *\\)- {METRICS}$|{}|'\n",
@@ -437,10 +438,10 @@ fn helm_installs_upgrades_and_uninstalls_it() {
     };
     uninstall();
     assert!(get(&cluster, &["backup", "default"]).is_some());
-    // Its server can have made another one until it ended.
+    // The server may have taken another backup before it stopped.
     assert!(kept(&cluster)[0].contains(&before[0][0]));
 
-    // The operator has created a CRD that is in the chart, too. Later, the chart finds its own ones.
+    // The first install finds a CRD that the operator created; the second finds the chart's own.
     let rendered = [&rendered[..], &["--set", "crds=true"]].concat();
     for _ in 0..2 {
         run(&[&["install", "etcd-lifeboat", CHART][..], &rendered].concat());

@@ -1,4 +1,4 @@
-//! Tests of installation and upgrades.
+//! Tests installation and upgrades.
 
 mod chart;
 mod manifests;

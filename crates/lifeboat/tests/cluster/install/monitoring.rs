@@ -1,5 +1,7 @@
-//! Metrics with TLS, as `--monitoring` installs them: a real Prometheus finds the servers and the operator as the Prometheus operator tells it to,
-//! and the API server decides who reads them. The cluster has a network of its own, so that each node can have an address.
+//! Tests that a real Prometheus can scrape the TLS metrics that `--monitoring` installs, and that
+//! the API server decides who may read them.
+//!
+//! The cluster runs in a network namespace, so that each node can have its own address.
 
 use crate::support::cluster::{IMAGE, Operated, annotate, bare_cluster, get, kept, manifests};
 use crate::support::node::{http_get, told, wait_until};
@@ -19,10 +21,10 @@ use test_support::requirement::skip;
 use test_support::tools::{MONITORING_CRDS, require_tool};
 
 const NAMESPACE: &str = "etcd-lifeboat";
-/// Of the pods on both nodes.
+/// The pod addresses of the two nodes.
 const ADDRESSES: [&str; 2] = ["192.0.2.11", "192.0.2.12"];
 
-/// A cluster with two nodes, installed with `--monitoring`, which has made its first backups.
+/// Starts a two-node cluster with `--monitoring`, and waits for its first backups.
 fn monitored(prepare: impl Fn(&Operated)) -> Option<(PrivateNetwork, Operated)> {
     for program in ["prometheus", "curl"] {
         if Command::new(program).arg("--version").output().is_err() {
@@ -54,13 +56,12 @@ fn monitored(prepare: impl Fn(&Operated)) -> Option<(PrivateNetwork, Operated)> 
     Some((network, cluster))
 }
 
-/// A token of a service account of the cluster.
 fn token(cluster: &Operated, namespace: &str, account: &str) -> String {
     let created = cluster.kubectl_ok(&["-n", namespace, "create", "token", account]);
     created.trim().to_string()
 }
 
-/// The status and the body of an answer.
+/// Returns the status and body of the response.
 fn https_get(address: &str, path: &str, token: Option<&str>) -> (u16, String) {
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--insecure", "--max-time", "30"])
@@ -74,7 +75,8 @@ fn https_get(address: &str, path: &str, token: Option<&str>) -> (u16, String) {
     (status.parse().unwrap(), body.to_string())
 }
 
-/// What Prometheus finds out about each pod or endpoint (prometheus/prometheus: `discovery/kubernetes`): Debian's program cannot ask itself.
+/// Emulates service discovery (prometheus/prometheus: `discovery/kubernetes`), which Debian's build
+/// of Prometheus cannot do itself.
 fn discovered(cluster: &Operated, is_for_pods: bool) -> Vec<Value> {
     let all = |kind: &str| {
         let all = get(cluster, &["-n", NAMESPACE, kind]).unwrap();
@@ -96,7 +98,7 @@ fn discovered(cluster: &Operated, is_for_pods: bool) -> Vec<Value> {
         for pod in &pods {
             let ports = pod["spec"]["containers"][0]["ports"].as_array();
             let address = pod["status"]["podIP"].as_str().unwrap();
-            // The address of a pod without ports has none.
+            // A pod without ports yields an address without a port.
             let addresses = match ports {
                 None => vec![address.to_string()],
                 Some(ports) => ports
@@ -130,7 +132,8 @@ fn discovered(cluster: &Operated, is_for_pods: bool) -> Vec<Value> {
     found
 }
 
-/// What the Prometheus operator makes of a monitor (`pkg/prometheus/promcfg.go`): of the fields that ours have, and of no others.
+/// Converts a monitor to a scrape config as the Prometheus operator does
+/// (`pkg/prometheus/promcfg.go`). Supports only the fields that our monitors use.
 fn scrape_config(cluster: &Operated, monitor: &Value) -> Value {
     let spec = &monitor["spec"];
     let (kind, endpoints) = match monitor["kind"] == "PodMonitor" {
@@ -151,7 +154,7 @@ fn scrape_config(cluster: &Operated, monitor: &Value) -> Value {
     });
     for (field, value) in endpoints[0].as_object().unwrap() {
         match field.as_str() {
-            // Otherwise the test would take as long.
+            // The real interval would slow the test down.
             "interval" => config["scrape_interval"] = "1s".into(),
             "scheme" => config["scheme"] = value.clone(),
             "tlsConfig" if *value == json!({"insecureSkipVerify": true}) => {
@@ -213,13 +216,13 @@ fn scrape_config(cluster: &Operated, monitor: &Value) -> Value {
     config
 }
 
-/// A real Prometheus; dropping it ends it.
+/// A Prometheus process that is killed on drop.
 struct Prometheus {
     child: Child,
     log: PathBuf,
 }
 
-/// In a network of its own.
+/// A fixed port is safe inside the test's network namespace.
 const PROMETHEUS: &str = "127.0.0.1:9090";
 
 impl Prometheus {
@@ -247,7 +250,6 @@ impl Prometheus {
         prometheus
     }
 
-    /// The answer of its API.
     fn get(&self, path: &str) -> Value {
         let (status, body) = http_get(PROMETHEUS, path);
         assert_eq!(status, 200, "{body}");
@@ -255,7 +257,7 @@ impl Prometheus {
         serde_json::from_str(body).unwrap()
     }
 
-    /// The time series of an expression, each with its value.
+    /// Returns the time series of an expression, each with its value.
     fn query(&self, expression: &str) -> Vec<(Value, String)> {
         let expression: String = expression
             .bytes()
@@ -280,7 +282,7 @@ impl Drop for Prometheus {
     }
 }
 
-/// A certificate as OpenShift makes it for the Service, or cert-manager for an administrator.
+/// Issues a serving certificate, as OpenShift or cert-manager would.
 fn certify(cluster: &Operated) {
     let authority = CertificateAuthority::new();
     let (certificate, key) = authority.issue(Subject {
@@ -304,7 +306,7 @@ fn certify(cluster: &Operated) {
     cluster.apply(&format!("{secret}\n---\n{map}"));
 }
 
-/// The monitors of all clusters but OpenShift, and those of OpenShift, which also check the certificate.
+/// Returns the default monitors, and OpenShift's, which also verify the certificate.
 fn monitors(cluster: &Operated) -> Vec<Value> {
     let installed = || {
         ["podmonitors", "servicemonitors"]
@@ -337,7 +339,7 @@ fn prometheus_finds_all_servers_and_the_operator_and_has_no_alert() {
     });
     let mut configs: Vec<_> = configs.collect();
     assert_eq!(configs.len(), 4);
-    // One more node, which has an address of IPv6 and no server.
+    // Add a node that has an IPv6 address and no server.
     let labels = json!({
         "__meta_kubernetes_pod_ip": "::1",
         "__meta_kubernetes_pod_label_app": "etcd-auto-backup",
@@ -345,7 +347,7 @@ fn prometheus_finds_all_servers_and_the_operator_and_has_no_alert() {
     });
     let found = configs[0]["static_configs"].as_array_mut().unwrap();
     found.push(json!({"targets": ["::1"], "labels": labels}));
-    // Each alert counts as soon as its condition holds.
+    // Make each alert fire as soon as its condition holds.
     let mut rules = Vec::new();
     for rule in all("prometheusrules") {
         let path = cluster.dir().join(format!(
@@ -485,18 +487,18 @@ fn only_those_whom_the_api_server_allows_read_the_metrics_and_nobody_disturbs_a_
         }
     }
     as_documented(&cluster);
-    // Prometheus can also use an account of its own, if that gets the ClusterRole.
+    // Prometheus can also use its own service account, if that is bound to the ClusterRole.
     let _ = cluster.kubectl_ok(&["create", "serviceaccount", "prometheus"]);
     let role = "--clusterrole=etcd-lifeboat-metrics-reader";
     let to = "--serviceaccount=default:prometheus";
     let _ = cluster.kubectl_ok(&["create", "clusterrolebinding", "prometheus", role, to]);
     let own = token(&cluster, "default", "prometheus");
     assert_eq!(https_get(&server, "/metrics", Some(&own)).0, 200);
-    // Whoever has the port of a node to themselves gets only this token: it can do nothing else.
+    // An attacker who binds a node's metrics port gets only this token, which can do nothing else.
     let refused = cluster.kubectl_with_token(&reader, &["get", "pods", "-A"]);
     assert!(told(&refused).contains("forbidden"), "{}", told(&refused));
 
-    // Clients that say nothing, begin and do not go on, or send no TLS at all.
+    // Clients that send nothing, stall in the handshake, or do not use TLS.
     let hostile: Vec<_> = (0..24u32)
         .map(|number| {
             let mut stream = TcpStream::connect(&server).unwrap();
@@ -514,7 +516,7 @@ fn only_those_whom_the_api_server_allows_read_the_metrics_and_nobody_disturbs_a_
         let newest = kept(&cluster)[0].first()?.clone();
         (!before.contains(&newest)).then_some(())
     });
-    // Each connection ends by itself, and then there is room again.
+    // Each connection times out, which frees its slot.
     for mut stream in hostile {
         let _ = stream.set_read_timeout(Some(Duration::from_secs(120)));
         let ended = stream.read_to_end(&mut Vec::new());
@@ -527,7 +529,7 @@ fn only_those_whom_the_api_server_allows_read_the_metrics_and_nobody_disturbs_a_
         (https_get(&server, "/metrics", Some(&reader)).0 == 200).then_some(())
     });
 
-    // Without the API server, what it said counts for a minute, and a new token gets an error at once.
+    // Without the API server, cached decisions last a minute, and a new token fails immediately.
     cluster.may_be_refused = true;
     cluster.fault(Fault::Stop, "kube-apiserver").unwrap();
     let start = Instant::now();

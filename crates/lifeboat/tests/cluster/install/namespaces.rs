@@ -1,11 +1,12 @@
-//! Where the operator is: in a namespace of its own on OpenShift, beside another one, or nowhere at all.
+//! Tests that the operator installs on OpenShift and MicroShift, that a second installation stands
+//! by, and that `status` explains why the operator cannot run.
 
 use crate::support::cluster::{IMAGE, Operated, bare_cluster, get, kept, manifests};
 use crate::support::node::{lifeboat, told, wait_until};
 use test_support::kubernetes::crd::constraints;
 use test_support::kubernetes::openshift::Flavour;
 
-/// What `status` shows once it shows that; with nothing expected, once all is well.
+/// Waits until `status` prints `expected`, or succeeds if that is empty, and returns its output.
 fn status(cluster: &Operated, expected: &str) -> String {
     let shown = wait_until(expected, || {
         let kubeconfig = cluster.outside_kubeconfig();
@@ -29,7 +30,7 @@ fn on_openshift_it_has_a_namespace_of_its_own_where_a_second_operator_waits_for_
         return;
     };
     cluster.namespace = "etcd-lifeboat";
-    // The API server serves a CRD a moment after it was created.
+    // The API server serves a CRD shortly after it was created.
     cluster.may_be_refused = true;
     cluster.apply(&manifests(IMAGE, &["--crds", "--openshift"]));
     wait_until("a first backup", || {
@@ -65,7 +66,7 @@ fn on_openshift_it_has_a_namespace_of_its_own_where_a_second_operator_waits_for_
     ]);
     assert!(exported.status.success(), "{}", told(&exported));
 
-    // Times of creation have no fractions of a second.
+    // Creation timestamps have a resolution of one second.
     std::thread::sleep(std::time::Duration::from_secs(2));
     cluster.apply(&manifests(IMAGE, &["--openshift"]));
     let message = "the operator is installed in two namespaces, etcd-lifeboat and openshift-etcd. \
@@ -141,7 +142,7 @@ fn status_says_why_the_operator_has_no_place_to_run_and_what_to_do() {
     cluster.apply(&manifests(IMAGE, &["--crds"]));
     let _ = status(&cluster, "remove the taint from a control-plane node");
 
-    // Without pods, so that none starts before the change.
+    // Scale to zero, so that no pod starts before the image changes.
     let _ = kubectl(&["scale", operator, "--replicas=0"]);
     let _ = status(&cluster, "its Deployment is scaled to 0");
     let _ = kubectl(&[
@@ -155,7 +156,7 @@ fn status_says_why_the_operator_has_no_place_to_run_and_what_to_do() {
     let _ = status(&cluster, "push the image to a registry");
 
     let _ = kubectl(&["create", "quota", "none", "--hard=pods=0"]);
-    // A quota counts as soon as its controller has seen it.
+    // A quota takes effect once its controller has seen it.
     let _ = kubectl(&[
         "wait",
         "quota/none",
@@ -174,7 +175,7 @@ fn status_says_why_the_operator_has_no_place_to_run_and_what_to_do() {
         "no node has a control-plane, master or etcd role label",
     );
 
-    // The operator fits the level restricted, and the backup servers do not.
+    // The operator meets the restricted level, but the backup servers do not.
     let level = "pod-security.kubernetes.io/enforce=restricted";
     let _ = cluster.kubectl_ok(&["label", "namespace", "etcd-lifeboat", level, "--overwrite"]);
     let _ = cluster.kubectl_ok(&["label", "node", "node-1", &format!("{role}=")]);

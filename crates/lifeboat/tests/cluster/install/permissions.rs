@@ -1,5 +1,7 @@
-//! The rights that are installed are those that are used: by all tests of the operator together, which write down
-//! what the API server was asked. `cargo xtask test` runs this one after them.
+//! Tests that every permission that the manifests grant is used.
+//!
+//! The other cluster tests record their API requests, and `cargo xtask test` runs this audit after
+//! them.
 
 use crate::support::node::{lifeboat, told};
 use serde_json::Value;
@@ -7,15 +9,15 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use test_support::requirement;
 
-/// Granted, and not seen as a request of its own, each with the reason.
+/// Permissions that are granted but do not appear as requests, each with the reason.
 const NOT_ASKED: [(&str, &str); 17] = [
-    // To apply what is not there yet is asked as a patch, and is looked at as this as well.
+    // Server-side apply of a new object is a patch request, but also requires `create`.
     ("etcd-lifeboat-agent", "create lifeboat.etcd.io/nodebackups"),
     ("etcd-lifeboat-operator", "create /configmaps"),
     ("etcd-lifeboat-operator", "create apps/daemonsets"),
     ("etcd-lifeboat-operator", "create apps/statefulsets"),
     ("etcd-lifeboat-operator", "create batch/cronjobs"),
-    // OpenShift's OwnerReferencesPermissionEnforcement looks at these when an owner is named.
+    // OpenShift's OwnerReferencesPermissionEnforcement checks these when an owner is set.
     (
         "etcd-lifeboat-operator",
         "update config.openshift.io/backups/finalizers",
@@ -35,15 +37,15 @@ const NOT_ASKED: [(&str, &str); 17] = [
     ("etcd-lifeboat-operator", "delete apps/daemonsets"),
     ("etcd-lifeboat-operator", "delete batch/cronjobs"),
     ("etcd-lifeboat-operator", "delete batch/jobs"),
-    // A node has to be gone for a day.
+    // Used only after a node has been gone for a day.
     (
         "etcd-lifeboat-operator",
         "delete lifeboat.etcd.io/nodebackups",
     ),
-    // An event that happens again is counted, within six minutes.
+    // Used only when an event repeats within six minutes.
     ("etcd-lifeboat-operator", "patch events.k8s.io/events"),
     ("etcd-lifeboat-agent", "patch events.k8s.io/events"),
-    // A request that was skipped is taken back.
+    // Used only to delete a request that was skipped.
     (
         "etcd-lifeboat-request",
         "delete operator.openshift.io/etcdbackups",
@@ -80,7 +82,7 @@ fn granted() -> BTreeSet<(String, String)> {
         };
         for account in binding["subjects"].as_array().unwrap() {
             let account = account["name"].as_str().unwrap();
-            // The path of the metrics is no resource. Another test reads it.
+            // The metrics path is a non-resource URL, which another test covers.
             for rule in role["rules"].as_array().unwrap() {
                 for group in words(&rule["apiGroups"]) {
                     for resource in words(&rule["resources"]) {
@@ -111,7 +113,7 @@ fn each_right_that_is_granted_is_used_and_none_is_missing() {
     let mut used = BTreeSet::new();
     for file in files {
         let text = std::fs::read_to_string(file.path()).unwrap();
-        // Nobody has asked the API server of some clusters.
+        // Some clusters recorded no requests.
         let lines = text.lines().filter(|line| !line.is_empty());
         used.extend(lines.map(|line| {
             let (account, asked) = line.split_once(' ').unwrap();

@@ -1,7 +1,9 @@
-//! Versions side by side: an operator and backup servers of different ones, an upgrade and a downgrade under running
-//! backups, and what an older version has left in the cluster. The other version is the program in
-//! `LIFEBOAT_TEST_OTHER_PROGRAM`, which `cargo xtask skew` builds from another commit; without one it is this version
-//! under another name, which is as much of an upgrade to the cluster.
+//! Tests that different versions work together, that upgrades and downgrades do not disturb running
+//! backups, and that an older version's objects are adopted.
+//!
+//! The other version is the binary in `LIFEBOAT_TEST_OTHER_PROGRAM`, which `cargo xtask skew`
+//! builds from another commit. By default it is this version under another image name, which the
+//! cluster also treats as an upgrade.
 
 use crate::support::cluster::{
     IMAGE, OTHER_IMAGE, Operated, Operator, SET, cluster, condition, get, local_volumes, manifests,
@@ -25,7 +27,7 @@ fn patch(cluster: &Operated, patch: &str) {
     let _ = cluster.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", patch]);
 }
 
-/// The records of a repository, the oldest first.
+/// Returns the metadata of a repository's backups, oldest first.
 fn records(repository: &std::path::Path) -> Vec<Value> {
     let names = list(repository);
     let names = names.iter().filter(|entry| entry["kind"] == "backup").rev();
@@ -38,7 +40,7 @@ fn records(repository: &std::path::Path) -> Vec<Value> {
         .collect()
 }
 
-/// Until all backup servers are of an image, and none of another.
+/// Waits until all backup servers run this image.
 fn wait_for_servers(cluster: &Operated, image: &str, nodes: usize) {
     wait_until("the backup servers", || {
         let set = get(cluster, &SET)?;
@@ -51,7 +53,7 @@ fn wait_for_servers(cluster: &Operated, image: &str, nodes: usize) {
     });
 }
 
-/// Nothing is pruned here: each backup that was ever made is there, and no two were made at a time.
+/// Asserts that no backup is missing and no two runs overlapped. Nothing is pruned in this test.
 fn assert_none_lost_and_none_doubled(cluster: &Operated) {
     for repository in repositories(cluster) {
         let records = records(&repository);
@@ -90,7 +92,7 @@ fn an_upgrade_and_a_downgrade_under_running_backups_lose_none_and_double_none() 
             (!holds && reason == "AsExpected").then_some(())
         });
     };
-    // Each node has a volume as well. An older version leaves it alone.
+    // Each node also has a volume, which an older version ignores.
     local_volumes(&cluster, "local");
     let _ = cluster.kubectl_ok(&[
         "annotate",
@@ -133,7 +135,7 @@ fn an_upgrade_and_a_downgrade_under_running_backups_lose_none_and_double_none() 
                 && status["readyReplicas"] == 2)
                 .then_some(())
         });
-        // What was asked for before has its end, and one Job a node.
+        // The request from before the change completes, with one Job per node.
         let (_, _, message) = wait_until("its end", || {
             condition(&cluster, &["etcdbackup", &request], "BackupCompleted")
         });
@@ -212,13 +214,13 @@ fn an_operator_and_backup_servers_of_different_versions_work_together() {
             .output()
             .unwrap();
         assert!(status.status.success(), "{}", told(&status));
-        // The next one finds its schedule.
+        // The next operator inherits this schedule.
         drop(operator);
     }
     assert_all_whole(&repositories(&cluster)[0]);
 }
 
-/// As another version has it: a field of status less.
+/// Returns the CRD as an older version might define it, with fewer status fields.
 fn older(definition: &Value) -> Value {
     let mut older = definition.clone();
     let status = older
@@ -239,7 +241,7 @@ fn what_an_older_version_has_left_is_taken_over_and_what_is_anothers_is_left_alo
     let kinds: Vec<Value> = serde_json::from_str(KINDS).unwrap();
     for kind in &kinds {
         let mut older = older(kind);
-        // One that somebody else has made, whoever that is.
+        // The CRD of EtcdBackup lacks our label, so it belongs to another owner.
         if older["spec"]["names"]["kind"] != "EtcdBackup" {
             older["metadata"]["labels"] = json!({"app.kubernetes.io/managed-by": "etcd-lifeboat"});
         }
@@ -282,7 +284,7 @@ fn what_an_older_version_has_left_is_taken_over_and_what_is_anothers_is_left_alo
     });
     let backup = get(&cluster, &["backup", "default"]).unwrap();
     assert_eq!(backup["spec"]["etcd"]["timeZone"], "Europe/Berlin");
-    // A request could not be answered: its kind is somebody else's, and stays as it is. That is said.
+    // The foreign CRD is left unchanged, and the operator reports that it cannot serve requests.
     operator.wait_for("status.conditions field is missing");
     wait_until("the condition", || {
         let (holds, ..) = condition(&cluster, &["backup", "default"], "ApiNotSupported")?;

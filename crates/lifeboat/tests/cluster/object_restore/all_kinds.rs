@@ -1,4 +1,5 @@
-//! Every kind that Kubernetes stores comes back after its deletion, on a real API server with real controllers.
+//! Tests that every kind that Kubernetes stores can be restored after its deletion, on a real API
+//! server with real controllers.
 
 use crate::support::cluster::{Operated, Operator, cluster, get, kubectl_lifeboat};
 use crate::support::node::{told, wait_until};
@@ -9,7 +10,7 @@ use test_support::kubernetes::examples::{Example, upstream_examples};
 
 const NAMESPACE: &str = "all-kinds";
 
-/// What does not come back, or not as it was, and why.
+/// Objects that are skipped or restored with differences, each with the reason.
 const DIFFERENT: [(&str, &str); 11] = [
     (
         "certificatesigningrequests.certificates.k8s.io/csr2",
@@ -48,7 +49,7 @@ const DIFFERENT: [(&str, &str); 11] = [
     ),
 ];
 
-/// The path of a resource, and whether it is in namespaces.
+/// Returns the API path of a resource, and whether it is namespaced.
 fn place(cluster: &Operated, example: &Example) -> Option<(String, bool)> {
     let root = match example.api_version.contains('/') {
         true => "apis",
@@ -72,7 +73,7 @@ fn get_raw(cluster: &Operated, path: &str) -> Option<Value> {
     serde_json::from_slice(&output.stdout).ok()
 }
 
-/// What a person has written.
+/// Returns the object without its status and server-generated metadata.
 fn meant(object: &Value) -> Value {
     let mut object = object.clone();
     object.as_object_mut().unwrap().remove("status");
@@ -131,7 +132,7 @@ fn every_kind_that_kubernetes_stores_comes_back_as_it_was() {
         made.insert(id, (format!("{path}/{name}"), object));
     }
     assert!(made.len() > 40, "{made:#?}");
-    // Controllers finish some of them.
+    // Give controllers time to update some of the objects.
     std::thread::sleep(std::time::Duration::from_secs(5));
     for (path, object) in made.values_mut() {
         *object = get_raw(&cluster, path).unwrap_or(json!(null));

@@ -1,4 +1,5 @@
-//! A tenant chooses the names that appear in the commands that `restore` recommends.
+//! Tests that names chosen by a tenant cannot inject shell code into the commands that `restore`
+//! recommends.
 
 use super::{ok, wait_for_a_new_backup};
 use crate::support::cluster::Operated;

@@ -1,4 +1,5 @@
-//! Mistakes of all sorts in many namespaces at once: after `put-back`, nothing is lost, doubled, ended or done again.
+//! Tests that restoring after different deletions in several namespaces loses or duplicates no
+//! volume, stops no pod and reruns no Job.
 
 use crate::support::cluster::{Operated, Operator, cluster, get, kubectl_lifeboat};
 use crate::support::node::{told, wait_until};
@@ -45,7 +46,7 @@ metadata: {name: migrate, namespace: NAME}
 spec: {template: {spec: {restartPolicy: Never, containers: [{name: a, image: "IMAGE", command: ["true"]}]}}}
 "#;
 
-/// What a tired person does.
+/// Accidental deletions, one for each namespace.
 const MISTAKES: [&[&str]; 6] = [
     &["delete", "namespace", "NAME"],
     &["delete", "-n", "NAME", "configmap", "web"],
@@ -55,7 +56,7 @@ const MISTAKES: [&[&str]; 6] = [
     &["delete", "-n", "NAME", "pvc,configmap,deployment", "--all"],
 ];
 
-/// The pods of a namespace, by their uids, with the kind of their owner.
+/// Maps the UID of each pod in a namespace to the kind of its owner.
 fn pods(cluster: &Operated, namespace: &str) -> BTreeMap<String, String> {
     let pods = get(cluster, &["-n", namespace, "pods"]).unwrap_or_default();
     let pods = pods["items"].as_array().cloned().unwrap_or_default();
@@ -137,7 +138,7 @@ fn after_any_mix_of_mistakes_no_volume_is_lost_no_pod_ends_and_nothing_runs_agai
         let now = pods(&cluster, name);
         let of_web = before.iter().filter(|(_, owner)| *owner == "ReplicaSet");
         for (uid, _) in of_web {
-            // Its Deployment was deleted, and it was about to end.
+            // These pods were already terminating, because their Deployment was deleted.
             let was_ending = ["m2", "m5"].contains(&name.as_str());
             assert!(
                 was_ending || now.contains_key(uid),

@@ -1,4 +1,5 @@
-//! `kubectl lifeboat get`, `log` and `put-back`, on a real API server with real controllers.
+//! Tests that `kubectl lifeboat` shows and restores earlier versions of objects, on a real API
+//! server with real controllers.
 
 mod all_kinds;
 mod hostile_names;
@@ -121,7 +122,7 @@ fn wait_for_a_new_backup(cluster: &Operated) {
     }
 }
 
-/// Waits until the garbage collector has looked at everything that existed before.
+/// Waits until the garbage collector has processed all existing objects.
 fn wait_for_the_garbage_collector(cluster: &Operated) {
     cluster.apply(
         "{apiVersion: v1, kind: ConfigMap, metadata: {name: orphan, namespace: shop, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: gone, uid: gone}]}}",
@@ -185,7 +186,7 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
     };
     let config = whole("configmap", "web");
 
-    // Our installation is younger than all this.
+    // The operator is installed only after these objects were created.
     let _operator = Operator::start(&cluster, "a", &[]);
     wait_until("the default", || get(&cluster, &["backup", "default"]));
     let patch = r#"{"spec":{"etcd":{"schedule":"@every 3s"}}}"#;
@@ -217,7 +218,7 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
     let gone = jiff::Zoned::now().strftime("%Y-%m-%d %H:%M:%S").to_string();
     wait_for_a_new_backup(&cluster);
 
-    // It can be read as it was, and what is read is what was there.
+    // `get` shows the object exactly as it was before its deletion.
     let shown = ok(
         &cluster,
         &[
@@ -290,7 +291,7 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
         back["metadata"]["finalizers"],
         config["metadata"]["finalizers"]
     );
-    // Whoever owned the fields owns them again.
+    // Field ownership is restored.
     let managers = |object: &Value| {
         let managers = object["metadata"]["managedFields"]
             .as_array()
@@ -307,7 +308,7 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
     let new_uid = widget["metadata"]["uid"].clone();
     let owned = in_shop(&cluster, "secret", "owned").unwrap();
     assert_eq!(owned["metadata"]["ownerReferences"][0]["uid"], new_uid);
-    // The disk that was kept is bound again, and the database waits for a person.
+    // The retained volume is bound again. The StatefulSet, which lost its disk, is scaled to zero.
     wait_until("that files is bound", || {
         let claim = in_shop(&cluster, "pvc", "files")?;
         (claim["status"]["phase"] == "Bound" && claim["spec"]["volumeName"] == "kept").then_some(())
@@ -325,7 +326,7 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
         history.contains("\n1 ") && history.contains("\n2 "),
         "{history}"
     );
-    // What the help says works, with times that this young cluster has.
+    // The examples in the help work, with their times replaced because the cluster is new.
     wait_for_a_new_backup(&cluster);
     for command in ["get", "log", "diff", "top", "put-back"] {
         for example in examples(&ok(&cluster, &[command, "--help"])) {
@@ -341,7 +342,7 @@ fn a_deleted_namespace_comes_back_by_one_command_and_stays() {
             ok(&cluster, &args);
         }
     }
-    // Again, there is nothing to do.
+    // A second restore has nothing to do.
     wait_until("that nothing is left to do", || {
         told(&kubectl_lifeboat(
             &cluster,
@@ -422,7 +423,7 @@ fn a_changed_namespace_gets_its_old_content_and_its_pods_go_on() {
     wait_for_the_garbage_collector(&cluster);
     assert_eq!(pods(), Some(before.clone()), "{done}");
 
-    // The way back is exact, and takes nothing that somebody has changed since.
+    // Undo reverts exactly, and skips objects that were modified since the restore.
     let plan = ok(&cluster, &["put-back", "--undo"]);
     assert!(plan.contains("data.color\n    - blue\n    + red"), "{plan}");
     let done = ok(&cluster, &["put-back", "--undo", "--yes"]);
@@ -557,7 +558,7 @@ fn days_after_the_installation_each_story_of_the_page_works_as_it_is_written() {
             }
             other => panic!("nobody knows where {other:?} is"),
         };
-        // Yesterday it was not red yet.
+        // Yesterday the color was still blue.
         if block.commands.contains("--at yesterday") {
             let is_plan = block.commands.contains("restore all");
             let blue = if is_plan { "+ blue" } else { "color: blue" };

@@ -1,4 +1,5 @@
-//! The plugin's current command and flag names. The other scenarios use the released ones.
+//! Tests that the plugin's current command and flag names work. The other scenarios use the
+//! released names.
 
 use super::{ok, wait_for_a_new_backup};
 use crate::support::cluster::{Operated, get};

@@ -1,4 +1,4 @@
-//! Mistakes that are made one after another.
+//! Tests that objects can be restored after a series of deletions or a schema change.
 
 use super::ok;
 use crate::support::cluster::{Operated, get};
@@ -19,7 +19,7 @@ spec:
     schema: {openAPIV3Schema: {type: object, properties: {spec: {type: object, properties: {FIELD: {type: string}, size: {type: integer}}}}}}
 "#;
 
-/// Each object comes back as it was before its own deletion, also if others were deleted before that.
+/// Checks that each object is restored as of its own deletion, even if others were deleted earlier.
 pub(crate) fn each_comes_back_as_it_was_last(cluster: &Operated) {
     let run = |args: &[&str]| cluster.kubectl_ok(&[&["-n", "many"], args].concat());
     let map = |name: &str, value: &str| {
@@ -42,7 +42,7 @@ pub(crate) fn each_comes_back_as_it_was_last(cluster: &Operated) {
     }
 }
 
-/// The API server would leave such a field out without a word.
+/// Checks that the plan names a field that the API server would silently drop.
 pub(crate) fn a_field_that_cannot_come_back_is_named(cluster: &Operated) {
     let gadget = "{apiVersion: example.com/v1, kind: Gadget, metadata: {name: one, namespace: many}, spec: {mode: fast, size: 1}}";
     cluster.apply(&WIDGETS.replace("FIELD", "mode"));

@@ -1,4 +1,4 @@
-//! A namespace that is still being deleted.
+//! Tests that a namespace can be restored while it is still terminating.
 
 use super::ok;
 use crate::support::cluster::{Operated, get};
@@ -20,7 +20,7 @@ metadata: {name: files, namespace: ending, finalizers: [example.com/pod-still-st
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, storageClassName: "", volumeName: ending}
 "#;
 
-/// They are kept before anything else.
+/// Checks that the restore first sets the namespace's volumes to `Retain`.
 pub(crate) fn its_disks_are_kept(cluster: &Operated) {
     cluster.apply(ENDING);
     let claim = || get(cluster, &["-n", "ending", "pvc", "files"]);
@@ -56,7 +56,7 @@ pub(crate) fn its_disks_are_kept(cluster: &Operated) {
     });
     wait_until("that its claim has its disk again", is_bound);
     assert_eq!(claim().unwrap()["spec"]["volumeName"], "ending");
-    // Who made the namespace again did not mean that nothing was lost.
+    // The contents are restored even if the user has already recreated the namespace.
     let _ = cluster.kubectl_ok(&["-n", "ending", "create", "configmap", "web"]);
     let _ = cluster.kubectl_ok(&["delete", "namespace", "ending", "--wait=false"]);
     pod_stops();

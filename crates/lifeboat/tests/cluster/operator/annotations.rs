@@ -1,4 +1,5 @@
-//! What annotations of `Backup/default` decide: volumes of the nodes, and requests for a backup; and the feature gate. On a real API server, with pods that really run and real etcd members on the nodes.
+//! Tests that the annotations of `Backup/default` configure volumes and request backups, and that
+//! the feature gate turns backups off.
 
 use crate::support::cluster::{
     Operated, Operator, SET, annotate, cluster, condition, degraded, edit, get, kept, local_volumes,
@@ -42,7 +43,7 @@ fn turning_the_gate_off_ends_the_servers_keeps_the_backups_and_is_reported() {
     drop(operator);
     let off = ["--feature-gates", "AutomatedEtcdBackup=false"];
     let operator = Operator::start(&cluster, "b", &off);
-    // Also of those that still end: they may finish a backup.
+    // Also wait for terminating pods, which may still finish a backup.
     let pods = ["-n", cluster.namespace, "pods", "-lapp=etcd-auto-backup"];
     wait_until("the end of the servers", || {
         let is_gone = get(&cluster, &SET).is_none();
@@ -76,7 +77,7 @@ fn turning_the_gate_off_ends_the_servers_keeps_the_backups_and_is_reported() {
     std::thread::sleep(Duration::from_secs(4));
     assert_eq!(kept(&cluster), before);
     drop(operator);
-    // On again: the same Backup has servers again, and no backup was lost.
+    // With the gate back on, the same Backup has servers again, and no backup was lost.
     let _operator = Operator::start(&cluster, "c", &[]);
     wait_until("newer backups", || (kept(&cluster) != before).then_some(()));
     wait_until("that all is well", || {
@@ -91,7 +92,7 @@ fn an_annotation_asks_every_node_for_a_backup_now_once() {
         return;
     };
     let _operator = Operator::start_yearly(&cluster);
-    // What was due last year is made once.
+    // The run that was due last year is caught up once.
     wait_until("a first backup of each node", || {
         kept(&cluster)
             .iter()
@@ -112,7 +113,7 @@ fn an_annotation_asks_every_node_for_a_backup_now_once() {
     for node in cluster.nodes() {
         assert_eq!(trigger(&node.root).as_deref(), Some("request"));
     }
-    // What is no time, or was asked for before, makes none; and the next one does.
+    // Invalid and past times trigger no backup, but the next valid one does.
     for value in ["soon", "", "2020-01-01T00:00:00Z", "1", "now"] {
         annotate(
             &cluster,
@@ -161,7 +162,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
         "{message}"
     );
 
-    // Without a StorageClass it is refused with what to write, and the servers go on.
+    // A missing StorageClass is reported with the fix, and the servers keep running.
     annotate(&cluster, &["lifeboat.etcd.io/storage=pvc"]);
     let message = wait_until("what is missing", || {
         let (holds, _, message) = volumes_condition(&cluster)?;
@@ -195,7 +196,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
         let (holds, _, message) = volumes_condition(&cluster)?;
         (!holds && message == "3 nodes have a backup volume").then_some(())
     });
-    // A volume that exists keeps its size. Whoever wants another one is told how.
+    // An existing volume keeps its size. The condition explains how to change it.
     annotate(&cluster, &["lifeboat.etcd.io/volume-size=2Gi"]);
     let message = wait_until("what to do", || {
         let (holds, _, message) = volumes_condition(&cluster)?;
@@ -210,7 +211,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
         let (holds, ..) = volumes_condition(&cluster)?;
         (!holds).then_some(())
     });
-    // A copy is the backup, with its record, and is proven.
+    // Each volume holds complete backups, with metadata, that pass verification.
     for node in &nodes {
         let volume = node.root.join("mnt/local");
         let newest = on_volume(&node.root).remove(0);
@@ -234,7 +235,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
     };
     assert_eq!((number(&cluster, &sets), number(&cluster, &claims)), (3, 3));
 
-    // A node leaves: its StatefulSet goes, and its volume with the backups stays.
+    // When a node is removed, its StatefulSet is deleted and its volume is retained.
     let gone = nodes[1].clone();
     cluster
         .fault(Fault::Stop, &format!("node/{}", gone.name))
@@ -247,8 +248,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
     assert_eq!(number(&cluster, &claims), 3);
     assert_eq!(on_volume(&gone.root), kept_on_volume);
 
-    // Its backups are read from its volume only when it cannot write there any more. Here that is a path of each node, so another node can
-    // mount it: the files are those of the lost one, as with a volume that can be attached elsewhere.
+    // Backups can be exported from a running node's volume. The next test covers a lost node.
     let to = cluster.dir().join("exported");
     std::fs::create_dir(&to).unwrap();
     let export = |node: &str| {
@@ -271,7 +271,7 @@ fn with_storage_pvc_each_node_has_proven_copies_on_a_volume_of_its_own_that_outl
         told(&none)
     );
 
-    // Back to the disks alone: nothing is moved and nothing is lost.
+    // Switching back to local disks moves and deletes no backup.
     let before = on_volume(&nodes[0].root);
     annotate(&cluster, &["lifeboat.etcd.io/storage=hostPath"]);
     wait_until("the end of all StatefulSets", || {
@@ -293,7 +293,7 @@ fn the_volume_of_a_lost_node_is_read_on_another_one_once_the_node_is_fenced() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
-    // As a volume that can be attached to any node: the same directory of this machine on each.
+    // Simulate attachable volumes by linking the same directory into every node.
     let mut objects = String::from(
         "apiVersion: storage.k8s.io/v1\nkind: StorageClass\nmetadata: {name: network}\nprovisioner: kubernetes.io/no-provisioner\nvolumeBindingMode: WaitForFirstConsumer\n",
     );
@@ -361,7 +361,7 @@ spec:
     let arrived = names(&to, "backup");
     assert_eq!(arrived.len(), 1);
     assert!(arrived[0] >= newest, "{arrived:?}, {newest}");
-    // The pod is gone with the command.
+    // The command deletes its reader pod.
     wait_until("the end of its pod", || {
         let pods = get(
             &cluster,
@@ -396,7 +396,7 @@ fn the_status_reports_of_many_nodes_cause_no_requests_of_the_operator() {
         .map(|name| format!("---\napiVersion: v1\nkind: Node\nmetadata: {{name: {name}}}\n"));
     cluster.apply(&objects.collect::<String>());
 
-    // Renewals of the Lease and watches go on at their own pace.
+    // Ignore Lease renewals and watches, which run at their own pace.
     let asked = || {
         let all = cluster.asked_by(cluster.namespace, "etcd-lifeboat-operator");
         let counts =
@@ -416,7 +416,7 @@ fn the_status_reports_of_many_nodes_cause_no_requests_of_the_operator() {
         std::thread::sleep(Duration::from_millis(200));
     }
     let asked = asked() - before;
-    // What is not watched is looked at now and then.
+    // Allow for the periodic polling of objects that are not watched.
     let now_and_then = 10 + since.elapsed().as_secs() as usize / 3;
     assert!(
         asked < now_and_then,
@@ -450,7 +450,7 @@ fn auto_pvc_adds_volumes_in_a_cloud_with_a_default_class_and_nowhere_else() {
             "-p",
             &patch,
         ]);
-        // The operator looks at each change of what it watches.
+        // Trigger a reconcile by changing a watched object.
         annotate(&cluster, &[&format!("test={kind}-{topology}")]);
     };
     edit(&cluster, r#"{"schedule":"@every 3s"}"#);
@@ -459,7 +459,7 @@ fn auto_pvc_adds_volumes_in_a_cloud_with_a_default_class_and_nowhere_else() {
     wait_for("auto-pvc requires more than one control-plane node");
     infrastructure("AWS", "HighlyAvailable");
     wait_for("auto-pvc requires a default StorageClass");
-    // A CSI driver is known to Kubernetes, so its volumes are for one pod each.
+    // Volumes of a CSI driver support ReadWriteOncePod.
     cluster.apply(
         "
 apiVersion: storage.k8s.io/v1
@@ -482,11 +482,11 @@ provisioner: csi.cloud.example
     assert_eq!(claim["spec"]["accessModes"][0], "ReadWriteOncePod");
     assert_eq!(claim["spec"]["storageClassName"], "cloud");
     assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "20Gi");
-    // Nothing provides it here: it is waited for, and the backups on the disk go on.
+    // Nothing provisions the claim, so the operator waits while local backups continue.
     wait_for("waiting for backup volumes on node-1");
     let before = kept(&cluster);
     wait_until("newer backups", || (kept(&cluster) != before).then_some(()));
-    // An annotation says otherwise.
+    // The annotation overrides the flag.
     annotate(&cluster, &["lifeboat.etcd.io/storage=hostPath"]);
     wait_for("(storage type: hostPath)");
 }

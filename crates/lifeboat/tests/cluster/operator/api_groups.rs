@@ -1,4 +1,5 @@
-//! `Backup` and `EtcdBackup` in our own API group, and the way there for clusters that have them in the groups of OpenShift.
+//! Tests that `Backup` and `EtcdBackup` work in our own API group, and can be moved between it and
+//! OpenShift's groups.
 
 use crate::support::cluster::{
     IMAGE, Operated, SET, bare_cluster, condition, get, kept, manifests,
@@ -13,7 +14,8 @@ const OWN_REQUESTS: &str = "etcdbackups.lifeboat.etcd.io";
 const OLD: &str = "backups.config.openshift.io";
 const OLD_REQUESTS: &str = "etcdbackups.operator.openshift.io";
 
-/// Velero and K8up have a resource of the same name; in the list of all groups, ours is between them.
+/// Returns another project's `Backup` CRD. Velero and K8up have one, and our group sorts between
+/// theirs.
 fn another_crd(group: &str) -> String {
     let mut crd = crd(&format!("{group}/v1"), "Backup", any_fields());
     crd["spec"]["scope"] = "Namespaced".into();
@@ -32,7 +34,7 @@ fn done(output: Output) -> String {
     told(&output)
 }
 
-/// Whether the newest backup is another one each time.
+/// Waits for a new backup on each node.
 fn backups_go_on(cluster: &Operated) {
     let before = kept(cluster);
     wait_until("another backup on each node", || {
@@ -44,7 +46,7 @@ fn backups_go_on(cluster: &Operated) {
     });
 }
 
-/// The servers that ran before the move see what people write after it.
+/// Checks that servers started before the move see annotations written after it.
 fn servers_follow(cluster: &Operated, all: &str) {
     let requested = || {
         let pods = get(cluster, &["-n", "etcd-lifeboat", "pods"])?;
@@ -64,7 +66,7 @@ fn servers_follow(cluster: &Operated, all: &str) {
     });
 }
 
-/// Makes a Job of a CronJob now, and waits for its end.
+/// Creates a Job from a CronJob, and waits until it succeeds.
 fn run_now(cluster: &Operated, cron_job: &str, job: &str) {
     let from = format!("--from=cronjob/{cron_job}");
     let _ = cluster.kubectl_ok(&["-n", "etcd-lifeboat", "create", "job", job, &from]);
@@ -86,7 +88,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
     let groups = cluster.kubectl_ok(&["api-versions"]);
     assert!(!groups.contains("openshift"), "{groups}");
 
-    // A person asks, also by an annotation.
+    // Request backups, first with the annotation and then with the command.
     let _ = cluster.kubectl_ok(&[
         "patch",
         OWN,
@@ -104,7 +106,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
         (args.contains("@yearly") && is_current).then_some(())
     });
     let before = kept(&cluster);
-    // The annotation has whole seconds.
+    // The annotation has a resolution of one second.
     std::thread::sleep(std::time::Duration::from_secs(1));
     let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ");
     let annotation = format!("lifeboat.etcd.io/backup-requested-at={now}");
@@ -122,7 +124,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
         let requests = get(&cluster, &[OWN_REQUESTS])?;
         (requests["items"].as_array()?.len() == 1).then_some(())
     });
-    // Without its group, the name is that of another resource.
+    // Without its group, the name resolves to another project's resource.
     assert!(
         !cluster
             .kubectl(&["get", "backup", "default"])
@@ -141,7 +143,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
     let backups = std::fs::read_to_string(place.join("backups.yaml")).unwrap();
     assert!(backups.contains("name: weekly"), "{backups}");
 
-    // A tool that prunes takes its default away: that is a warning.
+    // Deleting the default Backup, as a pruning tool might, causes a warning.
     let _ = cluster.kubectl_ok(&["delete", OWN, "default"]);
     wait_until("the warning", || {
         let events = get(&cluster, &["-n", "default", "events"])?;
@@ -151,7 +153,7 @@ fn a_new_installation_has_nothing_of_openshift_and_works_beside_other_backups() 
         };
         (events.find(is_about)?["type"] == "Warning").then_some(())
     });
-    // Its CRD comes back in the same group.
+    // A deleted CRD is recreated in the same group.
     let _ = cluster.kubectl_ok(&["delete", "crd", OWN]);
     wait_until("the CRD", || get(&cluster, &["crd", OWN]).map(|_| ()));
     assert!(get(&cluster, &["crd", OLD]).is_none());
@@ -176,7 +178,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
     assert_eq!(refused.status.code(), Some(1));
     assert!(told(&refused).contains("--crds"), "{}", told(&refused));
 
-    // An upgrade by the new commands changes nothing.
+    // Applying the manifests with `--crds` moves nothing.
     cluster.apply(&manifests(IMAGE, &["--crds"]));
     backups_go_on(&cluster);
     assert!(get(&cluster, &[OWN]).unwrap()["items"] == Value::Array(Vec::new()));
@@ -191,7 +193,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
     let set = get(&cluster, &SET).unwrap();
     let asked = told(&person(&cluster, &["move-resources", "--dry-run"]));
     assert!(asked.contains("Backup/weekly"), "{asked}");
-    // A request that runs meanwhile comes to its end.
+    // A request that runs during the move completes.
     let requesting = std::thread::scope(|scope| {
         let requesting = scope.spawn(|| person(&cluster, &["request-backup"]));
         std::thread::sleep(std::time::Duration::from_millis(300));
@@ -217,7 +219,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
         let status = person(&cluster, &["status"]);
         (!holds && status.status.success()).then_some(())
     });
-    // A replica that has waited since before does not bring them back.
+    // A standby replica from before the move does not recreate the legacy CRDs.
     let lease = ["-n", "etcd-lifeboat", "lease", "etcd-lifeboat-operator"];
     let holder = || Some(get(&cluster, &lease)?["spec"]["holderIdentity"].to_string());
     let first = holder().unwrap();
@@ -237,7 +239,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
     let again = done(person(&cluster, &["move-resources"]));
     assert!(again.contains("are in lifeboat.etcd.io"), "{again}");
 
-    // And back, with a command that is killed again and again.
+    // Move back, killing the command at each write in turn.
     let before = [OWN, OWN_REQUESTS].map(|all| get(&cluster, &[all]).unwrap());
     let mut has_switched = false;
     for write in 1.. {
@@ -279,7 +281,7 @@ fn all_backups_move_to_our_own_group_and_back_while_they_go_on() {
     run_now(&cluster, "weekly", "third");
 }
 
-/// Each object is still there, with what people have written, and with the result of each request.
+/// Asserts that each object kept its spec, labels and annotations, and each request its status.
 fn check_kept(cluster: &Operated, all: &str, before: &Value) {
     let now = get(cluster, &[all]).unwrap();
     let now = now["items"].as_array().unwrap();

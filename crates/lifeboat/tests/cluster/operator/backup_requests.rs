@@ -1,5 +1,4 @@
-//! Backups that somebody asks for, and those on a schedule of one's own: on a real API server, with pods that
-//! really run and real etcd members on the nodes.
+//! Tests that on-demand backups and additional schedules work, and that invalid ones are rejected.
 
 use crate::support::cluster::{Operated, Operator, cluster, condition, degraded, get, stale};
 use crate::support::node::{lifeboat, list, names, pvc, text, told, wait_until};
@@ -12,7 +11,7 @@ use test_support::kubernetes::faults::Fault;
 /// Without servers on the nodes.
 const NO_SERVERS: [&str; 1] = ["--controllers=*,-default-backup"];
 
-/// A claim, bound to a directory of whatever node it is on.
+/// Creates a claim that is bound to a directory on whichever node mounts it.
 fn claim(cluster: &Operated, name: &str) {
     let namespace = cluster.namespace;
     let pvc = pvc(namespace, name);
@@ -38,7 +37,7 @@ fn request(name: &str, claim: &str) -> String {
     )
 }
 
-/// What a request was told last: its condition and the message.
+/// Returns the type and message of a request's current condition.
 fn outcome(cluster: &Operated, name: &str) -> Option<(String, String)> {
     let request = get(cluster, &["etcdbackup", name])?;
     outcome_of(&request)
@@ -77,7 +76,7 @@ fn jobs(cluster: &Operated, app: &str) -> Vec<Value> {
     jobs.unwrap()["items"].as_array().unwrap().clone()
 }
 
-/// Backups by the node they are on, in a directory of each.
+/// Returns the backups in `dir` on each node that has any.
 fn backups(cluster: &Operated, dir: &str) -> BTreeMap<String, Vec<String>> {
     let nodes = cluster.nodes();
     nodes
@@ -106,7 +105,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
     claim(&cluster, "etcd-backups");
     wait_until("its kind", || get(&cluster, &["etcdbackups"]).map(|_| ()));
 
-    // Into a claim's volume, from the member of the node that the pod is on.
+    // With a claim, the member on the pod's node is backed up to its volume.
     cluster.apply(&request("once", "etcd-backups"));
     wait_for(&cluster, "once", "BackupCompleted");
     let made = backups(&cluster, "var/lib/etcd-backups");
@@ -128,7 +127,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
         "{refused}"
     );
 
-    // A claim that is not there is refused before there is a Job.
+    // A missing claim fails the request before a Job is created.
     cluster.apply(&request("nowhere", "no-such-claim"));
     let message = wait_for(&cluster, "nowhere", "BackupFailed");
     assert!(
@@ -143,7 +142,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
             .all(|job| job["metadata"]["name"] != "nowhere")
     );
 
-    // Without a claim on the disk of each node, one node after another.
+    // Without a claim, each node in turn backs up to its own disk.
     cluster.apply(&request("everywhere", ""));
     wait_until("its first Job", || {
         let jobs = jobs(&cluster, "cluster-backup-job");
@@ -169,7 +168,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
     let made = backups(&cluster, "var/lib/etcd-auto-backup");
     assert_eq!(made.values().map(Vec::len).collect::<Vec<_>>(), [1, 1, 1]);
 
-    // Of five that waited one is made, and the others are told.
+    // Of five waiting requests, one runs and the others are skipped.
     wait_for(&cluster, "five-a", "BackupCompleted");
     for name in ["five-b", "five-c", "five-d", "five-e"] {
         let message = wait_for(&cluster, name, "BackupSkipped");
@@ -179,7 +178,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
         );
     }
 
-    // What goes wrong is told in the pod's own words, and by an event.
+    // A failure is reported with the pod's own message, and as an event.
     cluster.fault(Fault::Stop, "etcd/node-2").unwrap();
     cluster.apply(&request("broken", ""));
     let message = wait_for(&cluster, "broken", "BackupFailed");
@@ -204,7 +203,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
         assert!(events.contains(event), "{event}: {events}");
     }
 
-    // With the request its Job goes, and with its Job the request.
+    // Deleting a request deletes its Job, and vice versa.
     let _ = cluster.kubectl_ok(&["delete", "etcdbackup", "once"]);
     wait_until("its Job to go", || {
         get(&cluster, &["-n", cluster.namespace, "job", "once"])
@@ -218,7 +217,7 @@ fn a_request_is_a_proven_backup_where_it_says_or_is_told_why_not() {
             .then_some(())
     });
     assert!(get(&cluster, &["etcdbackup", "five-b"]).is_some());
-    // What was backed up stays.
+    // The backups are retained.
     let made = backups(&cluster, "var/lib/etcd-backups");
     assert_eq!(made.values().map(Vec::len).sum::<usize>(), 2);
 }
@@ -242,7 +241,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
         "often",
         &format!("{{schedule: '0 0 1 1 *', pvcName: often, retentionPolicy: {policy}}}"),
     );
-    // One that can't be done does not hold up the others.
+    // An invalid Backup does not block the others.
     backup("bad", "{schedule: '*/5 * * * FRI-1'}");
     backup("on-disk", "{schedule: '@yearly'}");
     backup("zoned", "{schedule: '30 2 1 1 *', timeZone: Europe/Berlin}");
@@ -268,7 +267,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
     assert_eq!(zoned["metadata"]["labels"]["app"], "cluster-backup-cronjob");
     assert_eq!(zoned["metadata"]["labels"]["backup-name"], "zoned");
 
-    // What is due once a year is made now and then by hand, as kubectl does it.
+    // Trigger the yearly schedules manually with kubectl.
     let run_now = |backup: &str, number: u32| {
         let job = format!("{backup}-{number}");
         let from = format!("--from=cronjob/{backup}");
@@ -310,7 +309,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
     assert_eq!(asking["metadata"]["ownerReferences"][0]["kind"], "CronJob");
     assert_eq!(asking["metadata"]["ownerReferences"][0]["name"], "often");
 
-    // On the node's own disk by its own name, and no more than it is to keep in the volume.
+    // Backups on the disk have the Backup's name as their origin.
     let root = &cluster.nodes()[0].root;
     let disk = root.join("var/lib/etcd-auto-backup");
     let volume = root.join("var/lib/often");
@@ -318,7 +317,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
         (!names(&disk, "backup").is_empty()).then_some(())
     });
     assert_eq!(list(&disk)[0]["origin"], "on-disk");
-    // Of seven that have run five are left, with what they asked for, and two backups.
+    // After seven runs, five Jobs remain with their requests, and two backups.
     for number in 2..=7 {
         run_now("often", number);
     }
@@ -362,7 +361,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
         (!stale(&cluster, "often")?.0).then_some(())
     });
 
-    // A schedule that fails is told by what its last request was told.
+    // A failing schedule reports the message of its last request.
     let gone = root.join("etc/kubernetes/pki/etcd");
     let aside = root.join("etc/kubernetes/pki/etcd-aside");
     std::fs::rename(&gone, &aside).unwrap();
@@ -381,7 +380,7 @@ fn any_other_backup_keeps_its_own_schedule_retention_and_history() {
         (!stale(&cluster, "on-disk")?.0).then_some(())
     });
 
-    // With the Backup all that was made for it goes, and no backup.
+    // Deleting a Backup deletes its objects, but none of its backups.
     let before = names(&disk, "backup").len();
     let _ = cluster.kubectl_ok(&["delete", "backup", "on-disk", "often", "bad"]);
     wait_until("its objects to go", || {
@@ -412,7 +411,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
     wait_until("its kinds", || {
         get(&cluster, &["backups,etcdbackups"]).map(|_| ())
     });
-    // By the API server itself, at once.
+    // The API server rejects these.
     for (number, (etcd, told_by)) in [
         ("{retentionPolicy: {retentionType: Newest}}", "supported values: \"\", \"RetentionNumber\", \"RetentionSize\""),
         ("{retentionPolicy: {}}", "retentionPolicy.retentionType: Required value"),
@@ -454,7 +453,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
             "apiVersion: config.openshift.io/v1alpha1\nkind: Backup\nmetadata: {{name: refused-{number}}}\nspec: {{etcd: {etcd}}}\n"
         );
         std::fs::write(&path, backup).unwrap();
-        // The API server lists a new kind a moment before it takes objects of it.
+        // The API server lists a new kind shortly before it accepts objects of it.
         let output = wait_until("its kind", || {
             let output = cluster.kubectl(&["create", "-f", text(&path)]);
             (!told(&output).contains("could not find the requested resource")).then_some(output)
@@ -463,7 +462,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
         assert!(!output.status.success(), "{etcd} was taken");
         assert!(refused.contains(told_by), "{etcd}: {refused}");
     }
-    // What can be done is taken: OpenShift's own table, and what only ours takes.
+    // The API server accepts the valid cases of OpenShift's table, and our extensions.
     for etcd in [
         "{schedule: '* 2 * * *'}",
         "{schedule: '* 2 * * *', pvcName: claim}",
@@ -491,7 +490,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
         let output = cluster.kubectl(&["create", "--dry-run=server", "-f", text(&path)]);
         assert!(output.status.success(), "{etcd}: {}", told(&output));
     }
-    // By the operator, in the Backup's own condition and by an event.
+    // The operator rejects these, with a condition on the Backup and an event.
     let invalid = [
         ("{schedule: '0 0 30 2 *'}", "would never run"),
         ("{schedule: '* * * * FRI-1'}", "spec.etcd.schedule"),
@@ -537,7 +536,7 @@ fn what_can_not_be_done_is_refused_with_what_to_write_instead() {
     }
     let cron_jobs = get(&cluster, &["-n", cluster.namespace, "cronjobs"]).unwrap();
     assert_eq!(cron_jobs["items"].as_array().unwrap().len(), 0);
-    // It waits for what is changed, and does nothing meanwhile.
+    // The operator stays idle until an object changes.
     let lines = operator.log().lines().count();
     std::thread::sleep(Duration::from_secs(12));
     assert_eq!(operator.log().lines().count(), lines, "{}", operator.log());

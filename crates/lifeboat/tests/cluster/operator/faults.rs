@@ -1,5 +1,5 @@
-//! The operator while everything around it fails, and it itself: on a real API server, with pods that really run
-//! and real etcd members on the nodes.
+//! Tests that the operator converges despite crashes, API server outages, conflicting writers and
+//! large numbers of objects.
 
 use crate::support::cluster::{Operated, Operator, SET, cluster, degraded, get, kept, stale};
 use crate::support::node::{names, wait_until};
@@ -56,7 +56,7 @@ fn killed_before_each_of_its_writes_it_ends_where_it_would_have_ended() {
             start.elapsed() < Duration::from_secs(200),
             "it never settles"
         );
-        // Each goes one write further than the one before.
+        // Each attempt is killed one write later than the previous one.
         let at = (kills + 1).to_string();
         let kill = |command: &mut std::process::Command| {
             command.env("LIFEBOAT_TEST_KILLED_AT_WRITE", &at);
@@ -85,7 +85,7 @@ fn killed_before_each_of_its_writes_it_ends_where_it_would_have_ended() {
     }
     println!("{kills} kills");
     assert!(kills > 6, "{kills}");
-    // Nothing is double, nothing is missing.
+    // No object is duplicated or missing.
     assert_eq!(count(&cluster, "daemonsets"), 1);
     assert_eq!(count(&cluster, "cronjobs"), 1);
     let jobs = get(&cluster, &["-n", cluster.namespace, "jobs"]).unwrap();
@@ -109,7 +109,8 @@ fn killed_before_each_of_its_writes_it_ends_where_it_would_have_ended() {
     assert_eq!(get(&cluster, &memory).unwrap()["data"]["optedOut"], "false");
 }
 
-/// With no API server for so long, each node goes on; when it is back, that is known soon.
+/// Checks that backups continue while the API server is down for `away`, and are reported soon
+/// after it returns.
 fn goes_on_without_api_server(away: Duration) {
     let Some(mut cluster) = cluster(3, None) else {
         return;
@@ -129,7 +130,8 @@ fn goes_on_without_api_server(away: Duration) {
                 .then_some(now)
         });
     }
-    // It must not write when it is back, and somebody else starts another one.
+    // The operator must exit so that it cannot write without its Lease. The kubelet would restart
+    // it.
     let ended = wait_until("its end", || operator.child.try_wait().unwrap());
     assert_eq!(ended.code(), Some(1));
     drop(operator);
@@ -141,13 +143,13 @@ fn goes_on_without_api_server(away: Duration) {
         wait_until("that what was made meanwhile is known", || {
             let told = get(&cluster, &["nodebackup", &place.name])?;
             let newest = told["status"]["lastVerified"]["name"].as_str()?.to_string();
-            // One that was made after the fault.
+            // Only backups taken after the fault are still on the disk.
             let all = names(&place.root.join("var/lib/etcd-auto-backup"), "backup");
             all.contains(&newest).then_some(())
         });
     }
     println!("known after {:?}", since.elapsed());
-    // Nobody is woken for what was well all the time.
+    // Backups never stopped, so there must be no alert.
     std::thread::sleep(Duration::from_secs(5));
     assert!(
         !operator.log().contains("BackupsStale"),
@@ -183,7 +185,7 @@ fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
     request(&cluster, "first");
     wait_until("the first", || completed(&cluster, "first"));
 
-    // Somebody else writes fifty times a second to each object there is: what is theirs stays theirs.
+    // Another client annotates every object fifty times a second, and its annotations survive.
     let of_group = |api_version, kind, namespace, name| Object {
         api_version,
         kind,
@@ -246,7 +248,7 @@ fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
         assert!(annotation.is_string(), "{object:?}");
     }
     drop(writers);
-    // One who writes what is ours is corrected, and not fifty times a second.
+    // Changes to fields that the operator owns are reverted, at a limited rate.
     let set = of_group(
         "apps/v1",
         "DaemonSet",
@@ -277,14 +279,14 @@ fn watches_that_expire_and_others_who_write_all_the_time_change_nothing() {
         "{patches} patches in {seconds} seconds"
     );
 
-    // A watch that is told that it knows too little begins anew.
+    // A watch whose resource version has expired is restarted.
     cluster.may_be_refused = true;
     cluster.expire_watches().unwrap();
     let three = two.replace(":2}", ":3}");
     let _ = cluster.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", &three]);
     let mut operator = operator;
     wait_until("the servers to follow", || {
-        // If that took too long its lease is lost, and somebody starts it again.
+        // If that took too long, the operator has lost its Lease. Restart it as the kubelet would.
         if operator.child.try_wait().unwrap().is_some() {
             operator = Operator::start(&cluster, "a", &[]);
         }

@@ -1,5 +1,5 @@
-//! Whether a cluster's backups are new enough, told by the operator from outside while nodes and pods fail: on a
-//! real API server, with pods that really run and real etcd members on the nodes.
+//! Tests that the operator reports stale backups, with the node and the reason, when nodes and pods
+//! fail.
 
 use crate::support::cluster::{IMAGE, Operated, Operator, cluster, get, kept, stale};
 use crate::support::node::{list, signal, wait_until};
@@ -12,7 +12,7 @@ use test_support::kubernetes::faults::Fault;
 use test_support::kubernetes::image::Image;
 use test_support::node_trees::Kind;
 
-/// Backups so often that a test can wait for one that is missed.
+/// Shortens the schedule, so that a test can wait for a missed backup.
 fn often(cluster: &Operated) {
     wait_until("the default", || {
         get(cluster, &["backup", "default"]).map(|_| ())
@@ -35,7 +35,7 @@ fn wait_until_well(cluster: &Operated, nodes: usize) {
     });
 }
 
-/// What is told when it is not well; it names the node.
+/// Waits until the condition reports `node` as stale with `word`, and returns its message.
 fn wait_until_degraded(cluster: &Operated, node: &str, word: &str) -> String {
     wait_until(&format!("{word} on {node}"), || {
         let (holds, reason, message) = stale(cluster, "default")?;
@@ -44,7 +44,7 @@ fn wait_until_degraded(cluster: &Operated, node: &str, word: &str) -> String {
     })
 }
 
-/// The pod of the backup server on a node, and its process.
+/// Returns the pod name and process ID of a node's backup server.
 fn server(cluster: &Operated, node: &str) -> Option<(String, String)> {
     let pods = get(
         cluster,
@@ -89,7 +89,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     let operator = Operator::start(&cluster, "a", &[]);
     often(&cluster);
     wait_until_well(&cluster, 3);
-    // Each node tells of itself what its disk says.
+    // Each node's status matches the backups on its disk.
     let repository = cluster.nodes()[0].root.join("var/lib/etcd-auto-backup");
     wait_until("a node that tells of its newest", || {
         let told = node_backup(&cluster, "node-1")?;
@@ -107,7 +107,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
             .then_some(())
     });
 
-    // A server that hangs says nothing.
+    // A hung server stops reporting.
     let (_, pid) = server(&cluster, "node-2").unwrap();
     signal("-STOP", &pid);
     let message = wait_until_degraded(
@@ -122,7 +122,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     signal("-CONT", &pid);
     wait_until_well(&cluster, 3);
 
-    // One that crashes again and again is told in its own words.
+    // A crash-looping server is reported with its pod's status.
     cluster.add_image(
         IMAGE,
         Image::of_program(Path::new("/bin/false")).with_system(),
@@ -138,7 +138,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     cluster.add_image(IMAGE, Image::of_program(program).with_system());
     wait_until_well(&cluster, 3);
 
-    // One that is evicted is there again before anything is missed.
+    // An evicted server is replaced before a backup is missed.
     let (evicted, _) = server(&cluster, "node-1").unwrap();
     let eviction = cluster.dir().join("eviction.json");
     let namespace = cluster.namespace;
@@ -156,7 +156,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     });
     wait_until_well(&cluster, 3);
 
-    // A member that is down: the node says so itself.
+    // The node itself reports that its member is down.
     cluster.fault(Fault::Stop, "etcd/node-2").unwrap();
     let message = wait_until_degraded(&cluster, "node-2", "the last attempt failed (member): ");
     assert!(message.contains("refused"), "{message}");
@@ -167,17 +167,17 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     wait_until_well(&cluster, 3);
     assert!(node_backup(&cluster, "node-2").unwrap()["problem"].is_null());
 
-    // A node that is gone with all that is on it.
+    // An entire node goes down.
     cluster.fault(Fault::Stop, "node/node-3").unwrap();
     wait_until_degraded(&cluster, "node-3", "the node is not ready");
     cluster.fault(Fault::Start, "node/node-3").unwrap();
     wait_until_well(&cluster, 3);
 
-    // All of it stands where people look.
+    // Each failure and recovery has an event.
     let events = events(&cluster);
     for event in [
         "Warning BackupsStale Backup/default: node-2: ",
-        // What is said later is not counted as what was said first.
+        // A later message is not merged into the first event's series.
         "Warning BackupsStale Backup/default: node-3: ",
         "Normal AsExpected Backup/default: 3 nodes have",
         "Warning BackupFailed NodeBackup/node-2: member: ",
@@ -195,7 +195,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
     ] {
         assert!(metrics.contains(metric), "{metric}: {metrics}");
     }
-    // Each is explained, and each that is explained is there.
+    // The documented metrics are exactly the exported ones.
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let docs = std::fs::read_to_string(docs).unwrap();
     let names = |text: &str| -> BTreeSet<String> {
@@ -204,7 +204,7 @@ fn a_node_whose_backups_stop_is_named_with_the_reason_until_they_go_on() {
             .map(String::from)
             .collect()
     };
-    // Some have values only with volumes; of these there is the type.
+    // Some metrics have samples only with volumes, so their TYPE lines count too.
     let known: String = metrics
         .lines()
         .filter(|line| !line.starts_with('#') || line.ends_with(" gauge"))
@@ -219,10 +219,10 @@ fn nodes_that_join_leave_are_relabelled_or_have_nothing_to_back_up_are_judged_as
     let Some(cluster) = cluster(3, None) else {
         return;
     };
-    // One has no member: its API server uses those of the others.
+    // One node has no member: its API server uses those of the others.
     let nodes = cluster.nodes();
     std::fs::remove_file(nodes[2].root.join("etc/kubernetes/manifests/etcd.yaml")).unwrap();
-    // One has a member without a vote.
+    // Another node has a learner.
     let learner = Server::start_learner(cluster.member("node-2"));
     Kind::Kubeadm.lay_out(
         &nodes[1].root,
@@ -239,11 +239,10 @@ fn nodes_that_join_leave_are_relabelled_or_have_nothing_to_back_up_are_judged_as
     let counts = kept(&cluster).iter().map(Vec::len).collect::<Vec<_>>();
     assert_eq!(counts[1..], [0, 0]);
 
-    // It is given a vote.
     cluster.member("node-2").promote(&learner);
     wait_until_well(&cluster, 2);
 
-    // Somebody takes a node out of the control plane: its server goes, and nobody misses its backups.
+    // A node that leaves the control plane loses its server, and is not reported as stale.
     let label = "node-role.kubernetes.io/control-plane";
     let _ = cluster.kubectl_ok(&["label", "node", "node-1", &format!("{label}-")]);
     wait_until("its server to go", || {
@@ -252,7 +251,7 @@ fn nodes_that_join_leave_are_relabelled_or_have_nothing_to_back_up_are_judged_as
     wait_until_well(&cluster, 1);
     std::thread::sleep(Duration::from_secs(25));
     wait_until_well(&cluster, 1);
-    // Another role that has etcd is as good.
+    // The etcd role label also selects a node.
     let _ = cluster.kubectl_ok(&[
         "label",
         "node",
@@ -261,16 +260,15 @@ fn nodes_that_join_leave_are_relabelled_or_have_nothing_to_back_up_are_judged_as
     ]);
     wait_until_well(&cluster, 2);
 
-    // One joins, and never comes up.
+    // A node joins, but never becomes ready.
     cluster.apply(&format!(
         "apiVersion: v1\nkind: Node\nmetadata: {{name: node-9, labels: {{{label}: ''}}}}\n"
     ));
     let message = wait_until_degraded(&cluster, "node-9", "no verified backup");
     assert!(!message.contains("node-1"), "{message}");
-    // And leaves.
     let _ = cluster.kubectl_ok(&["delete", "node", "node-9"]);
     wait_until_well(&cluster, 2);
-    // With no node left that has something to back up, that is told, too.
+    // The operator also reports when no remaining node has an etcd member.
     let _ = cluster.kubectl_ok(&["label", "node", "node-1", "node-role.kubernetes.io/etcd-"]);
     let _ = cluster.kubectl_ok(&["label", "node", "node-2", &format!("{label}-")]);
     wait_until("that nothing is covered", || {

@@ -1,4 +1,5 @@
-//! The operator on a real API server, with pods that really run and real etcd members on the nodes.
+//! Tests that the operator creates and reconciles the default `Backup`, elects a leader, and
+//! coexists with OpenShift's operator.
 
 use crate::support::cluster::{
     Operated, Operator, SET, cluster, condition, degraded, get, kept, stale,
@@ -28,7 +29,7 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
     };
     let start = Instant::now();
     let operator = Operator::start(&cluster, "a", &[]);
-    // Members take turns, a minute each: the first is at once.
+    // Members are staggered by a minute each, and the first starts immediately.
     wait_until("the first backup", || {
         kept(&cluster)
             .iter()
@@ -59,7 +60,7 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
         "etcd-auto-backup"
     );
 
-    // Somebody edits it: the edit stays, and the servers follow.
+    // The user's edit is preserved, and the servers follow it.
     let two = r#"{"schedule":"@every 2s","retentionPolicy":{"retentionNumber":{"maxNumberOfBackups":2}}}"#;
     patch_ok(&cluster, two);
     wait_until("two backups on each node, that change", || {
@@ -92,7 +93,7 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
         let args = set["spec"]["template"]["spec"]["containers"][0]["args"].to_string();
         args.contains("@every 2s").then_some(())
     });
-    // How much history it keeps is an annotation.
+    // Annotations configure tiered retention.
     let history = [
         "lifeboat.etcd.io/keep-hourly=5",
         "lifeboat.etcd.io/keep-daily=0",
@@ -111,7 +112,7 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
         "--overwrite",
     ]);
 
-    // A mistake is told by what to write, and nothing is broken by it.
+    // An invalid schedule is reported, and the servers keep running.
     patch_ok(&cluster, r#"{"schedule":"*/5 * * * FRI-1"}"#);
     let message = wait_until("the mistake to be told", || {
         let (holds, message) = degraded(&cluster, "default")?;
@@ -124,7 +125,7 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
         (!degraded(&cluster, "default")?.0).then_some(())
     });
 
-    // Whoever deletes it has opted out, also over a restart.
+    // Deleting the default Backup opts out, even across a restart.
     let _ = cluster.kubectl_ok(&["delete", "backup", "default"]);
     wait_until("its servers to go", || {
         get(&cluster, &SET).is_none().then_some(())
@@ -139,11 +140,10 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
     });
     std::thread::sleep(Duration::from_secs(3));
     assert!(get(&cluster, &["backup", "default"]).is_none());
-    // What was kept stays.
-    // A server that ended between a backup and its retention has left one more.
+    // The backups are retained. A server that stopped before pruning has left one extra.
     assert!(kept(&cluster).iter().all(|backups| backups.len() >= 2));
 
-    // Each of that stands where people look.
+    // Each of these steps has an event.
     let events = cluster.kubectl_ok(&[
         "get",
         "events",
@@ -160,7 +160,7 @@ fn from_day_one_each_node_keeps_proven_backups_until_somebody_says_otherwise() {
         assert!(events.contains(event), "{event}: {events}");
     }
 
-    // Made again by somebody, it is as before; and deleting the kind is not opting out.
+    // Recreating the Backup opts in again. Deleting its CRD does not opt out.
     cluster.apply("{apiVersion: config.openshift.io/v1alpha1, kind: Backup, metadata: {name: default}, spec: {etcd: {}}}");
     wait_until("its servers", || get(&cluster, &SET).map(|_| ()));
     let crds = ["crd", "backups.config.openshift.io"];
@@ -232,7 +232,7 @@ fn with_retention_by_size_the_newest_that_fit_are_kept() {
         "three backups that were made",
         || {
             let kept = kept(&cluster).concat();
-            // One that is new is there a moment before the oldest goes.
+            // A new backup appears shortly before the oldest is pruned.
             assert!(kept.len() <= 3, "{kept:?}");
             seen.extend(kept);
             (seen.len() >= 3).then_some(())
@@ -245,7 +245,7 @@ fn with_retention_by_size_the_newest_that_fit_are_kept() {
     });
 }
 
-/// One cluster serves what only looks at it.
+/// These checks share one cluster to save time.
 #[test]
 fn what_the_operator_says_of_itself_is_so() {
     let Some(cluster) = cluster(1, None) else {
@@ -257,7 +257,7 @@ fn what_the_operator_says_of_itself_is_so() {
     the_custom_resources_explain_themselves(&cluster);
 }
 
-/// `kubectl explain` and `kubectl get` say what people need.
+/// Checks the output of `kubectl explain` and the columns of `kubectl get`.
 fn the_custom_resources_explain_themselves(cluster: &Operated) {
     let _operator = Operator::start(cluster, "a", &[]);
     // The operator of an example can have created it.
@@ -495,12 +495,12 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
         get(&cluster, &["backup", "default"]).map(|_| ())
     });
     assert!(!second.log().contains("acquired the lease"));
-    // One that freezes is followed by the other, and ends when it wakes up: it must not write any more.
+    // The standby replaces a frozen leader, which must exit without writing when it resumes.
     first.signal("-STOP");
     wait_until("the other to take over", || {
         second.log().contains("acquired the lease").then_some(())
     });
-    // What is asked for meanwhile is made once.
+    // A request that arrives meanwhile runs exactly once.
     cluster.apply("{apiVersion: operator.openshift.io/v1alpha1, kind: EtcdBackup, metadata: {name: once}, spec: {}}");
     wait_until("a Job", || {
         let jobs = get(&cluster, &["-n", cluster.namespace, "jobs"])?;
@@ -516,7 +516,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
     });
     let jobs = get(&cluster, &["-n", cluster.namespace, "jobs"]).unwrap();
     assert_eq!(jobs["items"].as_array().unwrap().len(), 1);
-    // One that can't reach the API server ends, too, before anybody else may start.
+    // A leader that cannot reach the API server also exits, before another can take over.
     let mut second = second;
     cluster.fault(Fault::Cut, "outside").unwrap();
     let ended = wait_until("the second one's end", || second.child.try_wait().unwrap());
@@ -527,7 +527,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
         second.log()
     );
     cluster.fault(Fault::Heal, "outside").unwrap();
-    // One that is asked to end gives the lease up, so that the next one need not wait.
+    // On SIGTERM the leader releases the Lease, so that the next one need not wait.
     let mut third = Operator::start(&cluster, "third", &[]);
     third.wait_for("acquired the lease");
     let fourth = Operator::start(&cluster, "fourth", &[]);
@@ -541,7 +541,7 @@ fn of_two_operators_one_works_and_the_other_takes_over() {
         third.log()
     );
     fourth.wait_for("acquired the lease");
-    // What they made goes on without them.
+    // The backup servers keep running throughout.
     let set = get(&cluster, &SET).unwrap();
     assert_eq!(set["status"]["numberReady"], 1);
 }

@@ -1,4 +1,4 @@
-//! Tests of the operator.
+//! Tests the operator on a real API server, with running pods and real etcd members.
 
 mod annotations;
 mod api_groups;

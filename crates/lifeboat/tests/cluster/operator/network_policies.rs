@@ -1,5 +1,7 @@
-//! The operator in a network of its own, in which nftables decide what arrives: what the NetworkPolicies of OpenShift 4.22 and newer allow, which deny
-//! all other traffic of pods in its namespace, or nothing at all.
+//! Tests that the operator works under the default-deny NetworkPolicies of OpenShift 4.22 and
+//! later, and recovers from packet loss.
+//!
+//! The operator runs in a network namespace in which nftables filters its traffic.
 
 use crate::support::cluster;
 use crate::support::cluster::{
@@ -46,7 +48,7 @@ fn labels() -> Value {
     deployment["spec"]["template"]["metadata"]["labels"].clone()
 }
 
-/// Enforces in a network what the policies in the API server say for the operator.
+/// Enforces the cluster's NetworkPolicies for the operator's pod in `network`.
 fn enforce(cluster: &Operated, network: &PrivateNetwork) {
     let policies = get(cluster, &["-n", cluster.namespace, "networkpolicies"]).unwrap();
     let rules = nftables(policies["items"].as_array().unwrap(), &labels());
@@ -64,7 +66,7 @@ fn set_rules(network: &PrivateNetwork, rules: &str) {
     assert!(nft.wait().unwrap().success(), "{rules}");
 }
 
-/// Whether a server can be reached from a network, or is refused there.
+/// Returns whether a connection from `network` succeeds, as opposed to being refused.
 fn reaches(network: &PrivateNetwork, port: u16) -> bool {
     std::thread::scope(|scope| {
         let connecting = scope.spawn(|| {
@@ -79,7 +81,7 @@ fn reaches(network: &PrivateNetwork, port: u16) -> bool {
     })
 }
 
-/// A network in which clusters can be started, unless this machine has not what is needed.
+/// Creates a network namespace for the cluster, or skips the test if that is not possible.
 fn outside() -> Option<PrivateNetwork> {
     if Command::new("nft").arg("--version").output().is_err() {
         test_support::requirement::skip("no nft: install Debian's package nftables");
@@ -92,7 +94,8 @@ fn outside() -> Option<PrivateNetwork> {
     outside
 }
 
-/// The network of the operator's pod, in which the API server has the address of its Service. The operator that is started next connects to it.
+/// Creates the network of the operator's pod, in which the API server has its Service address, and
+/// points the operator's kubeconfig at that address.
 fn network_of_pod(cluster: &mut Operated) -> PrivateNetwork {
     let pod = PrivateNetwork::create().unwrap();
     pod.connect(&format!("{API_SERVER}/24"), &format!("{OPERATOR}/24"));
@@ -136,7 +139,7 @@ fn the_operator_works_where_openshift_denies_all_traffic_and_only_by_its_own_rul
         return;
     };
     let pod = network_of_pod(&mut cluster);
-    // Something else that listens there.
+    // Another service on the same address, which the policy must block.
     pass_on(
         &format!("{API_SERVER}:2379"),
         &cluster.nodes()[0].etcd_endpoint,
@@ -183,7 +186,7 @@ fn an_operator_that_starts_while_all_packets_are_lost_says_so_and_goes_on_when_t
     operator.wait_for("the API server is not responding: GET /apis/");
     set_rules(&pod, "delete table inet lost\n");
     wait_until("its first work", || {
-        // On a loaded machine it can lose its Lease. Its kubelet starts it again.
+        // On a loaded machine the operator can lose its Lease. Restart it as the kubelet would.
         if operator.child.try_wait().unwrap().is_some() {
             operator = start_in(&pod, &cluster);
         }
@@ -210,14 +213,14 @@ fn an_operator_whose_connections_all_die_in_silence_soon_sees_each_change_again(
     use_ports("20000 29999");
     let mut operator = start_in(&pod, &cluster);
     wait_until("its first work", || get(&cluster, &["backup", "default"]));
-    // As when a router has forgotten all connections: new ones work.
+    // Simulate a router that has lost its connection state: only new connections work.
     use_ports("30000 39999");
     set_rules(&pod, &losing("tcp sport 20000-29999"));
     cluster.apply(
         "apiVersion: lifeboat.etcd.io/v1alpha1\nkind: Backup\nmetadata: {name: own}\nspec: {etcd: {schedule: '@yearly'}}\n",
     );
     wait_until("its CronJob", || {
-        // If it has lost its Lease, its kubelet starts it again.
+        // If the operator has lost its Lease, restart it as the kubelet would.
         if operator.child.try_wait().unwrap().is_some() {
             operator = start_in(&pod, &cluster);
         }
@@ -225,7 +228,7 @@ fn an_operator_whose_connections_all_die_in_silence_soon_sees_each_change_again(
     });
 }
 
-/// Rules that lose these packets, without an answer to anyone.
+/// Returns nftables rules that silently drop these packets.
 fn losing(packets: &str) -> String {
     format!(
         "table inet lost {{}}\nflush table inet lost\ntable inet lost {{\nchain output {{ type filter hook output priority 0;\n{packets} drop;\n}}\n}}\n"

@@ -1,4 +1,5 @@
-//! An `OffsiteTarget` in a cluster: the backup servers of the nodes copy their backups to a real object store.
+//! Tests that an `OffsiteTarget` makes the backup servers upload their backups to a real object
+//! store.
 #![cfg(feature = "offsite")]
 
 use crate::support::cluster::{Operated, Operator, annotate, cluster, edit, get};
@@ -17,7 +18,7 @@ spec: {{url: \"{url}\", recipients: [\"{key}\"], schedule: \"@every 2s\"}}
     )
 }
 
-/// What `status` says of the copies of each node.
+/// Returns each node's off-site status, as `status` reports it.
 fn copies(cluster: &Operated) -> Vec<Value> {
     let mut status = command(&["status", "--output", "json"]);
     let output = status
@@ -56,10 +57,10 @@ fn a_target_makes_each_node_copy_its_backups_and_a_wrong_one_is_reported() {
     wait_until("the default", || {
         get(&cluster, &["backup", "default"]).map(|_| ())
     });
-    // There is always a new one to copy.
+    // Keep a new backup ready to upload.
     let patch = r#"{"spec":{"etcd":{"schedule":"@every 3s"}}}"#;
     let _ = cluster.kubectl_ok(&["patch", "backup", "default", "--type=merge", "-p", patch]);
-    // Of a bucket that does not exist.
+    // This bucket does not exist.
     cluster.apply(&target("s3://elsewhere/etcd", key.trim()));
     wait_until("a problem on each node", || {
         let all = copies(&cluster);
@@ -114,7 +115,7 @@ fn a_target_makes_each_node_copy_its_backups_and_a_wrong_one_is_reported() {
     });
 }
 
-/// A process that ends with the test.
+/// A process that is killed on drop.
 struct Server(std::process::Child);
 
 impl Drop for Server {

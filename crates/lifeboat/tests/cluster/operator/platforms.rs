@@ -1,5 +1,6 @@
-//! Each platform as an installation meets it: the operator's own pods on a node with the platform's files, whose owners are those that the
-//! platform gives them, and with what the API server shows of such a node. No flag and no label helps.
+//! Tests that the operator detects and backs up each platform without any flag or label.
+//!
+//! Each node has the platform's files with their real owners, and the platform's `Node` object.
 
 use crate::support::cluster;
 use crate::support::cluster::{Operated, Operator, annotate, edit, pass_on};
@@ -16,7 +17,7 @@ use test_support::node_trees::Kind;
 use test_support::node_trees::changed::{change_settings, harden, move_directory};
 use test_support::private_network::PrivateNetwork;
 
-/// What the API server shows of a platform.
+/// The signs of a platform that are visible through the API server.
 #[derive(Default)]
 struct Shown {
     kubelet_version: &'static str,
@@ -75,13 +76,14 @@ fn shown(kind: Kind) -> Shown {
     }
 }
 
-/// A cluster whose nodes are of these platforms, each with its member of etcd.
+/// Starts a cluster with one node of each of these platforms, each with its etcd member.
 fn cluster_of(kinds: &[Kind]) -> Option<Operated> {
     let Some(network) = PrivateNetwork::with_route() else {
         test_support::requirement::skip("no network of one's own: run as root, with iproute2");
         return None;
     };
-    // Some platforms have etcd's own port, which is free there. The cluster lives as long as the network.
+    // Some platforms use etcd's default port, which is free in this namespace. The namespace must
+    // outlive the cluster.
     network.enter();
     std::mem::forget(network);
     let is_openshift = matches!(kinds[0], Kind::OpenShift | Kind::OpenShiftWithFencing);
@@ -103,7 +105,7 @@ fn show(cluster: &Operated, node: &str, shown: &Shown) {
         let what = ["patch", "node", node, "--type=merge", "-p", &patch];
         let _ = cluster.kubectl_ok(&[&what[..], more].concat());
     };
-    // A merge of null would remove those that the node has.
+    // Merging null would remove the node's existing values.
     for (field, values) in [
         ("labels", &shown.labels),
         ("annotations", &shown.annotations),
@@ -141,7 +143,7 @@ fn show(cluster: &Operated, node: &str, shown: &Shown) {
     }
 }
 
-/// Passes each connection to etcd's own port on to a member.
+/// Forwards etcd's default port to a member.
 fn listen_at_etcds_own_port(endpoint: &str) {
     pass_on("127.0.0.1:2379", endpoint);
 }
@@ -157,8 +159,8 @@ fn status(cluster: &Operated, node: &str) -> Option<Value> {
     nodes.iter().find(|row| row["node"] == node).cloned()
 }
 
-/// The records of the backups on a node, the newest first. `list` is not asked: it gives the owner of the directory its rights back, and here
-/// the pods must do that.
+/// Returns the metadata of a node's backups, newest first. Avoids `list`, which would repair the
+/// directory's permissions when the pods must do that.
 fn records(root: &Path) -> Vec<Value> {
     let entries = std::fs::read_dir(root.join("var/lib/etcd-auto-backup"));
     let read = |path: &Path| {
@@ -209,7 +211,7 @@ fn archived(root: &Path) -> Vec<String> {
 #[case::kops(Kind::Kops, "kops", "srv/kubernetes/ca.crt")]
 #[case::kops_on_container_os(Kind::KopsContainerOs, "kops", "etc/srv/kubernetes/ca.crt")]
 #[case::k0s(Kind::K0s, "k0s", "var/lib/k0s/pki/ca.key")]
-// Its files follow from the configuration of the machine.
+// Talos generates its files from the machine configuration.
 #[case::talos(Kind::Talos, "talos", "")]
 fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_starts_again(
     #[case] kind: Kind,
@@ -223,7 +225,7 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
     if matches!(kind, Kind::MicroShift | Kind::K0s | Kind::Talos) {
         listen_at_etcds_own_port(&node.etcd_endpoint);
     }
-    // The file of a smaller database is not read.
+    // A small database is always streamed, not read from its file.
     let reads_file = kind == Kind::KubesprayKubeadm;
     if reads_file {
         fill_with_noise(cluster.member(&node.name), 8);
@@ -234,7 +236,7 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
     assert_eq!(record["source"], "stream", "{record:#}");
     let has_needed = || needed.is_empty() || archived(&node.root).contains(&needed.into());
     assert!(has_needed(), "{:#?}", archived(&node.root));
-    // This starts the pod again.
+    // This restarts the pod.
     edit(&cluster, r#"{"schedule":"@every 5s"}"#);
     let record = wait_until("a backup by the new schedule", || {
         records(&node.root)
@@ -248,12 +250,12 @@ fn an_installation_makes_proven_backups_on_the_platform_and_goes_on_when_etcd_st
         });
     }
     kind.start_etcd(&node.root);
-    // The next one may have begun before.
+    // The next backup may have started before the restart.
     let sequence = record["sequence"].as_u64().unwrap() + 2;
     wait_until("a backup after etcd has started again", || {
         (records(&node.root).first()?["sequence"].as_u64()? >= sequence).then_some(())
     });
-    // Ansible has put a new file in the place of the one that the pod mounts.
+    // Ansible has replaced the file that the pod mounts.
     let problem = match kind {
         Kind::Kubespray => "/etc/etcd.env: the file was replaced",
         _ => "",
@@ -285,7 +287,7 @@ fn a_control_plane_node_without_etcd_is_not_missed_and_says_why(
     let Some(cluster) = cluster_of(&[with, without]) else {
         return;
     };
-    // As the proxy of k3s and RKE2: a port that leads to the member of another node.
+    // Like the proxy of k3s and RKE2, this port leads to another node's member.
     listen_at_etcds_own_port(&cluster.nodes()[0].etcd_endpoint);
     let operator = Operator::start(&cluster, "a", &[]);
     wait_until("a backup where etcd is", || {
@@ -319,7 +321,7 @@ fn files_in_another_place_are_reported_with_the_flag_that_shows_them_to_pods(
         return;
     };
     let node = cluster.nodes().remove(0);
-    // This tree of RKE2 has its data there already.
+    // The RKE2 fixture already has its data in that directory.
     if kind == Kind::Kubeadm {
         move_directory(&node.root, "/etc/kubernetes/pki", directory);
         change_settings(&node.root, "/var/lib/etcd", "/data/etcd");
@@ -420,7 +422,7 @@ fn talos_keeps_proven_copies_on_a_volume_of_each_node() {
 
 #[test]
 fn a_cluster_whose_control_plane_has_no_nodes_is_shown_the_page_that_helps() {
-    // As k0s sets it up by default: only its workers are nodes.
+    // By default, k0s registers only its workers as nodes.
     let Some(cluster) = cluster::cluster(1, None) else {
         return;
     };
@@ -450,7 +452,7 @@ fn a_node_with_other_files_than_expected_is_shown_with_the_missing_directory() {
         return;
     };
     let node = cluster.nodes().remove(0);
-    // With `--data-dir`, which nothing in the API server shows.
+    // Simulate `--data-dir`, which is not visible through the API server.
     move_directory(&node.root, "/var/lib/k0s", "/data/k0s");
     let _operator = Operator::start(&cluster, "a", &[]);
     let problem = wait_until("the reason", || {

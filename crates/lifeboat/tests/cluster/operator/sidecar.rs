@@ -1,5 +1,6 @@
-//! A backup server beside etcd, which follows `Backup/default` with the credential of its node. Here it is a process of its own. The static
-//! pod is tried on real nodes.
+//! Tests that a sidecar backup server follows `Backup/default` with its node's credential.
+//!
+//! The sidecar runs as a plain process here. The tests on real nodes cover the static pod.
 
 use crate::support::cluster::{Operated, Operator, SET, annotate, cluster, condition, edit, get};
 use crate::support::node;
@@ -10,7 +11,7 @@ use std::process::Child;
 use std::time::Duration;
 use test_support::kubernetes::faults::Fault;
 
-/// A backup server as it is in etcd's static pod: it follows `Backup/default` with the credential of its node.
+/// A backup server with the flags that it has in etcd's static pod.
 struct Sidecar {
     child: Child,
     log: PathBuf,
@@ -59,7 +60,7 @@ impl Drop for Sidecar {
 
 fn create_credential(cluster: &Operated, node: &str, root: &Path) -> std::process::Output {
     let repository = root.join("var/lib/etcd-auto-backup");
-    // An address that is not in the certificate of the API server, and a name that is, as behind a load balancer.
+    // As behind a load balancer, the API server's certificate has the name but not the address.
     let kubeconfig = std::fs::read_to_string(cluster.outside_kubeconfig()).unwrap();
     let address = "{server: 'https://127.0.0.1:";
     assert!(kubeconfig.contains(address), "{kubeconfig}");
@@ -87,7 +88,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     let place = cluster.nodes().remove(0);
     let (root, name) = (place.root.clone(), place.name.clone());
     let repository = root.join("var/lib/etcd-auto-backup");
-    // Without a credential it says what to do, and makes no backups.
+    // Without a credential, the sidecar logs the fix and takes no backups.
     let sidecar = Sidecar::start(&root, &name);
     sidecar.wait_for("etcd-lifeboat sidecar-credential --node-name");
     let refused = create_credential(&cluster, "no-such-node", &root);
@@ -104,7 +105,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     );
     assert_eq!(mode & 0o777, 0o600);
     assert_eq!(list(&repository).len(), 0);
-    // One that ends soon is renewed by the server itself.
+    // The sidecar renews an expiring credential.
     let read =
         || -> Value { serde_json::from_slice(&std::fs::read(&credential).unwrap()).unwrap() };
     let mut old = read();
@@ -114,7 +115,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     assert_ne!(read()["token"], old["token"]);
     assert_ne!(read()["expires_at"], old["expires_at"]);
 
-    // Backup/default comes: it begins, without a restart. No DaemonSet is wanted.
+    // Once Backup/default exists, backups begin without a restart and without a DaemonSet.
     let operator = Operator::start(&cluster, "a", &[]);
     wait_until("the default", || get(&cluster, &["backup", "default"]));
     annotate(&cluster, &["lifeboat.etcd.io/servers=sidecar"]);
@@ -123,7 +124,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     });
     edit(&cluster, r#"{"schedule":"@every 2s"}"#);
     wait_until("backups", || (newest(&repository).len() == 3).then_some(()));
-    // Ten edits, each of which it follows in its process.
+    // The sidecar applies each edit without a restart.
     for number in 1..=10u32 {
         let kept = 1 + number % 5;
         let policy = format!(
@@ -143,7 +144,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
         let (holds, _, message) = condition(&cluster, &["backup", "default"], "Degraded")?;
         (!holds && message.contains("1 node has an up-to-date")).then_some(())
     });
-    // There is no pod, and that is no problem.
+    // `status` does not treat the missing pod as a problem.
     let status = node::command(&["status"])
         .env("KUBECONFIG", cluster.outside_kubeconfig())
         .output()
@@ -153,7 +154,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
         "{}",
         told(&status)
     );
-    // A wrong edit changes nothing here; the operator reports it.
+    // The sidecar ignores an invalid edit, which the operator reports.
     edit(&cluster, r#"{"schedule":"*/5 * * * FRI-1"}"#);
     sidecar.wait_for("Backup/default is invalid");
     let before = newest(&repository);
@@ -162,7 +163,7 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     });
     edit(&cluster, r#"{"schedule":"@every 1s"}"#);
 
-    // The API server is away, and the server starts again: what it knew last counts.
+    // After a restart without an API server, the sidecar uses its cached settings.
     drop(operator);
     cluster.fault(Fault::Stop, "kube-apiserver").unwrap();
     let before = newest(&repository);
@@ -178,12 +179,12 @@ fn a_server_beside_etcd_follows_the_backup_without_a_restart_and_goes_on_without
     });
     cluster.fault(Fault::Start, "kube-apiserver").unwrap();
 
-    // Whoever deletes it has opted out.
+    // Deleting the Backup opts out.
     wait_until("its end", || {
         let deleted = cluster.kubectl(&["delete", "backup", "default"]);
         deleted.status.success().then_some(())
     });
-    // The first time was before it existed, and a restart did not repeat that.
+    // The message was first logged before the Backup existed, and not again at the restart.
     wait_until("that it makes no backups", || {
         let log = sidecar.log();
         let times = log
@@ -242,7 +243,7 @@ fn the_credential_of_a_node_is_good_for_that_node_alone_and_for_nothing_else() {
             "-n",
             "etcd-lifeboat",
         ],
-        // Not bound to a node, or to another one.
+        // A token that is not bound to the node.
         &[
             "create",
             "token",
@@ -304,7 +305,7 @@ fn the_credential_of_a_node_is_good_for_that_node_alone_and_for_nothing_else() {
         "{}",
         told(&forged)
     );
-    // The node is deleted: its credential ends.
+    // Deleting the node invalidates its credential.
     let _ = cluster.kubectl_ok(&["delete", "node", &own.name]);
     wait_until("the end of the credential", || {
         (!kubectl(&read).status.success()).then_some(())
@@ -338,7 +339,7 @@ fn of_two_servers_on_a_node_one_works_and_the_other_says_so_and_takes_over() {
         "{}",
         sidecar.log()
     );
-    // The pods are no longer wanted.
+    // Remove the DaemonSet, so that the sidecar takes over.
     annotate(&cluster, &["lifeboat.etcd.io/servers=sidecar"]);
     sidecar.wait_for("backup completed");
 }

@@ -1,4 +1,4 @@
-//! kubectl and the plugin, run with the same configurations against one API server.
+//! Tests that the plugin connects to the API server with the same configurations as kubectl.
 //!
 //! Go never uses a proxy from the environment for a loopback address. So the cluster runs in a
 //! network namespace in which the API server also has a name and an address of its own.
@@ -199,7 +199,8 @@ impl Laptop {
     }
 }
 
-/// As `openssl x509 -req` of OpenSSL 3.0 makes it, with a key file that begins with EC PARAMETERS.
+/// Creates an X.509 v1 certificate, as `openssl x509 -req` does in OpenSSL 3.0, with a key file
+/// that begins with EC PARAMETERS.
 fn create_version_1_certificate(pki: &Path) {
     let script = "openssl ecparam -name prime256v1 -genkey -out v1.key \
         && openssl req -new -key v1.key -subj /CN=v1 \
@@ -212,7 +213,7 @@ fn create_version_1_certificate(pki: &Path) {
     assert!(output.status.success(), "{}", told(&output));
 }
 
-/// The usual image, except that `hold` begins with a silence, as a defragmentation does.
+/// Returns the usual image, except that `hold` prints nothing at first, like a defragmentation.
 fn image_with_slow_hold(dir: &Path) -> Image {
     let (wrapper, seconds) = (dir.join("wrapper"), SILENCE.as_secs());
     let script = format!(

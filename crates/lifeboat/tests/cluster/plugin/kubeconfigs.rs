@@ -1,4 +1,4 @@
-//! The configurations with which kubectl and the plugin must behave alike.
+//! Defines the configurations with which kubectl and the plugin must behave alike.
 //!
 //! `$NAME` stands for a value of the test's cluster; see `Laptop::new`.
 

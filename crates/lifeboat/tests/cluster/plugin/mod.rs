@@ -1,4 +1,4 @@
-//! `kubectl lifeboat`, by a real kubectl on a real API server, with pods that really run and real etcd members.
+//! Tests `kubectl lifeboat` with a real kubectl and API server, running pods and real etcd members.
 
 mod connections;
 mod kubeconfigs;
@@ -25,7 +25,7 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
     let Some(mut cluster) = cluster(3, None) else {
         return;
     };
-    // Before there is anything that is told, too.
+    // `status` also works before the operator has started.
     let output = kubectl_lifeboat(&cluster, &["status"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(
@@ -88,7 +88,7 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
         "{table}"
     );
 
-    // One more on one node, and one on each.
+    // Request a backup on one node, and then on all.
     let on_demand = |node: usize| {
         let kept = list(&cluster.nodes()[node].root.join("var/lib/etcd-auto-backup"));
         kept.iter()
@@ -133,7 +133,7 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
         told(&output)
     );
 
-    // A member that is down, by one look.
+    // `status` shows a member that is down.
     cluster.fault(Fault::Stop, "etcd/node-1").unwrap();
     wait_until("the stale node", || {
         let (code, overview) = status(&cluster);
@@ -143,7 +143,7 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
     });
     cluster.fault(Fault::Start, "etcd/node-1").unwrap();
 
-    // As its help says.
+    // The examples in the help work.
     let bin = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"))
         .parent()
         .unwrap();
@@ -164,7 +164,7 @@ fn a_person_sees_what_there_is_asks_for_more_and_is_told_what_is_wrong() {
         assert!(output.status.success(), "{line}: {}", told(&output));
     }
 
-    // Whoever asks where nobody hears is told so.
+    // Without an operator, a request times out and explains why.
     drop(operator);
     let output = kubectl_lifeboat(&cluster, &["backup", "--timeout", "25s"]);
     assert_eq!(output.status.code(), Some(1));
@@ -195,7 +195,7 @@ fn what_is_gathered_for_support_has_the_logs_and_no_secret() {
             .is_object()
             .then_some(())
     });
-    // What somebody has put there by mistake.
+    // Secrets that a user has put in the namespace by mistake.
     let namespace = cluster.namespace;
     cluster.apply(&format!(
         "
@@ -267,7 +267,7 @@ spec:
     let log = names.iter().find(|name| name.starts_with("log-")).unwrap();
     let log = std::fs::read_to_string(place.join(log)).unwrap();
     assert!(log.contains("backup completed"), "{log}");
-    // Where a person may not read, that is said.
+    // Missing permissions are reported.
     let token = cluster.kubectl_ok(&["-n", "default", "create", "token", "default"]);
     let poor = cluster.kubeconfig_with_token(token.trim());
     let poor_place = cluster.dir().join("poor");
@@ -325,7 +325,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
     fails("node-1/2001-01-01_000000", &name);
     fails("node-2", "no backup server is running on node node-2");
 
-    // The newest, and by its name; what was there stays.
+    // Export the newest backup, and then one by name. An existing export is never overwritten.
     let output = export("node-1");
     assert!(output.status.success(), "{}", told(&output));
     let place = target.join(&name);
@@ -353,7 +353,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
     let output = export(&format!("node-1/{name}"));
     assert!(output.status.success(), "{}", told(&output));
 
-    // With the rights that the documentation names, and without them.
+    // Export with the documented permissions, and then without them.
     let may = |verbs: &str| {
         cluster.apply(&format!(
             "{{apiVersion: v1, kind: ServiceAccount, metadata: {{name: person, namespace: etcd-lifeboat}}}}
@@ -392,7 +392,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
         "{refused}"
     );
 
-    // Whoever interrupts it, when ever that is, has nothing half of it.
+    // An export that is interrupted at any point leaves no partial files.
     let client = cluster.member("node-1").client();
     for number in 0..24u8 {
         let _ = client.put(&[b'x', number], &vec![number; 1_400_000]);
@@ -428,7 +428,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
         node::signal("-INT", &export.id().to_string());
         let output = export.wait_with_output().unwrap();
         if output.status.success() {
-            // The first one was slower than this one.
+            // This export was faster than the first, so shorten the estimate.
             takes = takes * part / 10;
             std::fs::remove_dir_all(interrupted.join(&large)).unwrap();
         } else if output.status.code() == Some(1) {
@@ -443,7 +443,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
     }
     assert!(heard > 2, "{heard} of 18 were heard in time");
 
-    // By a connection that is slow, one that breaks once, and one that always breaks.
+    // Export over a slow connection that breaks never, once, or on every attempt.
     for (cuts, whole) in [(0, true), (1, true), (2, false)] {
         let way = BadWay::to(&cluster.outside_kubeconfig(), cluster.dir(), cuts);
         let args = ["export", &what, "--to", interrupted.to_str().unwrap()];
@@ -452,7 +452,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
         let said = told(&output);
         assert_eq!(output.status.success(), whole, "{cuts}: {said}");
         assert_eq!(said.contains("; retrying"), cuts > 0, "{cuts}: {said}");
-        // Never as a backup that is another one.
+        // A broken transfer is never reported as a checksum mismatch.
         assert!(!said.contains("SHA-256"), "{cuts}: {said}");
         if whole {
             std::fs::remove_dir_all(interrupted.join(&large)).unwrap();
@@ -463,7 +463,7 @@ fn a_backup_comes_to_the_machine_of_whoever_asks_whole_and_proven_or_not_at_all(
         assert_eq!(count(&interrupted), 0, "{cuts}");
     }
 
-    // A pod of somebody else that only looks like a backup server, first in any list, is not asked.
+    // A tenant's pod that imitates a backup server is ignored, although it is listed first.
     cluster.apply(&format!(
         "{{apiVersion: v1, kind: Namespace, metadata: {{name: aaa}}}}
 ---
@@ -484,7 +484,7 @@ spec:
     assert!(output.status.success(), "{}", told(&output));
     std::fs::remove_dir_all(target.join(&large)).unwrap();
 
-    // What is held stays held until it is released, by the same way.
+    // The plugin can hold and release a backup.
     let held = || {
         list(&repository)
             .iter()
@@ -504,7 +504,7 @@ spec:
         told(&output)
     );
 
-    // As its help says.
+    // The examples in the help work.
     let help = told(&node::lifeboat(&["export", "--help"]));
     for (number, example) in examples(&help).iter().enumerate() {
         // Nodes with volumes have a test of their own.
@@ -524,7 +524,7 @@ spec:
         assert!(output.status.success(), "{example}: {}", told(&output));
     }
 
-    // What arrives must be what the node has written of it.
+    // The download must match the checksum in the node's `NodeBackup`.
     let listed = get(&cluster, &["nodebackup", "node-1"]).unwrap();
     let listed = listed["status"]["backups"].as_array().unwrap().clone();
     let place_in_list = listed
@@ -539,7 +539,7 @@ spec:
     wait_until("the refusal", || {
         let _ = cluster.kubectl_ok(&[&patch[..], &["--type=json", "-p", &other]].concat());
         let output = export(&what);
-        // The server can write its report again between both.
+        // The server can rewrite its status between the patch and the export.
         if output.status.success() {
             std::fs::remove_dir_all(target.join(&large)).unwrap();
         }
@@ -552,7 +552,7 @@ spec:
     assert!(output.status.success(), "{}", told(&output));
     std::fs::remove_dir_all(target.join(&large)).unwrap();
 
-    // One that has been damaged on its disk.
+    // A backup that is corrupt on the node's disk is rejected.
     std::fs::remove_dir_all(&place).unwrap();
     let snapshot = repository.join(&name).join(format!("snapshot_{name}.db"));
     let mut bytes = std::fs::read(&snapshot).unwrap();

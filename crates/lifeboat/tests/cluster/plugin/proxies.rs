@@ -1,4 +1,4 @@
-//! Proxies and a load balancer in front of a test's API server.
+//! Runs proxies and a load balancer in front of a test's API server.
 
 use base64::Engine;
 use rustls::pki_types::pem::PemObject;
@@ -16,7 +16,7 @@ use tokio_rustls::TlsAcceptor;
 
 pub(crate) const USER: &str = "corp\\alice";
 pub(crate) const PASSWORD: &str = "hunter2@:/";
-/// Both as they are written in a URL.
+/// The user and password, percent-encoded for a URL.
 pub(crate) const USERINFO: &str = "corp%5Calice:hunter2%40%3A%2F";
 
 #[derive(Clone, Copy)]

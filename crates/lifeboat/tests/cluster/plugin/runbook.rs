@@ -1,4 +1,5 @@
-//! The page for the wall, written for a real API server, where names and addresses are anyone's.
+//! Tests that the printable runbook describes a real cluster, escapes untrusted node data, and is
+//! reported when it is out of date.
 
 use crate::support::cluster::{Operated, cluster};
 use crate::support::node::told;
@@ -19,7 +20,7 @@ fn text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// The exit code of `status`, and what it says of the runbook.
+/// Returns the exit code of `status` and its `runbook` field.
 fn remembered(cluster: &Operated) -> (Option<i32>, Value) {
     let status = lifeboat(
         &cluster.outside_kubeconfig(),
@@ -38,7 +39,7 @@ fn a_person_prints_what_to_do_and_learns_when_the_page_is_out_of_date() {
     let (code, none) = remembered(&cluster);
     assert_eq!(none, Value::Null);
 
-    // Without the right to remember it, it is written all the same.
+    // The runbook is printed even without permission to record that in the cluster.
     cluster.may_be_refused = true;
     let reader = lifeboat(&cluster.kubeconfig.clone(), &["runbook"]);
     let complaint = String::from_utf8_lossy(&reader.stderr).into_owned();
@@ -63,7 +64,7 @@ fn a_person_prints_what_to_do_and_learns_when_the_page_is_out_of_date() {
         nodes[1], nodes[2]
     );
     assert!(page.contains(&without), "{without}: {page}");
-    // Each command is one that the program takes.
+    // etcd-lifeboat accepts each command in the runbook.
     let own = page.lines().map(str::trim);
     let own = own.filter_map(|line| line.strip_prefix("etcd-lifeboat "));
     let mut count = 0;
@@ -78,7 +79,7 @@ fn a_person_prints_what_to_do_and_learns_when_the_page_is_out_of_date() {
     assert_eq!(same_code, code, "the exit code does not depend on it");
     assert_eq!(runbook["changes"], serde_json::json!([]), "{runbook}");
 
-    // Anyone who can register a node chooses what it says of itself.
+    // Anyone who can register a node controls its addresses and annotations.
     cluster.apply(
         "{apiVersion: v1, kind: Node, metadata: {name: evil, labels: {node-role.kubernetes.io/control-plane: ''}, annotations: {a: '<script>'}}}",
     );

@@ -1,4 +1,4 @@
-//! A full etcd takes writes again by commands from the machine of a person, and on a node.
+//! Tests that `space` makes a full etcd accept writes again, both through the plugin and on a node.
 
 use crate::support::cluster::{
     Operated, Operator, get, kubectl_lifeboat, kubectl_lifeboat_as, small_cluster,
@@ -32,7 +32,7 @@ spec:
     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
 ";
 
-/// Somebody who may do everything for this but delete.
+/// An account with every permission that `space` needs, except `delete`.
 const READER: &str = "
 apiVersion: v1
 kind: ServiceAccount
@@ -62,7 +62,7 @@ fn report(number: usize) -> Value {
     })
 }
 
-/// Whether etcd has taken a write.
+/// Returns whether etcd accepted a write.
 fn is_taken(written: Result<Value, kube::Error>) -> bool {
     match written {
         Ok(_) => true,
@@ -82,7 +82,7 @@ fn create_report(cluster: &Operated, report: &Value) -> bool {
     is_taken(cluster.block_on(client.request(request.unwrap())))
 }
 
-/// Until etcd is full of versions of one report.
+/// Fills etcd with versions of one report.
 fn fill_with_old_versions(cluster: &Operated) {
     assert!(create(cluster, 0));
     let client = cluster.client();
@@ -96,7 +96,7 @@ fn fill_with_old_versions(cluster: &Operated) {
     assert!((0..1000).any(|number| !change(number)), "it has no quota");
 }
 
-/// Until the reports themselves do not fit any more.
+/// Creates reports until live data alone exceeds the quota.
 fn fill_with_reports(cluster: &Operated) {
     let fill_from = |first: usize| {
         let mut numbers = first..1000;
@@ -104,7 +104,7 @@ fn fill_with_reports(cluster: &Operated) {
         refused.expect("it has a quota")
     };
     let number = fill_from(0);
-    // Its file had free pages. Without them, there is room for more.
+    // Defragmenting releases the free pages, which makes space for more reports.
     let member = cluster.member("node-1");
     member.client().defragment();
     let _ = member.etcdctl_ok(&["alarm", "disarm"]);
@@ -112,7 +112,7 @@ fn fill_with_reports(cluster: &Operated) {
     fill_from(number + 1);
 }
 
-/// A report whose operator wants to know when it goes.
+/// Creates a report with a finalizer.
 fn create_held(cluster: &Operated) {
     let mut held = report(0);
     held["metadata"] = json!({"name": "held", "finalizers": ["example.com/mine"]});
@@ -125,7 +125,7 @@ fn reports(cluster: &Operated) -> Vec<String> {
     names.lines().map(str::to_string).collect()
 }
 
-/// A cluster with a small etcd, backups and the kind of the reports.
+/// Starts a cluster with a small etcd quota, a first backup and the CRD of the reports.
 fn with_reports() -> Option<(Operated, Operator)> {
     let cluster = small_cluster(1, QUOTA_MIB)?;
     let operator = prepare(&cluster);
@@ -189,7 +189,7 @@ fn a_person_lets_a_full_etcd_take_writes_again_from_their_own_machine() {
     let Some(cluster) = small_cluster(3, QUOTA_MIB) else {
         return;
     };
-    // Without a backup server, a person learns the way that always works.
+    // Without a backup server, the error points to the command on a node.
     let output = kubectl_lifeboat(&cluster, &["space", "--free"]);
     let log = told(&output);
     assert_eq!(output.status.code(), Some(1), "{log}");
@@ -233,7 +233,7 @@ fn a_person_lets_a_full_etcd_take_writes_again_from_their_own_machine() {
     for told in ["etcd is full", "3 members", "kubectl lifeboat space --free"] {
         assert!(shown.contains(told), "{told}: {shown}");
     }
-    // Nobody has said yes.
+    // Without `--yes`, nothing changes.
     let output = kubectl_lifeboat(&cluster, &["space", "--free"]);
     assert!(told(&output).contains("pass --yes"), "{}", told(&output));
     assert!(!create(&cluster, 1));
@@ -358,7 +358,7 @@ fn the_command_on_a_node_deletes_reports_as_its_administrator_through_the_local_
     let place = ["--host-root", text(root), "--backup-path", text(&backups)];
     let yes = ["--yes", "--watch-for=1s", "--min-free=1"];
     let mut delete = command(&[&DELETE[..], &place, &yes].concat());
-    // It is for another cluster.
+    // The command must ignore KUBECONFIG, which may name another cluster.
     delete.env("KUBECONFIG", "/nowhere");
     let output = delete.output().unwrap();
     assert!(output.status.success(), "{}", told(&output));

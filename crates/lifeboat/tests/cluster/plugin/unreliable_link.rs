@@ -1,4 +1,5 @@
-//! A slow connection to the API server that breaks a given number of times during large transfers.
+//! Simulates a slow connection to the API server that breaks a given number of times during large
+//! transfers.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

@@ -1,4 +1,5 @@
-//! What breaks the next upgrade of a cluster, found beside a real API server.
+//! Tests that `upgrade-check` finds upgrade blockers on a real API server, and that the commands
+//! that it prints fix them.
 
 use crate::support::cluster::{Operated, Operator, cluster, get, kubectl_lifeboat};
 use crate::support::manual::{blocks, page};
@@ -6,7 +7,7 @@ use crate::support::node::{told, wait_until};
 use serde_json::{Value, json};
 use std::process::Command;
 
-/// What keeps an API server from starting, and what nobody can list.
+/// A webhook that keeps an API server from starting, and an object in the CRD's new version.
 const FAULTS: &str = "
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
@@ -45,7 +46,7 @@ spec:
     text
 }
 
-/// The answer of all nodes, and the exit code.
+/// Returns the JSON report of `upgrade-check` and its exit code.
 fn check(cluster: &Operated, more: &[&str]) -> (Value, i32) {
     let flags = [&["upgrade-check", "--output=json"], more].concat();
     let output = kubectl_lifeboat(cluster, &flags);
@@ -95,7 +96,7 @@ fn what_breaks_an_upgrade_is_found_and_mended_by_the_printed_commands() {
             .map(|one| one["status"]["lastVerified"].is_object());
         (reports.len() == 2 && verified.all(|one| one)).then_some(())
     });
-    // Of the same minor release, the program knows everything.
+    // Target the current minor release, which etcd-lifeboat is certain to know.
     let version = get(&cluster, &["nodes"]).unwrap();
     let version = version["items"][0]["status"]["nodeInfo"]["kubeletVersion"].to_string();
     let minor = version.split('.').nth(1).unwrap();
@@ -113,7 +114,7 @@ fn what_breaks_an_upgrade_is_found_and_mended_by_the_printed_commands() {
         applied.status.success().then_some(())
     });
     cluster.apply(FAULTS);
-    // As a person trims the list who does not know what is stored.
+    // Trim the list as a user might who does not know which versions are stored.
     let trimmed = json!({"status": {"storedVersions": ["v1"]}}).to_string();
     let _ = cluster.kubectl_ok(&[
         "patch",
@@ -161,7 +162,7 @@ fn what_breaks_an_upgrade_is_found_and_mended_by_the_printed_commands() {
         for command in finding["commands"].as_array().unwrap() {
             let command = command.as_str().unwrap();
             match command.strip_prefix("kubectl lifeboat ") {
-                // What nobody can list is saved first.
+                // Objects that cannot be listed are saved first.
                 Some(save) => {
                     let (arguments, _) = save.split_once(" > ").unwrap();
                     let arguments: Vec<_> = arguments.split(' ').collect();
@@ -177,7 +178,7 @@ fn what_breaks_an_upgrade_is_found_and_mended_by_the_printed_commands() {
     }
     let (answer, code) = check(&cluster, &[&to]);
     assert_eq!((checks(&answer), code), (Vec::new(), 0), "{answer:#}");
-    // The same way is open for what the API server has made itself.
+    // The same fix works for objects that the API server created itself.
     run(
         &cluster,
         "kubectl get priorityclasses.scheduling.k8s.io -o json | kubectl replace -f -",
@@ -185,7 +186,7 @@ fn what_breaks_an_upgrade_is_found_and_mended_by_the_printed_commands() {
     let listed = cluster.kubectl_ok(&["get", "widgets", "-o", "name"]);
     assert_eq!(listed.lines().count(), 2, "{listed}");
 
-    // What a release can no longer read fails the list of all, as the check says.
+    // One unreadable object makes the entire list fail, as the check reports.
     let old = json!({
         "apiVersion": "scheduling.k8s.io/v1alpha1", "kind": "PriorityClass",
         "metadata": {"name": "old", "uid": "1", "creationTimestamp": "2018-01-01T00:00:00Z"}, "value": 1,

@@ -1,4 +1,4 @@
-//! The faults of the simulated cluster: that each breaks what it says, and nothing else.
+//! Tests that each fault of the simulated cluster breaks only its target.
 
 use crate::simulator::{field, options, wait_for_field};
 use crate::support::node::{told, wait_until};
@@ -19,14 +19,14 @@ fn each_part_can_be_stopped_frozen_cut_off_and_mended() {
             (cluster.ready_nodes() == count).then_some(())
         });
     };
-    // A node that loses its power, and one whose kubelet is cut off: both are missed, and come back.
+    // A powered-off node and one whose kubelet is cut off both become unready, and recover.
     fault(&mut cluster, Fault::Stop, "node/node-2");
     fault(&mut cluster, Fault::Cut, "kubelet/node-3");
     ready(&cluster, 1);
     fault(&mut cluster, Fault::Start, "node/node-2");
     fault(&mut cluster, Fault::Heal, "kubelet/node-3");
     ready(&cluster, 3);
-    // One member may go; with two there is no quorum, and nothing can be written.
+    // etcd tolerates one failed member. With two, quorum is lost and writes fail.
     fault(&mut cluster, Fault::Freeze, "etcd/node-1");
     let write = |cluster: &Cluster, name: &str| {
         let args = ["create", "configmap", name, "--request-timeout=10s"];
@@ -42,7 +42,7 @@ fn each_part_can_be_stopped_frozen_cut_off_and_mended() {
     wait_until("a write with three members", || {
         write(&cluster, "three").then_some(())
     });
-    // Without the controller manager a Deployment makes nothing.
+    // Without the controller manager, a Deployment creates no pods.
     fault(&mut cluster, Fault::Stop, "kube-controller-manager");
     let image = "--image=lifeboat.test/host";
     let _ = cluster.kubectl_ok(&[
@@ -73,7 +73,7 @@ fn each_part_can_be_stopped_frozen_cut_off_and_mended() {
     );
     fault(&mut cluster, Fault::Thaw, "kube-apiserver");
     ready(&cluster, 3);
-    // What is outside of the cluster loses its way, and only that.
+    // Cutting off external clients does not affect the nodes.
     let outside = cluster.outside_kubeconfig();
     let from_outside = |cluster: &Cluster| {
         let kubeconfig = ["--kubeconfig", outside.to_str().unwrap()];
@@ -126,7 +126,7 @@ fn watches_expire_and_somebody_else_writes() {
     let client = cluster.client();
     let writer = cluster.block_on(async { ConflictingWriter::start(client, &object, &patch) });
     wait_until("twenty writes", || (writer.writes() >= 20).then_some(()));
-    // Whoever writes by what it has read loses against that.
+    // An update based on an earlier read conflicts with that writer.
     let read = cluster.kubectl_ok(&["get", "configmap", "contested", "-o", "json"]);
     let path = cluster.dir().join("read.json");
     std::fs::write(&path, read).unwrap();

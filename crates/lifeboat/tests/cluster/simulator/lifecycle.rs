@@ -1,4 +1,5 @@
-//! The simulated cluster as a whole: what it looks like, and that nothing of it stays.
+//! Tests that the simulated cluster runs backup servers, can imitate OpenShift, and leaves nothing
+//! behind.
 
 use crate::simulator::{field, options, wait_for_field};
 use crate::support::node;
@@ -62,7 +63,7 @@ spec:
         assert_eq!(record["platform"], "kubeadm");
         assert_eq!(record["linearized"], true);
         assert_eq!(record["members"].as_array().unwrap().len(), 3);
-        // The cluster's own objects are in it.
+        // The backup contains the cluster's own objects.
         assert!(
             record["snapshot"]["total_keys"].as_u64().unwrap() > 200,
             "{record:#}"
@@ -110,7 +111,7 @@ fn it_looks_like_openshift_to_whoever_asks() {
         std::fs::write(&path, manifest).unwrap();
         told(&cluster.kubectl(&["apply", "--validate=ignore", "-f", path.to_str().unwrap()]))
     };
-    // Upstream's kinds drop what they do not know, and refuse what they do not want.
+    // OpenShift's CRDs prune unknown fields and reject invalid values.
     let backup = |spec: &str| {
         format!(
             "apiVersion: config.openshift.io/v1alpha1\nkind: Backup\nmetadata: {{name: default}}\nspec: {{etcd: {spec}}}\n"
@@ -145,7 +146,7 @@ fn it_looks_like_openshift_to_whoever_asks() {
         refused.contains("pvcName is immutable once set"),
         "{refused}"
     );
-    // Who may not change the finalizers of an owner can't make it block its own deletion.
+    // Setting blockOwnerDeletion requires permission to update the owner's finalizers.
     let _ = cluster.kubectl_ok(&[
         "create",
         "clusterrole",
@@ -197,7 +198,7 @@ fn the_older_kubernetes_runs_as_well() {
     wait_for_field(&cluster, &["job", "once"], ".status.succeeded", "1");
 }
 
-/// Whether a process of that kind is there.
+/// Counts the processes whose command line contains `word`.
 fn processes(word: &str) -> usize {
     let entries = std::fs::read_dir("/proc").unwrap().flatten();
     entries
@@ -267,7 +268,7 @@ fn a_killed_test_leaves_no_process_and_no_folder_that_the_next_one_does_not_clea
     wait_until("everything to end with it", || {
         (processes(&left) == 0 && processes("987654") == 0).then_some(())
     });
-    // Each other test that starts a cluster does this, too.
+    // Every test that starts a cluster also does this.
     scratch_dir::clear_left("lifeboat-cluster-");
     wait_until("its folder to go", || {
         (!Path::new(&left).exists()).then_some(())

@@ -1,4 +1,4 @@
-//! What the tests of the simulated cluster itself share.
+//! Tests the simulated cluster itself.
 #![allow(dead_code, missing_docs)]
 
 mod faults;
@@ -12,7 +12,7 @@ use test_support::kubernetes::binaries;
 use test_support::kubernetes::cluster::{Cluster, Options};
 use test_support::kubernetes::image::Images;
 
-/// What a cluster is made of here, or a skipped test.
+/// Returns the options for a cluster, or `None` if the test must be skipped.
 pub(crate) fn options(nodes: usize) -> Option<Options> {
     let root = Command::new("unshare").args(["--mount", "true"]).status();
     if !root.is_ok_and(|status| status.success()) {

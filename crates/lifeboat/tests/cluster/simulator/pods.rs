@@ -1,4 +1,4 @@
-//! The pods of the simulated cluster: that they run, end and are confined as those of a kubelet.
+//! Tests that simulated pods run, terminate and are confined as they would be by a kubelet.
 
 use crate::simulator::{field, options, wait_for_field};
 use crate::support::node::wait_until;
@@ -96,7 +96,7 @@ spec:
         let reason = field(&cluster, &["job", job], ".status.conditions[-1:].reason");
         assert_eq!(reason, "BackoffLimitExceeded");
     }
-    // What they print can be read, and commands run in them.
+    // `kubectl logs` and `kubectl exec` work.
     if binaries::require_tool(binaries::STREAMS).is_some() {
         let log = cluster.kubectl_ok(&["logs", "job/says-by-its-log"]);
         assert_eq!(log, "ready\nno room left\n");
@@ -110,13 +110,13 @@ spec:
         let many = run("head -c 3000000 /dev/zero");
         assert_eq!(many.stdout.len(), 3_000_000);
     }
-    // Deleting ends the processes, and the pods go.
+    // Deleting the DaemonSet stops its processes and removes its pods.
     let _ = cluster.kubectl_ok(&["delete", "ds", "each", "--wait=false"]);
     wait_until("the pods to go", || {
         let pods = cluster.kubectl_ok(&["get", "pods", "-l", "app=each", "-o", "name"]);
         pods.is_empty().then_some(())
     });
-    // The next minute is a minute away at most.
+    // The CronJob is due within a minute.
     let deadline = Instant::now() + Duration::from_secs(100);
     loop {
         let jobs = cluster.kubectl_ok(&["get", "jobs", "-o", "name"]);
@@ -278,7 +278,7 @@ spec:
     assert_eq!(std::fs::read_to_string(claimed).unwrap(), "mine\n");
     phase("confined", "Succeeded");
     let confined = logs("confined");
-    // DAC_READ_SEARCH is bit 2; SYS_CHROOT, bit 18, is the start's own.
+    // DAC_READ_SEARCH is bit 2. SYS_CHROOT, bit 18, is needed to start the simulated container.
     assert!(confined.contains("CapBnd:\t0000000000040004"), "{confined}");
     assert!(confined.contains("NoNewPrivs:\t1"), "{confined}");
     assert!(confined.contains("Read-only file system"), "{confined}");
@@ -288,7 +288,7 @@ spec:
         &format!("{status}.state.waiting.reason"),
         "ErrImageNeverPull",
     );
-    // It is told to end, does not, and is killed when its time is over.
+    // The pod ignores SIGTERM, and is killed after its grace period.
     phase("stubborn", "Running");
     let start = Instant::now();
     let _ = cluster.kubectl_ok(&["delete", "pod", "stubborn"]);

@@ -1,5 +1,5 @@
-//! What a tenant, a stolen token, an object that nobody can read or an API server that is away does to backups: little, and not
-//! without a word.
+//! Tests that tenants, stolen tokens, unparsable objects and API server outages do little harm to
+//! backups, and that the harm is reported.
 
 mod pod_policy;
 
@@ -25,7 +25,7 @@ fn all_well(cluster: &Operated) {
     });
 }
 
-/// What the API server says to an object from somebody.
+/// Sends an object to the API server as the user of `kubeconfig`.
 fn create(cluster: &Operated, kubeconfig: &Path, object: &Value, how: &[&str]) -> Output {
     let path = cluster.dir().join("object.json");
     std::fs::write(&path, object.to_string()).unwrap();
@@ -38,10 +38,10 @@ fn a_node_that_nobody_can_parse_does_not_blind_the_operator_and_it_waits_for_its
     let Some(mut cluster) = cluster(2, None) else {
         return;
     };
-    // As a kubelet may write it: the last year that Kubernetes takes.
+    // A kubelet can write this time, the latest that Kubernetes accepts.
     let patch = r#"[{"op":"replace","path":"/metadata/managedFields/0/time","value":"9999-12-31T23:59:59Z"}]"#;
     let _ = cluster.kubectl_ok(&["patch", "node", "node-2", "--type=json", "-p", patch]);
-    // No API server: it waits in the process.
+    // Without an API server, the operator retries instead of exiting.
     cluster.fault(Fault::Cut, "outside").unwrap();
     let mut operator = Operator::start(&cluster, "a", &[]);
     operator.wait_for("metrics on http://");
@@ -60,7 +60,7 @@ fn a_node_that_nobody_can_parse_does_not_blind_the_operator_and_it_waits_for_its
     ] {
         assert!(metrics.contains(series), "{series}: {metrics}");
     }
-    // When it judged is there to be seen.
+    // The status shows when freshness was last evaluated.
     let judged = get(&cluster, &["backup", "default"]).unwrap();
     assert!(judged["status"]["lastEvaluated"].is_string(), "{judged}");
 }
@@ -102,7 +102,7 @@ fn a_newest_backup_or_a_node_backup_that_is_removed_makes_no_older_one_new() {
     });
     std::thread::sleep(Duration::from_secs(2));
     assert!(is_stale(&cluster));
-    // A backup that is made counts.
+    // Only a new backup makes the node fresh again.
     cluster.fault(Fault::Start, "etcd/node-1").unwrap();
     all_well(&cluster);
 }
@@ -162,10 +162,10 @@ fn whoever_may_ask_for_a_backup_decides_nothing_about_those_of_others() {
                 holds.then_some((type_, message))
             })
     };
-    // One request without it is taken, and can't be given it later.
+    // A request without the annotation is accepted, and the annotation cannot be added later.
     let output = create(&cluster, &tenant, &request("good", json!({})), &["create"]);
     assert!(output.status.success(), "{}", told(&output));
-    // One is made at a time: those that come meanwhile would be skipped.
+    // Wait, because requests that arrive while this one runs would be skipped.
     assert_eq!(wait_until("its end", || end("good")).0, "BackupCompleted");
     let output = create(
         &cluster,
@@ -184,7 +184,7 @@ fn whoever_may_ask_for_a_backup_decides_nothing_about_those_of_others() {
             .success()
     );
 
-    // Also where no policy is installed: what it says is not believed.
+    // The operator distrusts the annotation even without the admission policy.
     let binding = "etcd-lifeboat-asked-by-a-backup";
     let _ = cluster.kubectl_ok(&["delete", "validatingadmissionpolicybinding", binding]);
     for (number, (backup, why)) in [
@@ -207,8 +207,8 @@ fn whoever_may_ask_for_a_backup_decides_nothing_about_those_of_others() {
         assert!(message.contains(why), "{message:.300}");
         assert!(message.len() < 1000 && !message.contains('\u{1b}'));
     }
-    // Names that would go into the path of a request, and a Job's name that somebody else has: each fails alone, and the
-    // next one has its turn.
+    // Claim names that would alter an API path, and a Job name that is already taken, fail only
+    // their own request.
     let with_claim = |name: &str, claim: &str| {
         let mut request = request(name, json!({}));
         request["spec"]["pvcName"] = claim.into();
@@ -252,7 +252,7 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
         message.contains("belongs to another EtcdBackup"),
         "{message}"
     );
-    // What was there is there, and the node goes on telling.
+    // The existing backups are untouched, and the node keeps reporting.
     let origins: Vec<_> = node::list(&cluster.nodes()[0].root.join("var/lib/etcd-auto-backup"))
         .iter()
         .map(|backup| backup["origin"].to_string())
@@ -284,7 +284,8 @@ fn a_node_of_another_layout_is_found_from_its_pod_by_its_label() {
         ))
     };
     schedule(&cluster, "@every 5s");
-    // Half a kubeadm node: that is not a node without etcd. (A pod that sees too little of its node finds the same.)
+    // A kubeadm node with missing files is a failure, not a node without etcd. A pod that mounts
+    // too little of its node would see the same.
     let manifest = root.join("etc/kubernetes/manifests/etcd.yaml");
     let certificates = root.join("etc/kubernetes/pki/etcd");
     std::fs::rename(&certificates, root.join("aside")).unwrap();
@@ -315,7 +316,7 @@ fn a_node_of_another_layout_is_found_from_its_pod_by_its_label() {
                 .filter(|(found, _)| found == platform)
                 .map(|(_, lacks)| lacks)
         });
-        // All that belongs into the archive is seen from the pod as well.
+        // The pod can see every file that belongs in the archive.
         assert_eq!(lacks, Value::Null, "{platform}");
         let name = format!("backup-server-daemon-set-{layout}");
         let set = get(&cluster, &["-n", "etcd-lifeboat", "daemonset", &name]).unwrap();
@@ -323,7 +324,7 @@ fn a_node_of_another_layout_is_found_from_its_pod_by_its_label() {
         let main = get(&cluster, &SET).unwrap();
         assert_eq!(main["status"]["desiredNumberScheduled"], 0);
     }
-    // A layout that no node has any more has no DaemonSet.
+    // The DaemonSet of an unused layout is deleted.
     wait_until("that the first is gone", || {
         let name = "backup-server-daemon-set-kubespray";
         get(&cluster, &["-n", "etcd-lifeboat", "daemonset", name])

@@ -1,4 +1,4 @@
-//! The admission policy for the operator's pods, on a real API server.
+//! Tests that the admission policy lets the operator create its own pods and no others.
 
 use crate::support::cluster::{
     IMAGE, Operated, Operator, bare_cluster, get, local_volumes, manifests, other_program,

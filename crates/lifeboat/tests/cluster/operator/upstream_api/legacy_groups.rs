@@ -1,4 +1,5 @@
-//! Installations whose `Backup`s are in OpenShift's API groups, when OpenShift changes those.
+//! Tests that `Backup`s in OpenShift's API groups keep their settings when OpenShift changes those
+//! groups.
 
 use crate::operator::upstream_api::person;
 use crate::support::cluster::{

@@ -1,5 +1,6 @@
-//! CRDs of the names that we use, as a later version of OpenShift may bring them: with other fields in the same group and version. The API
-//! server would silently drop what we write there.
+//! Tests that the operator copes with CRDs that have our names, group and version but other fields,
+//! as a later OpenShift may install them. The API server would silently drop the fields that we
+//! write.
 
 mod legacy_groups;
 
@@ -10,7 +11,8 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use test_support::kubernetes::crd::crd;
 
-/// openshift/enhancements#2035 reshapes `EtcdBackup`: a storage instead of a PersistentVolumeClaim, and a `EtcdBackupPolicy` beside it.
+/// Returns `EtcdBackup` as openshift/enhancements#2035 reshapes it, with `storage` instead of a
+/// PersistentVolumeClaim. The proposal also adds `EtcdBackupPolicy`.
 fn etcd_backup() -> String {
     let text = json!({"type": "string"});
     let schema = json!({"type": "object", "properties": {
@@ -22,7 +24,7 @@ fn etcd_backup() -> String {
     crd("operator.openshift.io/v1alpha1", "EtcdBackup", schema).to_string()
 }
 
-/// How many events of this reason are about a CRD.
+/// Counts the events with this reason that concern a CRD.
 fn events(cluster: &Operated, reason: &str) -> usize {
     let events = get(cluster, &["-n", "default", "events"]).unwrap();
     let events = events["items"].as_array().unwrap().clone();
@@ -32,7 +34,7 @@ fn events(cluster: &Operated, reason: &str) -> usize {
     events.iter().filter(of_crds).count()
 }
 
-/// How often the operator has written something since the start.
+/// Counts the operator's write requests.
 fn writes(cluster: &Operated) -> usize {
     let asked = cluster.asked_by(cluster.namespace, "etcd-lifeboat-operator");
     let is_write = |event: &&Value| {
@@ -94,7 +96,7 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
     });
     assert!(message.contains("cannot create EtcdBackups"), "{message}");
 
-    // Nothing is tried again and again, and it is said once.
+    // The operator does not keep retrying, and reports the problem once.
     std::thread::sleep(Duration::from_secs(2));
     let before = writes(&cluster);
     std::thread::sleep(Duration::from_secs(6));
@@ -144,7 +146,7 @@ fn with_another_etcdbackup_the_servers_go_on_requests_are_jobs_and_it_is_reporte
     let requests = get(&cluster, &["etcdbackups"]).unwrap();
     assert!(requests["items"].as_array().unwrap().is_empty());
 
-    // It becomes ours again: the operator begins anew, and the condition is over.
+    // Once the foreign CRD is deleted, the operator restarts and the condition clears.
     let _ = cluster.kubectl_ok(&["delete", "crd", "etcdbackups.operator.openshift.io"]);
     let ended = wait_until("its end", || operator.child.try_wait().unwrap());
     assert_eq!(ended.code(), Some(1));
