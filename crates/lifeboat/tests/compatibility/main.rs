@@ -1,7 +1,7 @@
-//! What people have from a released version keeps working: the data on their disks, and their
-//! scripts, dashboards and manifests.
+//! Tests that data, scripts, dashboards and manifests from released versions keep working.
 //!
-//! `released/` holds what released binaries wrote, and only grows. CONTRIBUTING.md lists the commits.
+//! `released/` holds files written by released binaries, and only grows. CONTRIBUTING.md lists the
+//! commits.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -25,7 +25,7 @@ use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;
 use test_support::etcd_server::Server;
 
-/// A copy of the backups with the modes that git does not keep.
+/// Copies a sample repository into `dir` and sets the file modes that git does not preserve.
 fn backups_of(version: u8, dir: &Path) -> PathBuf {
     sample(&format!("version-{version}"), dir)
 }
@@ -73,13 +73,13 @@ fn backups_of_a_released_version_are_listed_verified_restored_and_kept(
         assert_eq!(result["proof"], "blocks");
         let report = lifeboat(&["verify", "--output=json", text(&path)]);
         let report: Value = serde_json::from_slice(&report.stdout).unwrap();
-        // The total has the keys of etcd's own that no client sees.
+        // The total matches the number of keys that a client sees.
         let keys = server.etcdctl_ok(&["get", "", "--prefix", "--keys-only"]);
         let keys = keys.split_whitespace().count();
         assert_eq!(report["total_keys"], keys, "{report:#}");
     }
 
-    // A backup of today joins them, and the retention treats them as its own: a held one stays.
+    // Retention applies to old and new backups alike, and keeps a held one.
     let server = Server::start(&binaries);
     server.etcdctl_ok(&["put", "key", "value"]);
     let made = backup_once(&server, &repository, &["--type=None"]);
@@ -95,7 +95,7 @@ fn backups_of_a_released_version_are_listed_verified_restored_and_kept(
     ];
     let pruned = lifeboat(&[&prune[..], &["--backup-path", text(&repository)]].concat());
     assert!(pruned.status.success(), "{}", told(&pruned));
-    // The two newest of the cluster before stay, and one of today.
+    // Both backups of the previous cluster remain, along with the newest backup.
     all.remove(1);
     assert_eq!(names(&repository, "backup"), all);
     assert_all_whole(&repository);
@@ -110,7 +110,7 @@ fn a_change_log_of_a_released_version_leads_to_any_moment() {
     let repository = sample("changes-1", dir.path());
     let listed = told(&lifeboat(&["list", "--backup-path", text(&repository)]));
     assert!(listed.contains("Recovery window: 20"), "{listed}");
-    // One change after another: what exists, and its version and lease.
+    // The expected value, version and lease of the key at each revision.
     for (revision, expected) in [
         (2, "old 1 0"),
         (3, "new 2 0"),
@@ -140,7 +140,7 @@ fn a_change_log_of_a_released_version_leads_to_any_moment() {
     }
 }
 
-/// Whether `now` has every field of `stored` with the same value. It may have more.
+/// Returns whether `now` has every field of `stored` with the same value. It may have more.
 fn contains(now: &Value, stored: &Value) -> bool {
     match stored {
         Value::Object(fields) => fields

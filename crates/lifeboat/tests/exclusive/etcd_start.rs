@@ -1,5 +1,7 @@
-//! Snapshots with one thing wrong each, restored and started by every version of etcd: whatever one of them dies of is refused
-//! here, and what all of them take and lose nothing by is not.
+//! Tests that `verify` agrees with every etcd version about snapshots with one defect each.
+//!
+//! A snapshot that crashes any version must be rejected. A snapshot that all versions start from
+//! without losing data must be accepted.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +15,7 @@ use test_support::etcd_start::{Started, start};
 
 const LEASE: i64 = 0x0b04_a20e_53c4_e106;
 
-/// A cluster with authentication, a lease and an alarm, of a version that all others read.
+/// Returns a valid database with authentication and a lease that every etcd version can read.
 fn good() -> Tree {
     let mut records = Store::default();
     records.put(b"a", b"1");
@@ -44,20 +46,20 @@ fn good() -> Tree {
     tree
 }
 
-/// The lease's value, with something behind it.
+/// Returns an encoded lease followed by `more`.
 fn lease(more: &[u8]) -> Vec<u8> {
     let fields = b"\x08\x86\xc2\x93\x9e\xe5\xc1\xa8\x82\x0b\x10\x90\x1c";
     [&fields[..], more].concat()
 }
 
-/// What is expected of `verify`.
+/// The expected result of `verify`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Verdict {
-    /// Some version dies of it.
+    /// Rejected, because at least one etcd version crashes.
     Refused,
-    /// All versions start, and something is lost: refused as well.
+    /// Rejected, because data is lost although all versions start.
     Harmful,
-    /// All versions start, and nothing is lost.
+    /// Accepted: all versions start and nothing is lost.
     Taken,
 }
 use Verdict::{Harmful, Refused, Taken};
@@ -304,7 +306,7 @@ fn whatever_a_version_of_etcd_does_not_start_from_is_refused_and_nothing_else() 
             }
         }
     };
-    // They wait for each other's disks and ports, and not for a processor.
+    // The workers wait on disks and ports rather than on the CPU.
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(work);

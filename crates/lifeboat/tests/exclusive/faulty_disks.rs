@@ -1,5 +1,7 @@
-//! Disks that lie, hang, free space late or lose power: nothing false is published, nothing proven is lost in vain, and
-//! etcd does not notice.
+//! Tests backups on disks that corrupt data, hang, free space late or lose power.
+//!
+//! No corrupt backup is published, no verified backup is removed needlessly, and etcd is
+//! unaffected.
 
 use crate::support::node::restore::read_log_of;
 use crate::support::node::{
@@ -18,7 +20,7 @@ use test_support::etcd_binaries::require_usual;
 use test_support::etcd_server::Server;
 use test_support::faulty_disk::{FaultyDisk, Filesystem};
 
-/// A repository with some backups on a disk that has no room for one more.
+/// Creates a repository with `backups` backups on a disk that has no space for another.
 fn full_repository(
     filesystem: Filesystem,
     backups: usize,
@@ -75,7 +77,7 @@ fn backups_that_share_all_their_space_are_not_removed_in_vain() {
         assert!(output.status.success(), "{}", told(&output));
     }
     let before = names(&repository, "backup");
-    // The next one shares nothing with them.
+    // The next backup shares no pages with the existing ones.
     renew_noise(&server, 24, 1);
     let synced = Command::new("sync").arg("-f").arg(disk.path()).status();
     assert!(synced.unwrap().success());
@@ -96,7 +98,7 @@ fn a_backup_that_somebody_reads_frees_nothing_and_no_other_is_removed_for_it() {
         return;
     };
     let before = names(&repository, "backup");
-    // As an export or restic does it.
+    // Hold the snapshot open, as an export or restic would.
     let oldest = repository
         .join(&before[4])
         .join(format!("snapshot_{}.db", before[4]));
@@ -122,7 +124,7 @@ fn a_backup_gets_the_space_that_it_needs_from_the_oldest_changes() {
     let Some((server, disk, repository)) = full_repository(Filesystem::Ext4, 2) else {
         return;
     };
-    // Both backups stay, and only the change log is left.
+    // Neither backup may be removed, so only the change log can free space.
     let log = ChangeLog::of(&Repository::open(&repository).unwrap());
     disk.free_all();
     fill_with_noise(&server, 12);
@@ -154,7 +156,7 @@ fn a_backup_takes_only_what_is_missing_from_the_change_log_when_an_old_backup_fr
     read_log_of(&log, 7, &snapshot, 0);
     let before = log.stored().unwrap();
     let backups = names(&repository, "backup");
-    // Each of the three has the same size. Some MiB are missing when the oldest one is removed.
+    // All three backups have the same size. Removing the oldest leaves the run a few MiB short.
     let files = repository.join(&backups[0]).read_dir().unwrap().flatten();
     let backup_bytes: u64 = files.map(|file| file.metadata().unwrap().len()).sum();
     let needed_bytes = snapshot.metadata().unwrap().len() * 101 / 100 + (1 << 20);
@@ -169,7 +171,7 @@ fn a_backup_takes_only_what_is_missing_from_the_change_log_when_an_old_backup_fr
     );
 }
 
-/// Lets nobody change or remove this directory, not even root, or ends that.
+/// Sets or clears the immutable attribute, which stops even root from changing the directory.
 fn set_immutable(dir: &Path, is_immutable: bool) {
     let how = if is_immutable { "+i" } else { "-i" };
     let changed = Command::new("chattr").arg(how).arg(dir).status();
@@ -231,7 +233,7 @@ fn after_a_disk_did_not_respond_a_backup_is_written_whole_and_the_next_one_share
     assert_all_whole(&repository);
 }
 
-/// A backup that is made slowly, while its blocks change on the disk between its sync and its proof.
+/// Takes a throttled backup and corrupts its blocks on disk between the sync and the verification.
 fn backup_on_a_lying_disk(server: &Server, disk: &FaultyDisk, repository: &Path) -> Output {
     let child = backup_command(server, repository, &["--max-bandwidth", "2"])
         .stdout(Stdio::piped())
@@ -285,11 +287,11 @@ fn what_the_disk_holds_is_proven_and_not_what_memory_still_has_of_it(
         "{}",
         told(&output)
     );
-    // The member is well: nobody is to replace it.
+    // The member is healthy, so the error must not suggest replacing it.
     let message = told(&output);
     assert!(!message.to_lowercase().contains("replace"), "{message}");
     assert_eq!(names(&repository, "backup"), [""; 0]);
-    // A disk that tells the truth again has a backup, and its record says how it was read.
+    // Without the fault the backup succeeds, and its metadata records the direct read.
     let output = backup_once(&server, &repository, &[]);
     assert!(output.status.success(), "{}", told(&output));
     let name = &names(&repository, "backup")[0];
@@ -336,10 +338,10 @@ fn a_disk_that_hangs_in_mid_stream_holds_neither_etcd_nor_health_nor_the_way_out
     assert!(let_go.elapsed() < Duration::from_secs(5));
     assert_eq!(agent.get("/healthz").0, 200);
     let (_, metrics) = agent.get("/metrics");
-    // The next try comes soon, and counts too.
+    // A retry follows quickly and is also counted, so the exact value varies.
     let hangs = |count: &str| metrics.contains(&format!("reason=\"disk-hangs\"}} {count}"));
     assert!(hangs("") && !hangs("0"), "{metrics}");
-    // It waits for the same disk, and does not begin anew.
+    // The retry waits for the hung disk instead of starting over.
     agent.wait_for("failures=2");
     agent.signal("-TERM");
     let address = agent.log();
@@ -352,7 +354,7 @@ fn a_disk_that_hangs_in_mid_stream_holds_neither_etcd_nor_health_nor_the_way_out
     assert!(since.elapsed() < Duration::from_secs(5));
     drop(frozen);
     agent.child.wait().unwrap();
-    // What it left is swept by the next run.
+    // The next run removes the leftovers.
     let output = backup_once(&server, &repository, &[]);
     assert!(output.status.success(), "{}", told(&output));
     assert_eq!(names(&repository, "partial"), [""; 0]);
@@ -431,7 +433,7 @@ fn a_disk_that_is_full_to_the_last_byte_gets_room_by_the_oldest_backup() {
     let before = names(&repository, "backup");
     let output = backup_once(&server, &repository, &[]);
     assert!(output.status.success(), "{}", told(&output));
-    // Nothing is free, and a run needs a little more than one backup takes.
+    // No space is free, and a run needs slightly more than the size of one backup.
     assert_eq!(names(&repository, "backup")[1..], before[..2]);
     assert_all_whole(&repository);
 }

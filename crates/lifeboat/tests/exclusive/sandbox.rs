@@ -1,4 +1,4 @@
-//! What a backup server can't do, whatever somebody makes it do: tried from inside its process.
+//! Tests that the backup server's sandbox denies operations attempted from inside its process.
 
 use crate::support::node::{Agent, names, text, wait_until};
 use std::path::Path;
@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;
 use test_support::etcd_server::Server;
 
-/// A library that tries things in the process it is loaded into when that gets a signal, as code that somebody has smuggled in.
+/// A preloaded library that simulates injected code: on SIGUSR1 it attempts forbidden operations.
 const INTRUDER: &str = r#"
 #define _GNU_SOURCE
 #include <errno.h>
@@ -52,7 +52,7 @@ __attribute__((constructor)) static void begin(void) {
 }
 "#;
 
-/// What it could do, in a server that was started so.
+/// Runs [`INTRUDER`] in a server whose command `change` has modified, and returns its results.
 fn tried(dir: &Path, server: &Server, change: impl Fn(&mut Command)) -> String {
     let source = dir.join("intruder.c");
     let library = dir.join("intruder.so");
@@ -84,7 +84,7 @@ fn tried(dir: &Path, server: &Server, change: impl Fn(&mut Command)) -> String {
         let tried = std::fs::read_to_string(&log).unwrap();
         (tried.contains("end") && tried.contains("execve")).then_some(tried)
     });
-    // Backups go on.
+    // Backups continue.
     let before = names(&repository, "backup");
     wait_until("another backup", || {
         (names(&repository, "backup") != before).then_some(())

@@ -1,4 +1,4 @@
-//! The systemd unit that ships: what systemd says of it, and whether a server can work within it.
+//! Tests that the shipped unit passes `systemd-analyze` and that a backup server works under it.
 
 use crate::support::node::{Agent, command, names, text, told, wait_until};
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ fn unit() -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-/// All that is said for a key, in order.
+/// Returns every value of `key` in the unit, in order.
 fn settings(key: &str) -> Vec<String> {
     let prefix = format!("{key}=");
     unit()
@@ -34,7 +34,7 @@ fn settings(key: &str) -> Vec<String> {
         .collect()
 }
 
-/// The unit with the program that is tested.
+/// Writes a copy of the unit that runs the binary under test.
 fn unit_to_analyze(dir: &Path) -> Option<PathBuf> {
     if Command::new("systemd-analyze")
         .arg("--version")
@@ -206,7 +206,7 @@ fn a_server_reads_certificates_of_other_users_with_the_one_capability_it_has() {
             .output()
             .unwrap()
     };
-    // Without it the test would show nothing.
+    // Control case: the backup must fail without the capability.
     let output = run("");
     assert!(!output.status.success(), "{}", told(&output));
     let output = run(&capabilities);
@@ -300,7 +300,7 @@ fn on_a_controller_of_k0s_the_unit_makes_proven_backups_from_its_first_start() {
     let archives = "/var/lib/etcd-auto-backup/*/static_kuberesources_*.tar.gz";
     let (_, archived) = run(&format!("tar -tzf $(ls {archives} | head -n 1)"));
     assert!(archived.contains("var/lib/k0s/pki/ca.key"), "{archived}");
-    // The server counts a backup a moment after it has its name.
+    // The server reports readiness shortly after the backup is published.
     let (ready, answer) =
         run("curl --fail --retry 30 --retry-delay 1 http://127.0.0.1:29379/readyz");
     assert!(ready, "{answer}");

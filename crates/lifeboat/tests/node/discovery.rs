@@ -1,5 +1,7 @@
-//! Each platform on a tree of files as it lays them out, made around a real etcd with TLS that listens where
-//! it does on that platform: found without a flag, backed up, its files archived and brought back.
+//! Tests that etcd is discovered and backed up without flags on each platform.
+//!
+//! Each test lays out the platform's files around a real etcd with TLS that listens on the
+//! platform's usual address. The archived node files must unpack unchanged.
 
 use crate::support::node::{command, lifeboat, names, text, told};
 use crate::support::platform_node::{Node, own_network};
@@ -14,19 +16,19 @@ use test_support::etcd_binaries::require_usual;
 use test_support::etcd_server::{Options, Server};
 use test_support::node_trees::Kind;
 
-/// What is to be found on a node.
+/// The expected discovery result for a platform.
 struct Expected {
     platform: &'static str,
-    /// The last of the files that say so.
+    /// The last of the files that identify the platform.
     found_in: &'static str,
     endpoint: &'static str,
     cacert: &'static str,
     cert: &'static str,
-    /// In the archive, as it names them.
+    /// Paths that the archive must contain.
     archived: &'static [&'static str],
-    /// Not in the archive.
+    /// Paths that the archive must not contain.
     left_out: &'static [&'static str],
-    /// Without one of these the node is half broken, and it is named.
+    /// Required files. If one is missing, discovery fails and names it.
     needed: &'static [&'static str],
 }
 
@@ -328,7 +330,7 @@ fn etcd_is_found_without_a_flag_backed_up_and_the_nodes_files_come_back_as_they_
     assert_same(back.path(), &archive_root);
 }
 
-/// Unpacks the archive of the one backup there is as a person would.
+/// Unpacks the archive of the only backup with `tar`, as a user would.
 fn unpack(repository: &Path, to: &Path) {
     let name = names(repository, "backup").remove(0);
     let archive = format!("static_kuberesources_{name}.tar.gz");
@@ -342,7 +344,7 @@ fn unpack(repository: &Path, to: &Path) {
     assert!(output.status.success(), "{}", told(&output));
 }
 
-/// Everything that came back is what is on the node: kind, mode, owner, link, size and content.
+/// Asserts that the unpacked files match the node's in type, mode, owner, target, size and content.
 fn assert_same(back: &Path, node: &Path) {
     let listing = |root: &Path| -> BTreeSet<String> {
         let output = Command::new("find")
@@ -352,7 +354,7 @@ fn assert_same(back: &Path, node: &Path) {
             .unwrap();
         told(&output).lines().map(str::to_owned).collect()
     };
-    // Directories above what was archived are made by tar, and have no size of their own.
+    // Directories are skipped: tar creates the parents itself, and their sizes differ.
     let there = listing(node);
     let mut files = 0;
     for line in listing(back) {
@@ -392,7 +394,7 @@ fn an_etcd_without_kubernetes_is_found_where_it_listens_by_default() {
     assert!(output.status.success(), "{}", told(&output));
     let record: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(record["platform"], "plain");
-    // There is nothing to archive, and the record names what there is.
+    // There is nothing to archive, so the metadata lists no archive.
     let name = names(&repository, "backup").remove(0);
     let files = record["sha256"].as_object().unwrap();
     let files: Vec<_> = files.keys().cloned().collect();
@@ -432,7 +434,7 @@ fn a_half_broken_node_is_told_by_the_piece_that_is_missing(
             .unwrap();
         assert_eq!(output.status.code(), Some(1), "{piece}: {}", told(&output));
         let message = told(&output);
-        // Of a certificate and its key the certificate is named.
+        // For a missing key, the error names its certificate.
         let named = piece.replace(".key", ".crt");
         assert!(
             message.contains(&named) && message.contains("--endpoints"),
@@ -502,7 +504,7 @@ fn files_of_the_api_server_that_are_not_there_are_missing_from_the_archive_and_n
     for (line, (start, what)) in missing.iter().zip(named) {
         assert!(line.starts_with(start) && line.contains(what), "{line}");
     }
-    // What the operating system brings is not needed from a backup.
+    // A missing operating system file is only a warning.
     let warnings = record["warnings"].to_string();
     assert!(
         warnings.contains("/etc/ssl/certs/ca-certificates.crt"),
@@ -516,7 +518,7 @@ fn links_to_files_of_the_api_server_lead_to_the_nodes_own_files() {
     let Some(node) = Node::start(Kind::KubesprayKubeadm) else {
         return;
     };
-    // As people move configurations to another disk: the directory by an absolute link. This machine has such a file, too.
+    // Move a configuration directory to another disk with an absolute symlink.
     let data = node.path("/data/usr");
     std::fs::create_dir_all(&data).unwrap();
     std::fs::write(data.join("os-release"), "of the node").unwrap();
@@ -565,7 +567,7 @@ fn openshift_closes_the_directory_of_the_backups_at_each_start_of_etcd_and_they_
     backup();
     assert_eq!(mode(), 0o700);
     for command in ["list", "send-backup"] {
-        // What others may do stays as somebody decided it.
+        // The permissions of group and others are preserved.
         std::fs::set_permissions(&repository, PermissionsExt::from_mode(0o2640)).unwrap();
         let output = node.in_pod(&[&[command][..], &place].concat());
         assert!(output.status.success(), "{command}: {}", told(&output));
@@ -579,7 +581,7 @@ fn links_of_a_node_lead_to_the_nodes_own_files_below_its_root() {
     let Some(node) = Node::start(Kind::K3s) else {
         return;
     };
-    // As people move data to another disk, by an absolute link.
+    // Move data to another disk with an absolute symlink.
     let data = node.path("/var/lib/rancher/k3s/server/tls");
     let moved = node.path("/disk2/tls");
     std::fs::create_dir_all(moved.parent().unwrap()).unwrap();

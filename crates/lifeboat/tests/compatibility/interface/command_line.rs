@@ -1,7 +1,7 @@
-//! Commands, flags and values, as the binary's parser accepts them.
+//! Records and checks the commands, flags and values that the binary's parser accepts.
 //!
-//! The help names the visible ones. Aliases and hidden ones are looked for in the source of this
-//! checkout, and count only if the binary accepts them. Every probe ends with `--help`, so no
+//! Visible names come from the help. Aliases and hidden names are searched for in the source of
+//! this checkout, and count only if the binary accepts them. Every probe ends with `--help`, so no
 //! command ever runs.
 
 use super::strings;
@@ -58,7 +58,7 @@ fn kind_of(name: &str, flag: &str) -> Flag {
     }
 }
 
-/// What the binary no longer accepts of the released interface.
+/// Returns the parts of the released interface that the binary rejects.
 pub(super) fn rejected(released: &Value) -> Vec<String> {
     let mut rejected = Vec::new();
     for (name, flags) in released["commands"].as_object().unwrap() {

@@ -1,7 +1,7 @@
-//! JSON output, metrics and legacy CRDs, which can only be observed on a running cluster.
+//! Collects the JSON fields, metrics and legacy CRDs that are only observable on a running cluster.
 //!
-//! A field is observed only if this scenario makes it appear. So a command that is added here should
-//! run once for each state in which its output has other fields.
+//! A field is observed only if this scenario makes it appear, so a command that is added here
+//! should run once for each state in which its output has different fields.
 
 use super::command_line::{PLUGIN, command};
 use super::manifests::{crds, manifests};

@@ -1,4 +1,4 @@
-//! Objects, alerts and CRD fields in the output of `manifests`.
+//! Collects the objects, alerts and CRD fields in the output of `manifests`.
 
 use super::command_line::command;
 use crate::support::node::told;
@@ -48,7 +48,7 @@ fn objects(yaml: &str) -> Vec<Value> {
         .collect()
 }
 
-/// An object that is renamed would stay in the cluster after an upgrade, beside the new one.
+/// Returns the object names. After an upgrade, a renamed object would remain beside the new one.
 fn names(yaml: &str) -> BTreeSet<String> {
     let name = |object: &Value| {
         let metadata = &object["metadata"];
@@ -59,7 +59,7 @@ fn names(yaml: &str) -> BTreeSet<String> {
     objects(yaml).iter().map(name).collect()
 }
 
-/// What clients rely on in each served version of the CRDs among these objects.
+/// Returns the properties that clients rely on in each served version of the CRDs in `objects`.
 pub(super) fn crds(objects: &[Value]) -> Value {
     let mut found = json!({});
     for crd in objects

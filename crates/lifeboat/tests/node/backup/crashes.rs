@@ -1,5 +1,6 @@
-//! A process that ends before any one of its steps on the disk, as by kill -9: what there was stays, what
-//! there is is whole, and the next run clears what was left.
+//! Tests that killing the process before any disk operation leaves the repository consistent.
+//!
+//! Existing backups remain, every listed backup is intact, and the next run removes the leftovers.
 
 use crate::support::node::fixture::Stage;
 use crate::support::node::{assert_all_whole, backup_once, command, lifeboat, names, text, told};
@@ -8,7 +9,7 @@ use std::process::Output;
 
 const LEFT_BY_A_CRASH: [&str; 2] = [".partial-", ".removing-"];
 
-/// What a crash left.
+/// Returns the names of the temporary directories that a crash left behind.
 fn left(repository: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(repository).unwrap().flatten();
     entries
@@ -17,7 +18,7 @@ fn left(repository: &Path) -> Vec<String> {
         .collect()
 }
 
-/// A command that is killed before its n-th step, or ends by itself if it has fewer.
+/// Runs a command that is killed before disk operation `step`. Returns `true` if it finished first.
 fn killed_at(step: u64, args: &[&str]) -> (bool, Output) {
     let output = command(args)
         .env("LIFEBOAT_TEST_KILLED_AT_STEP", step.to_string())
@@ -33,7 +34,7 @@ fn killed_at(step: u64, args: &[&str]) -> (bool, Output) {
 }
 
 impl Stage {
-    /// The next run clears what was left, and makes a backup.
+    /// Takes a backup and asserts that the run removed the leftovers.
     fn next_run(&self, step: u64) {
         let output = backup_once(&self.server, &self.repository, &[]);
         assert!(output.status.success(), "{step}: {}", told(&output));
@@ -80,7 +81,7 @@ fn a_backup_that_is_killed_before_any_step_is_there_whole_or_not_at_all() {
         }
         assert_all_whole(&stage.repository);
         stage.next_run(step);
-        // Only so many that the test stays quick.
+        // Prune to keep the test fast.
         let keep = ["--type", "RetentionNumber", "--max-number-of-backups", "2"];
         lifeboat(
             &[
@@ -90,9 +91,9 @@ fn a_backup_that_is_killed_before_any_step_is_there_whole_or_not_at_all() {
             .concat(),
         );
     }
-    // At least: the lock, the directory, the snapshot with two pieces and its sync, the block hashes, the
-    // archive, the record, the directory's sync, the rename; and after it the sync of the repository, and the four steps of a line in the
-    // logbook.
+    // Steps before publication, at least: the lock, the directory, two snapshot chunks and their
+    // sync, the block hashes, the archive, the metadata, the directory sync and the rename. Steps
+    // after it: the repository sync and four for the logbook entry.
     assert!(unpublished >= 14, "{unpublished}");
     assert_eq!(published, 5);
 }
@@ -128,7 +129,7 @@ fn a_retention_that_is_killed_before_any_step_takes_nothing_but_what_was_to_go()
             went += 1;
         }
         assert_all_whole(&stage.repository);
-        // A list shows no half of a backup.
+        // A partially removed backup is never listed.
         assert_eq!(names(&stage.repository, "foreign"), [""; 0], "{step}");
         stage.next_run(step);
         if stage.backups().len() > 3 {
@@ -158,7 +159,7 @@ fn a_sweep_that_is_killed_before_any_step_is_finished_by_the_next_run() {
         "--backup-dir",
         text(&stage.repository),
     ];
-    // The lock is there already; then the files and directories one after another.
+    // Step 1 takes the lock. The following steps remove the files and directories one by one.
     for step in 2..=7 {
         for name in left_before {
             let path = stage.repository.join(name);

@@ -1,4 +1,4 @@
-//! A defragmentation and a backup at the same time: neither harms the other.
+//! Tests that a concurrent defragmentation and backup do not harm each other.
 
 use crate::support::node::{
     assert_all_whole, backup_command, fill_with_noise, names, text, told, wait_for_first_mib,
@@ -48,7 +48,7 @@ fn a_backup_begins_after_the_defragmentation_and_has_everything() {
             while !is_defragmenting(&server) && !defragmenting.is_finished() {
                 std::thread::yield_now();
             }
-            // So that it takes as long as that of a large database.
+            // Pause etcd to simulate the long defragmentation of a large database.
             server.signal("-STOP");
             if is_defragmenting(&server) {
                 break;

@@ -1,5 +1,4 @@
-//! A cluster that goes from one version of etcd to the next, a member at a time, while each node keeps its
-//! backups.
+//! Tests that every node keeps taking backups during a rolling etcd upgrade.
 
 use crate::support::node::{Agent, assert_all_whole, lifeboat, names, text, told, wait_until};
 use serde_json::Value;
@@ -36,7 +35,7 @@ fn each_node_keeps_whole_backups_while_its_cluster_goes_from_3_5_to_3_6() {
             Agent::start_logging_in(server, repository, &logs, &flags)
         })
         .collect();
-    // Somebody writes all the while, by whichever member is there.
+    // Write continuously, through whichever member is up.
     let stop = AtomicBool::new(false);
     let acknowledged = AtomicI64::new(0);
     let endpoints: Vec<_> = servers
@@ -71,7 +70,7 @@ fn each_node_keeps_whole_backups_while_its_cluster_goes_from_3_5_to_3_6() {
             server.start_again(&new);
             version("3.6.");
         }
-        // When all are new the cluster's version follows, and the storage's.
+        // Once all members are upgraded, the cluster version and the storage version follow.
         for repository in &repositories {
             wait_until("the new storage version", || {
                 let record = newest_record(repository)?;

@@ -1,4 +1,4 @@
-//! A node on which Kubernetes keeps events in an etcd of their own: both are backed up, each for itself.
+//! Tests that a separate etcd for Kubernetes events is backed up independently of the main one.
 
 use crate::support::node;
 use crate::support::node::restore::start_restored;
@@ -26,7 +26,7 @@ fn kubespray(server: &Server) -> String {
     text
 }
 
-/// The manifests of kubeadm, with a part of the objects in another etcd.
+/// Returns kubeadm manifests whose API server stores some resources in another etcd.
 fn kubeadm(main: &Server, overrides: &str) -> [(&'static str, String); 2] {
     let pod = |name: &str, flags: String| {
         format!("spec:\n  containers:\n  - name: {name}\n    command: [{name}, {flags}]\n")
@@ -68,7 +68,7 @@ fn a_second_etcd_is_backed_up_in_a_repository_of_its_own_and_restored_from_it() 
         tls: true,
         ..Options::default()
     };
-    // Each has an authority of its own.
+    // Each etcd has its own CA.
     let [main, events] = [(); 2].map(|()| Server::start_with(&binaries, &tls));
     main.client().put(b"/registry/pods/default/a", b"a pod");
     events
@@ -90,7 +90,7 @@ fn a_second_etcd_is_backed_up_in_a_repository_of_its_own_and_restored_from_it() 
     let other = &record["other_etcds"][0];
     assert_eq!(other["etcd"], "events");
     assert_ne!(other["member"]["id"], record["member"]["id"]);
-    // The archive of the node's files is with the etcd that has all other objects.
+    // Only the main etcd's backup includes the archive of node files.
     assert!(
         record["sha256"]
             .to_string()
@@ -115,7 +115,7 @@ fn a_second_etcd_is_backed_up_in_a_repository_of_its_own_and_restored_from_it() 
         told(&table)
     );
 
-    // It is restored as any other.
+    // The events backup restores like any other.
     let (restored, _) = start_restored(
         &binaries,
         "latest",
@@ -204,7 +204,7 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
         list(&repository)
             .iter()
             .filter(|line| line["etcd"].as_str() == etcd && line["kind"] == "backup")
-            // Others stay longer, as history.
+            // Tiered retention keeps other backups longer.
             .filter(|line| line["origin"] == "default")
             .filter_map(|line| line["name"].as_str().map(String::from))
             .collect::<Vec<_>>()
@@ -218,7 +218,7 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
     wait_until("its metric", || {
         agent.metrics().contains(metric).then_some(())
     });
-    // One that has no member here is named, in the log and in the record.
+    // An etcd without a local member is reported in the log and in the metadata.
     let told_of =
         "etcd instance elsewhere is not backed up on this node because none of its members runs";
     assert!(agent.log().contains(told_of), "{}", agent.log());
@@ -234,7 +234,7 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
             .any(|line| line.contains("backup failed") && line.contains("etcd=\"events\""))
             .then_some(())
     });
-    // A run that had its snapshot went on to its end.
+    // A run that already had its snapshot has finished by now.
     let kept = of(Some("events"));
     wait_until("newer backups of the other", || {
         (!of(None).contains(&before)).then_some(())
@@ -247,7 +247,7 @@ fn a_second_etcd_that_is_down_holds_up_nothing_and_is_reported() {
             .all(|name| !kept.contains(name))
             .then_some(())
     });
-    // Nobody misses one that was removed from the node.
+    // An etcd that was removed from the node is not reported as stale.
     for (name, manifest) in kubeadm(&main, "/elsewhere#http://203.0.113.9:1") {
         let path = format!("etc/kubernetes/manifests/{name}.yaml");
         write(root.path(), &path, &manifest);

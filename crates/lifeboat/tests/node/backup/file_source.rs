@@ -1,4 +1,4 @@
-//! Snapshots from the file of the database, and what a backup takes from etcd.
+//! Tests snapshots that are read from etcd's database file, and the resources that a backup uses.
 
 use crate::support::node::on_disk::{backup, server_on, shares, snapshot};
 use crate::support::node::{
@@ -36,7 +36,7 @@ fn a_copy_of_the_file_is_what_etcds_own_tools_take_for_a_snapshot(
     let levels = ["trailer", "structure", "content", "member"];
     assert_eq!(record["verified"], serde_json::json!(levels));
     wait_until("the end of the transaction", || {
-        // One is etcd's own.
+        // etcd always holds one read transaction itself.
         (open_reads(&server) == 1).then_some(())
     });
     let name = names(&repository, "backup").remove(0);
@@ -94,7 +94,7 @@ fn a_backup_leaves_the_memory_of_the_machine_to_etcd() {
     };
     let repository = disk.path().join("backups");
     for source in ["stream", "file", "stream", "file"] {
-        // All of it, as after a day.
+        // Load the entire database into the page cache, as on a long-running member.
         let _ = std::fs::read(server.db()).unwrap();
         let before = cached_bytes(&server.db());
         assert!(before > 64 * MIB, "{before}");
@@ -107,7 +107,7 @@ fn a_backup_leaves_the_memory_of_the_machine_to_etcd() {
     }
 }
 
-/// What was read from the disk below a directory since it was mounted.
+/// Returns the bytes read from the device that holds `dir`.
 fn read_from_disk_bytes(dir: &Path) -> u64 {
     const SECTOR_BYTES: u64 = 512;
     let mut findmnt = Command::new("findmnt");
@@ -189,7 +189,7 @@ fn what_etcd_acknowledged_but_has_not_written_yet_is_in_the_snapshot() {
     fill_with_noise(&server, 8);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    // The member writes all before it streams its database.
+    // The member commits pending writes before it streams its database.
     backup(&server, &repository, "stream");
     let newest = server.client().put(b"newest", b"value");
     let record = backup(&server, &repository, "file");
@@ -206,7 +206,7 @@ fn a_file_on_which_the_member_does_not_work_is_refused() {
     fill_with_noise(&other, 12);
     let dir = TempDir::new().unwrap();
     let repository = dir.path().join("backups");
-    // It was moved away, and the member has gone on.
+    // Simulate a stale data directory that the member has moved on from.
     let old = dir.path().join("old");
     std::fs::create_dir_all(old.join("member/snap")).unwrap();
     std::fs::copy(server.db(), old.join("member/snap/db")).unwrap();

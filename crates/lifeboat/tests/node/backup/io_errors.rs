@@ -1,4 +1,5 @@
-//! A disk that refuses any one of a run's calls: nothing proven is lost, nothing that is not whole is listed, and it is reported.
+//! Tests that an I/O error at any step of a backup run is reported, loses no verified backup and
+//! publishes no corrupt one.
 
 use crate::support::node::fixture::Stage;
 use crate::support::node::{assert_all_whole, backup_once, command, names, text, told};
@@ -26,7 +27,7 @@ fn a_disk_that_fails_at_any_call_costs_no_backup_and_is_reported() {
         "--max-number-of-backups",
         "2",
     ];
-    // Each call fails once; the two errors are told apart in a few places only.
+    // Few code paths distinguish the two errors, so ENOSPC is injected at every fourth step only.
     for (errno, every) in [("EIO", 1), ("ENOSPC", 4)] {
         let mut failed = 0;
         for step in (1..).step_by(every) {
@@ -37,7 +38,7 @@ fn a_disk_that_fails_at_any_call_costs_no_backup_and_is_reported() {
                 .unwrap();
             let now = stage.backups();
             let said = told(&output);
-            // Those that retention gives up for a new one are the only ones that may go.
+            // Only retention may remove backups.
             assert!(now.len() >= before.len().min(2), "{step}: {said}");
             assert!(now.contains(&before[0]), "{step}: {said}");
             assert_eq!(names(&stage.repository, "unreadable"), [""; 0], "{step}");
@@ -49,10 +50,10 @@ fn a_disk_that_fails_at_any_call_costs_no_backup_and_is_reported() {
                 failed += 1;
                 assert!(reported, "{step}: {said}");
             } else if !reported {
-                // All calls were made, and none has failed.
+                // The run has fewer steps than `step`, so no fault was injected.
                 break;
             }
-            // What is left of it is no matter to the next.
+            // Leftovers do not affect the next run.
             let output = backup_once(&stage.server, &stage.repository, &args[11..]);
             assert!(output.status.success(), "{step}: {}", told(&output));
             assert_eq!(names(&stage.repository, "partial"), [""; 0], "{step}");
@@ -85,9 +86,9 @@ fn a_member_is_asked_for_its_hash_once_a_day_also_when_the_run_fails_after_it() 
         }
         command.output().unwrap()
     };
-    // The first call that fails after the member was asked: later ones leave the notes as they are.
+    // Find the first failure after the HashKV request has been recorded in the notes file.
     let notes = repository.join(".notes.json");
-    // (Where the notes themselves can't be written the member is not asked, and the run goes on.)
+    // If the notes cannot be written, the run skips the request and continues.
     let failed = (1..200).any(|step| {
         let output = run(Some(step));
         !output.status.success() && notes.exists()

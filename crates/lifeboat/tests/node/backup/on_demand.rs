@@ -1,4 +1,4 @@
-//! What must not go wrong with one backup, beside real etcd, a member that lies, and on small disks.
+//! Tests on-demand backups against real etcd, a misbehaving mock member and small disks.
 
 use crate::support::node;
 use crate::support::node::{
@@ -38,7 +38,7 @@ fn a_backup_is_what_etcds_own_tool_takes_for_whole(
     let hash = format!("{:08x}", status["hash"].as_u64().unwrap());
     assert_eq!(record["snapshot"]["hash"], hash.as_str());
     assert_eq!(record["snapshot"]["revision"], status["revision"]);
-    // And it restores it.
+    // etcdutl can also restore the snapshot.
     if let Some(etcdutl) = &binaries.etcdutl {
         let restored = dir.path().join("restored");
         let output = Command::new(etcdutl)
@@ -140,11 +140,11 @@ fn with_the_reserve_a_short_disk_is_told_and_nothing_is_lost() {
     assert!(backup_once(&server, &repository, &[]).status.success());
     let before = names(&repository, "backup");
 
-    // How large etcd's database is depends on how its writes fell together.
+    // The database size depends on how etcd batched the writes.
     let newest = repository.join(&before[0]);
     let snapshot = newest.join(format!("snapshot_{}.db", before[0]));
     let used = usize::try_from(snapshot.metadata().unwrap().len()).unwrap();
-    // Somebody else fills the disk: less is free than a run needs, and the two newest never go.
+    // Fill the disk until a run does not fit. The two newest backups are never removed.
     let filler = mount.join("filler");
     let mut mib = 128 - ((2 * used) >> 20);
     while std::fs::write(&filler, vec![1; mib << 20]).is_err() {
@@ -159,7 +159,7 @@ fn with_the_reserve_a_short_disk_is_told_and_nothing_is_lost() {
     assert_all_whole(&repository);
 
     std::fs::remove_file(&filler).unwrap();
-    // Two more fit. How large etcd's database is depends on how its writes fell together.
+    // Leave space for two more backups.
     let used = std::fs::metadata(
         repository
             .join(&before[0])
@@ -170,7 +170,7 @@ fn with_the_reserve_a_short_disk_is_told_and_nothing_is_lost() {
     let output = backup_once(&server, &repository, &[]);
     assert!(output.status.success(), "{}", told(&output));
     assert_all_whole(&repository);
-    // The reserve gives up the oldest, not the run.
+    // To keep the reserve free, the run removes the oldest backup instead of failing.
     for _ in 0..2 {
         let output = backup_once(&server, &repository, &[]);
         assert!(output.status.success(), "{}", told(&output));
@@ -353,7 +353,7 @@ fn reading_a_snapshot_back_keeps_to_its_limit() {
     let flags = ["--output", "json", "--max-bandwidth", "1"];
     let output = backup_once(&server, dir.path(), &flags);
     let record: Value = serde_json::from_slice(&output.stdout).unwrap();
-    // A MiB a second. The stream is as fast as ever, which is many times as fast.
+    // Verification is limited to 1 MiB/s. The stream is not limited, and is many times faster.
     let size_bytes = record["snapshot"]["size_bytes"].as_u64().unwrap();
     let limited_ms = size_bytes * 1000 * 9 / 10 / (1 << 20);
     let took_ms = |step: &str| record["took_ms"][step].as_u64().unwrap();

@@ -1,4 +1,4 @@
-//! Backups that share the pages that did not change, on filesystems with reflinks.
+//! Tests that backups share unchanged pages on filesystems with reflinks.
 
 use crate::support::node;
 use crate::support::node::on_disk::{backup, put_in_pieces, server_on, shares, snapshot};
@@ -18,7 +18,8 @@ use test_support::faulty_disk::{FaultyDisk, Filesystem};
 
 const MIB: u64 = 1 << 20;
 
-/// What the backups use of the disk together. What is free says less: etcd writes there too, and filesystems free space late.
+/// Returns the disk space that all backups use. Free space is a worse measure, because etcd writes
+/// to the same disk and filesystems free space late.
 fn used_bytes(repository: &Path) -> u64 {
     let repository = Repository::open(repository).unwrap();
     let entries = repository.entries().unwrap();
@@ -72,7 +73,7 @@ fn backups_share_the_pages_that_did_not_change(
     }
     disk.sync();
     let more_bytes = used_bytes(&repository) - first_bytes;
-    // What changed, and the other files.
+    // Allow for the changed pages and the other files of each backup.
     assert!(
         more_bytes < all_changed_bytes + MIB,
         "five more backups use {more_bytes} bytes, and {all_changed_bytes} have changed"
@@ -176,7 +177,7 @@ fn a_backup_in_too_many_pieces_is_not_cloned_and_the_run_says_so() {
     let why = format!("the snapshot in backup {first} is too fragmented");
     assert!(said.contains(&why), "{said}");
     assert!(backup(&server, &repository, "stream")["shares_pages_with"].is_string());
-    // Where a whole snapshot has no room, no backup goes for it.
+    // If a full snapshot does not fit, the run shares pages instead of removing a backup.
     let newest = names(&repository, "backup").remove(0);
     put_in_pieces(&snapshot(&repository, &newest));
     disk.leave_free(20);
@@ -269,7 +270,7 @@ fn the_first_backup_after_a_restore_shares_nothing_with_the_database_that_was_re
     }
     let all = names(&repository, "backup");
     let [newest, first] = [&all[0], &all[1]].map(|name| &name[..]);
-    // Those of the new cluster share pages with one another, and with nothing else.
+    // Backups of the restored cluster share pages only with each other.
     assert!(shares(&snapshot(&repository, newest)));
     std::fs::remove_dir_all(repository.join(newest)).unwrap();
     // XFS frees what was removed in the background.
@@ -285,7 +286,7 @@ fn a_backup_that_the_disk_has_damaged_is_not_built_upon() {
     let Some(disk) = FaultyDisk::mount(Filesystem::Xfs, 700) else {
         return;
     };
-    // Its own data, which has the same blocks, is on another disk.
+    // etcd's database contains the same blocks, so keep it on another disk.
     let Some(binaries) = require_usual() else {
         return;
     };
@@ -310,13 +311,13 @@ fn a_backup_that_the_disk_has_damaged_is_not_built_upon() {
     let newest = names(&repository, "backup").remove(0);
     let verified = lifeboat(&["verify", text(&repository.join(&newest))]);
     assert!(verified.status.success(), "{}", told(&verified));
-    // All that is not damaged is shared.
+    // All intact pages are shared.
     let record = std::fs::read(repository.join(&newest).join("backup.json")).unwrap();
     let record: Value = serde_json::from_slice(&record).unwrap();
     assert_eq!(record["shares_pages_with"], *damaged[0]);
     let changed_bytes = record["changed_bytes"].as_u64().unwrap();
     assert!(changed_bytes < MIB, "{changed_bytes}");
-    // Both share the block.
+    // Both older backups share the corrupt block.
     for name in damaged {
         let verified = lifeboat(&["verify", text(&repository.join(&name))]);
         assert!(!verified.status.success(), "{}", told(&verified));
@@ -338,7 +339,7 @@ fn a_run_that_is_killed_or_fails_at_any_step_leaves_the_backups_that_it_shares_p
     let before = files(&repository);
     let data_dir = server.data_dir();
     let mut changes = 0;
-    // Whether the run made a backup.
+    // Returns whether the run succeeded.
     let mut run = |source: &str, fault: &str, at: &str| {
         changes += 1;
         let change = format!("{changes}");
@@ -369,7 +370,7 @@ fn a_run_that_is_killed_or_fails_at_any_step_leaves_the_backups_that_it_shares_p
             steps += 1;
         }
         assert!(steps > 20, "{source} has {steps} steps");
-        // Some failures do not matter, so the run goes on.
+        // Some failures are harmless, so the run may still succeed.
         for step in 1..steps {
             for error in ["EIO", "ENOSPC"] {
                 let at = format!("{step}:{error}");

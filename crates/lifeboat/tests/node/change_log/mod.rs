@@ -1,4 +1,4 @@
-//! The change log of a backup server, beside a real etcd.
+//! Tests the backup server's change log against a real etcd.
 
 mod unrecorded;
 mod watch;
@@ -24,7 +24,7 @@ fn reach(repository: &Path) -> Option<Reach> {
     ChangeLog::of(&repository).reach().ok()?
 }
 
-/// The revision up to which the log has everything.
+/// Returns the last revision in the change log.
 fn logged(repository: &Path) -> Option<i64> {
     let log = ChangeLog::of(&Repository::open(repository).ok()?);
     Some(log.stored().unwrap().last()?.name.to.main())
@@ -91,7 +91,7 @@ fn an_object_that_was_deleted_a_moment_ago_is_known_at_once() {
         server.client().put(key, map.as_bytes());
     };
     map(&server, "first");
-    // The next backup is due in a year, and the next reading in minutes.
+    // The next backup is due in a year, and the next change log update in minutes.
     let data_dir = server.data_dir();
     let flags = ["--schedule", "@every 8760h", "--data-dir", text(&data_dir)];
     let mut agent = Agent::start(&server, &repository, &flags);
@@ -109,7 +109,7 @@ fn an_object_that_was_deleted_a_moment_ago_is_known_at_once() {
     assert!(deleted.contains("v: second"), "{deleted}");
     let log = ask(&["log", "configmap/web"]);
     assert!(log.contains("deleted"), "{log}");
-    // A member that does not answer is said, with the time of what is known.
+    // With an unresponsive member, the command warns and shows the changes that are already logged.
     server.signal("-STOP");
     let old = ask(&["log", "configmap/web"]);
     assert!(old.contains(MAY_BE_MISSING), "{old}");
@@ -158,7 +158,7 @@ fn a_log_that_cannot_be_written_is_reported_and_backups_go_on() {
 /// The next backup is due in a year.
 const ONE_BACKUP: [&str; 2] = ["--schedule", "@every 8760h"];
 
-/// A server that makes one backup, and reads the changes after it each second.
+/// Starts a server that takes one backup and then updates the change log every second.
 fn start(server: &Server, repository: &Path) -> Agent {
     let data_dir = server.data_dir();
     let flags = [&ONE_BACKUP[..], &["--data-dir", text(&data_dir)]].concat();

@@ -1,4 +1,4 @@
-//! Commands do not present the state of a period that the log has not recorded as certain.
+//! Tests that commands do not report state as certain for periods that the change log missed.
 
 use crate::change_log::ONE_BACKUP;
 use crate::change_log::watch::{CONFIG_MAP, Following, put_config_map};
@@ -6,7 +6,7 @@ use crate::support::node::{Agent, lifeboat, text, told, wait_until};
 use jiff::Timestamp;
 use std::process::{Command, Output};
 
-/// Waits for a second that begins after all changes so far, and has ended.
+/// Waits until a full second without changes has passed, and returns its timestamp.
 fn quiet_second() -> String {
     let second = Timestamp::now().as_second() + 3;
     wait_until("the end of the second", || {

@@ -1,4 +1,4 @@
-//! How the server's watch behaves towards etcd, and how it recovers when it cannot keep up.
+//! Tests the load that the server's watch puts on etcd, and how it recovers after falling behind.
 
 use crate::change_log::{MAY_BE_MISSING, ONE_BACKUP, logged, reach};
 use crate::support::node::{
@@ -135,7 +135,7 @@ fn commands_get_the_newest_changes_with_their_times_and_without_a_snapshot() {
     }
 }
 
-/// Deletes a prefix with this many keys in one request, and checks that the log has every deleted value.
+/// Deletes a prefix of `keys` keys in one request, and checks that every deleted value is logged.
 fn delete_prefix(keys: usize, key_bytes: usize) {
     let Some(following) = Following::start(|server| {
         let put = |number| {

@@ -1,4 +1,4 @@
-//! What `--help` says works as it says it.
+//! Tests that the examples in `--help` run as printed, and that usage errors are helpful.
 
 use crate::support::node::restore::log_backup;
 use crate::support::node::{backup_once, examples, names};
@@ -24,7 +24,7 @@ fn help_of(subcommand: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Runs an example as a shell would, with this build of the program in the path.
+/// Runs an example in a shell, with this build of etcd-lifeboat on `PATH`.
 fn run_example(line: &str, dir: &Path) {
     let bin = Path::new(env!("CARGO_BIN_EXE_etcd-lifeboat"))
         .parent()
@@ -90,7 +90,7 @@ fn the_examples_of_the_commands_for_backups_run_as_they_are_printed() {
     );
     for subcommand in ["backup", "list", "logbook", "prune", "backup-server"] {
         for line in examples(&help_of(subcommand)) {
-            // Where this test has its node, its endpoint and its backups; and no server without an end.
+            // Substitute this test's paths and endpoint, and keep the server from running forever.
             let mut line = line
                 .replace("/var/backups/etcd", "backups")
                 .replace("https://127.0.0.1:2379", &server.endpoint);
@@ -224,7 +224,7 @@ fn each_flag_of_the_other_ways_is_refused_with_what_to_write_when_it_is_wrong() 
     let manifest = dir.path().join("etcd.yaml");
     let path = manifest.to_str().unwrap();
     let image = "--image=registry.example/etcd-lifeboat:0.1.0";
-    // The command, a flag with a place for its value, wrong values, and what is said.
+    // Each case has a command, a flag prefix, invalid values and the expected message.
     let cases: [(&[&str], &str, [&str; 5], &str); 5] = [
         (
             &["operator", "--image=x"],
@@ -338,7 +338,7 @@ fn the_examples_of_the_volume_server_run_as_they_are_printed() {
     std::fs::create_dir(dir.path().join("volume")).unwrap();
     for line in examples(&help_of("volume-server")) {
         let line = line.replace("/mnt/backups", "volume");
-        // One that does not end by itself is ended here.
+        // Add `--once` to examples that would run forever.
         let once = if line.contains("--once") {
             ""
         } else {

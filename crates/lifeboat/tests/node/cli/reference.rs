@@ -1,4 +1,4 @@
-//! The command-line reference is generated from `--help`.
+//! Tests that the command-line reference matches `--help`, from which it is generated.
 //!
 //! With `LIFEBOAT_UPDATE_DOCS=1`, which `cargo xtask generate` sets, the test rewrites the pages.
 

@@ -1,4 +1,4 @@
-//! Released spellings of commands and flags, the `version` command, and colored output.
+//! Tests the released spellings of commands and flags, the `version` command, and colored output.
 
 use crate::support::node::restore::log_backup;
 use crate::support::node::{backup_once, command, names, text, told};

@@ -1,4 +1,4 @@
-//! The local etcd tutorial works as written.
+//! Tests that the local etcd tutorial works as written.
 
 use std::path::Path;
 use tempfile::TempDir;

@@ -1,4 +1,4 @@
-//! What `diff` shows: the keys that a restore changes, beside what real etcd servers have.
+//! Tests that `diff` shows the keys that a restore would change, using data from real etcd servers.
 
 use crate::support::node::{lifeboat, text, told};
 use rstest::rstest;
@@ -54,7 +54,7 @@ fn empty_database(dir: &TempDir) -> PathBuf {
     empty
 }
 
-/// A server that writes its database only when it stops, so that everything is in its log alone.
+/// Starts a server that commits its database only on shutdown, so changes exist only in the WAL.
 fn server_that_writes_only_its_log(version: Version) -> Option<Server> {
     let flags = [
         "--backend-batch-interval=1h",
@@ -158,12 +158,13 @@ fn keys_that_vanish_return_or_differ_are_shown_with_their_objects() {
     );
 }
 
-/// A source of numbers that is the same in each run.
+/// A deterministic generator of random etcd requests.
 struct Numbers {
     state: u64,
-    /// Whether the transaction may delete. Otherwise it may keep values: etcd crashes if one does both with a key.
+    /// Whether a transaction may delete keys. Otherwise it may keep values: etcd crashes if a
+    /// transaction does both to one key.
     deletes: bool,
-    /// Whether it may contain transactions.
+    /// Whether transactions may be nested.
     nests: bool,
 }
 
@@ -244,8 +245,8 @@ impl Numbers {
     }
 }
 
-/// What clients do: also requests that are refused before or after they are in the log. From 3.5 on, etcd writes its database when a
-/// lease or an alarm is removed.
+/// Sends random requests, including some that are rejected before or after they reach the WAL.
+/// Since 3.5, etcd commits its database when a lease or an alarm is removed.
 fn busy_clients(server: &Server, client: &Client, seed: u64, writes_after_removals: bool) {
     let mut numbers = Numbers {
         state: seed,
@@ -261,17 +262,17 @@ fn busy_clients(server: &Server, client: &Client, seed: u64, writes_after_remova
     }
     for step in 0..500 {
         match step {
-            // It also writes the database.
+            // Compaction also commits the database.
             40 => client.compact(client.member_id_and_revision().1 / 2),
             60 => client.revoke_lease(1),
             70 => client.grant_lease(1, 3600),
             200 | 300 if !writes_after_removals => client.revoke_lease(step / 100),
-            // Also for another member.
+            // Raise the alarm for another member too.
             350 if !writes_after_removals => {
                 client.raise_no_space(client.member_id_and_revision().0);
                 client.raise_no_space(7);
             }
-            // A lease that lasts too long is in the log, and is not granted.
+            // A lease with an excessive TTL reaches the WAL but is not granted.
             250 => assert!(!client.try_grant_lease(4, 9_000_000_001)),
             400 if !writes_after_removals => drop(server.etcdctl_ok(&["alarm", "disarm"])),
             470 => client.raise_no_space(client.member_id_and_revision().0),
@@ -279,7 +280,7 @@ fn busy_clients(server: &Server, client: &Client, seed: u64, writes_after_remova
         }
         let (_, revision) = client.member_id_and_revision();
         numbers.deletes = numbers.below(2) == 0;
-        // Versions of etcd differ in what they do with these while there is no space.
+        // etcd versions handle nested transactions differently during a NOSPACE alarm.
         numbers.nests = !(350..400).contains(&step) && step < 470;
         let transaction = numbers.transaction(revision, 0);
         accepted += u32::from(client.try_transact(transaction));
@@ -313,7 +314,7 @@ fn the_log_of_a_member_that_crashed_is_read_as_etcd_reads_it(
     assert_eq!(changes(&json), [""; 0], "{log}");
     assert_eq!(json["from"]["revision"], revision);
     assert!(json["unchanged"].as_u64().unwrap() > 0, "{json}");
-    // Without the log, much is missing.
+    // The database alone lacks the changes in the WAL.
     let json = diff(&crashed.join("member/snap/db"), &after);
     assert_ne!(changes(&json), [""; 0]);
 }
@@ -344,7 +345,8 @@ fn a_member_that_crashed_while_it_took_over_the_database_of_the_leader_is_read_a
     }
     client.delete(b"before", b"");
     server.stop();
-    // The state at which such a crash leaves the directory: the leader's database is there, under the index of its snapshot.
+    // Recreate the state after such a crash: the leader's database is stored under its snapshot
+    // index.
     let snap = server.db().parent().unwrap().to_path_buf();
     let newest = std::fs::read_dir(&snap)
         .unwrap()
@@ -371,7 +373,7 @@ fn a_member_that_crashed_while_it_took_over_the_database_of_the_leader_is_read_a
     assert_eq!(changes(&json), [""; 0]);
     assert_eq!(json["from"]["revision"], revision);
     assert_ne!(changes(&diff(&old, &after)), [""; 0]);
-    // Without that database, nobody knows.
+    // Without the leader's database, the state cannot be determined.
     std::fs::remove_file(
         crashed
             .join("member/snap")
@@ -396,7 +398,7 @@ fn a_log_that_changes_more_keys_than_fit_in_memory_is_left_out_from_there_and_sa
     };
     let client = server.client();
     let put = |number: u32| Change::Put(format!("{number:0>150}").into_bytes(), b"1".to_vec(), 0);
-    // The same keys again and again need no more memory.
+    // Repeated writes to the same keys need no additional memory.
     client.transact_many((0..600).map(|_| (0..64).map(put).collect()));
     client.transact_many((0..500u32).map(|batch| (0..64).map(|at| put(batch * 64 + at)).collect()));
     server.crash();

@@ -1,4 +1,4 @@
-//! Several API servers in one etcd, each with its own `--etcd-prefix`.
+//! Tests commands on an etcd shared by several API servers, each with its own `--etcd-prefix`.
 
 use crate::support::node;
 use crate::support::node::restore::log_backup;
@@ -81,7 +81,7 @@ fn of_several_api_servers_a_person_chooses_one_by_its_own_flag() {
         for name in tenants.iter().chain(&["--etcd-prefix"]) {
             assert!(told.contains(name), "{told}");
         }
-        // As the API server reads its flag.
+        // The prefix is normalized as the API server normalizes it.
         for prefix in [
             "/default_tenant-b",
             "default_tenant-b",

@@ -1,4 +1,4 @@
-//! What is said about the past where the change log does not know everything.
+//! Tests how past state is reported when the change log is incomplete.
 
 use crate::support::node;
 use crate::support::node::restore::{read_log_of, restored, revision};
@@ -16,13 +16,13 @@ use test_support::etcd_server::Server;
 const ALL: &str = "/registry/secrets/shop/";
 const LOST: &str = "/registry/secrets/shop/lost";
 
-/// A cluster in which a key was deleted some time after a moment.
+/// A cluster in which a key is deleted some time after the revision under test.
 struct Story {
     server: Server,
     dir: TempDir,
     log: ChangeLog,
     minutes: i64,
-    /// The revision of the moment.
+    /// The revision under test.
     moment: i64,
 }
 
@@ -51,7 +51,8 @@ impl Story {
         self.minutes += 5;
     }
 
-    /// After it, `lost` and `changed` are as they were at the moment, in a backup and in the log.
+    /// Starts a cluster whose backup and change log hold `lost` and `changed` with their first
+    /// values.
     fn begin(left_out: Option<Vec<String>>) -> Option<Story> {
         let server = Server::start(&require_usual()?);
         let dir = TempDir::new().unwrap();
@@ -140,7 +141,7 @@ fn an_object_that_was_deleted_where_changes_are_missing_is_found_in_an_earlier_b
     assert_eq!(unsure.missing, [""]);
     let (found, unsure) = at(&repository, story.moment, Some(LOST));
     assert!(found.is_empty() && unsure != Unsure::default());
-    // What has not changed since is known.
+    // A key that has not changed since then is still known.
     let kept = format!("{ALL}kept");
     let known = (vec!["kept=then".to_string()], Unsure::default());
     assert_eq!(at(&repository, story.moment, Some(&kept)), known);
@@ -153,7 +154,7 @@ fn kinds_that_the_log_leaves_out_are_as_the_backup_has_them_and_what_may_be_miss
         return;
     };
     let repository = story.repository();
-    // The newest state that is known of them is that of the backup.
+    // The backup has the newest known state of excluded resources.
     let (found, unsure) = at(&repository, story.moment, None);
     assert_eq!(found, &THEN[..3]);
     assert_eq!(unsure, Unsure::default());
@@ -256,7 +257,7 @@ fn what_is_asked_while_a_backup_is_removed_is_answered_by_another_one() {
         let name = &names[round % 2];
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                // At another step of the reader each time.
+                // Race with a different step of the reader in each round.
                 std::thread::sleep(Duration::from_micros(round as u64 * 20));
                 std::fs::rename(root.join(name), copies.join("removed")).unwrap();
             });

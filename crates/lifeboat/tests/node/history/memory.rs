@@ -1,5 +1,5 @@
-//! The memory of commands does not grow with the change log, and commands cannot exhaust a limit
-//! that they share with a server.
+//! Tests that the memory use of commands does not grow with the change log, and that commands
+//! cannot exhaust a limit that they share with a server.
 
 use crate::support::node::{Agent, backup_once, command, text, told, wait_until, wait_within};
 use change_log::{Head, LastRecord, Mark, Progress, Record, SegmentWriter};

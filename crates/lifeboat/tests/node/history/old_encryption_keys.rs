@@ -1,4 +1,4 @@
-//! Objects that the API server has encrypted with a key that it no longer has.
+//! Tests reading objects that were encrypted with a key that the API server has since dropped.
 
 use crate::support::node::restore::log_backup;
 use crate::support::node::{backup_once, lifeboat, text, told};
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use test_support::etcd_binaries::require_usual;
 use test_support::etcd_server::Server;
 
-/// In base64.
+/// A base64-encoded encryption key.
 const FIRST: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 const SECOND: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 
@@ -29,7 +29,7 @@ fn put_secret(server: &Server, name: &str, key_name: &str, key: [u8; 32]) {
     server.client().put(path.as_bytes(), &value);
 }
 
-/// A backup of a node whose API server has this key alone.
+/// Takes a backup of a node whose API server has only `key`.
 fn back_up(server: &Server, dir: &Path, key: &str) {
     let config = dir.join("config");
     std::fs::create_dir_all(&config).unwrap();

@@ -1,4 +1,4 @@
-//! Any moment, out of a backup and the change log, beside what a real etcd had then.
+//! Tests that point-in-time restores match the state that a real etcd had at the same revision.
 
 use crate::support::node;
 use crate::support::node::restore::{hash_kv, read_log, refused, start_restored};
@@ -18,7 +18,7 @@ use test_support::etcd_binaries::{Binaries, VERSIONS, require, require_usual};
 use test_support::etcd_client::{Change, Client, Transaction};
 use test_support::etcd_server::Server;
 
-/// Numbers that follow from a seed.
+/// A seeded xorshift generator.
 struct Random(u64);
 
 impl Random {
@@ -30,7 +30,7 @@ impl Random {
     }
 }
 
-/// What etcd had at a revision.
+/// The state of etcd at a revision.
 struct Then {
     revision: i64,
     /// Each key with its value, its revisions, its version and its lease.
@@ -54,7 +54,7 @@ struct Cluster {
     dir: TempDir,
     random: Random,
     leases: Vec<i64>,
-    /// Their revisions, and the files.
+    /// The revision and path of each snapshot.
     snapshots: Vec<(i64, PathBuf)>,
     then: Vec<Then>,
 }
@@ -135,7 +135,7 @@ impl Cluster {
         });
     }
 
-    /// Changes something, and reads it into the change log.
+    /// Makes random changes and records them in the change log.
     fn go_on(&mut self, minutes: i64) {
         for _ in 0..5 + self.random.below(30) {
             self.change();
@@ -150,13 +150,13 @@ impl Cluster {
         self.snapshots.push((revision, snapshot));
         if self.random.below(2) == 0 {
             self.client.compact(revision);
-            // For the revision itself, etcd has remembered a hash from before the compaction.
+            // For an explicit revision, etcd would return a cached hash from before the compaction.
             let hash = hash_kv(&self.server, 0);
             self.remember(Some(hash));
         }
     }
 
-    /// Writes the snapshot of a moment, out of a random snapshot from before it.
+    /// Restores `revision` to a snapshot file, starting from a random earlier snapshot.
     fn snapshot_of(&mut self, revision: i64) -> Option<PathBuf> {
         let before = self.snapshots.iter().filter(|(own, _)| *own <= revision);
         let before: Vec<_> = before.cloned().collect();
@@ -191,13 +191,13 @@ fn hash_of_file(snapshot: &Path, revision: i64) -> u64 {
     u64::from(offline_hash_kv(&bolt, &summary, revision, go_on).unwrap())
 }
 
-/// Starts an etcd from a snapshot, and compares each key. It also goes on as the old one would have.
+/// Starts etcd from a snapshot, compares every key, and checks that later writes behave the same.
 fn assert_same(binaries: &Binaries, snapshot: &Path, then: &Then) {
     let (server, _) = start_restored(binaries, text(snapshot), &[]);
     let (revision, found) = keys(&server);
     assert_eq!((revision, &found), (then.revision, &then.keys));
     let before = found.as_array().map_or(&[][..], Vec::as_slice);
-    // A key whose lease is missing would end etcd here.
+    // A key whose lease is missing would crash etcd here.
     let client = server.client();
     for key in before {
         let key = base64(key["key"].as_str().unwrap());
@@ -228,7 +228,7 @@ fn base64(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// How many moments were compared by their hash, and how many by their keys.
+/// Returns how many revisions were compared by hash and how many by keys.
 fn compare_random_history(binaries: &Binaries, seed: u64) -> [usize; 2] {
     println!("etcd {}, seed {seed}", binaries.version);
     let mut cluster = Cluster::start(binaries, seed);
@@ -347,7 +347,7 @@ fn a_log_that_does_not_lead_there_is_refused_with_the_reason() {
     let told = refused_to(last, base, &other.repository());
     assert!(told.contains("it is outside the recovery window"), "{told}");
 
-    // What is damaged, cut or removed is missing.
+    // A corrupt, truncated or removed segment counts as missing.
     let stored = ChangeLog::of(&Repository::open(&repository).unwrap()).stored();
     let segment = repository
         .join(".changes")

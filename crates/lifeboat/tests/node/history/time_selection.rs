@@ -1,4 +1,4 @@
-//! Which state a time and a revision are, as a person names them.
+//! Tests how a time or revision on the command line resolves to a recovery point.
 
 use crate::support::node::restore::{log_backup, read_log, read_log_of, refused, start_restored};
 use crate::support::node::{Agent, backup_once, lifeboat, text, told, wait_until};
@@ -28,7 +28,7 @@ fn a_revision_that_exists_twice_after_a_restore_is_not_guessed() {
     let twice = put(&first, "of the first life");
     put(&first, "lost");
     read_log(dir.path(), &first.snapshot("first.db", &[]), 5);
-    // As other tools restore it: the revisions begin again.
+    // Restore without a revision bump, as other tools do, so that revisions are reused.
     let (second, _) = start_restored(&binaries, text(&base), &[]);
     assert_eq!(put(&second, "of the second life"), twice);
     put(&second, "newest");
@@ -203,7 +203,7 @@ fn every_moment_after_the_first_backup_of_an_empty_etcd_can_be_restored() {
         restored.etcdctl_ok(&["get", "key", "--print-value-only"])
     };
     assert_eq!(value_at("--to-revision", &first.to_string()), "first\n");
-    // `list` promises the time until then, too.
+    // The recovery window in `list` also covers the time before that first read.
     let between = empty.started_at + SignedDuration::from_mins(30);
     assert_eq!(value_at("--to", &between.to_string()), "");
 }

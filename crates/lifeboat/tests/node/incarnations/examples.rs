@@ -1,12 +1,14 @@
-//! At each moment of each life of a cluster, `get` and `restore` give what a real etcd had then, or say that it is not known. They never give the state of
-//! another life in silence.
+//! Tests `get` and `restore` in handwritten scenarios that span several incarnations.
 //!
-//! Each story is a test of its own. Its steps are in `lived`, and its questions in `lived/questions`.
+//! The commands must return the state that a real etcd had at the requested time, or report that it
+//! is unknown. They never silently return the state of another incarnation. The steps and queries
+//! are defined in the `scenario` module.
 
 use crate::incarnations::scenario::{DAY, HOUR, Story};
 use jiff::Timestamp;
 
-/// A cluster that has lost `web` and `shop` by a restore of its first backup. `web` was `new` at the returned time.
+/// Builds a cluster that lost changes when etcdutl restored its first backup. At the returned time,
+/// `web` was `new`.
 fn restored_by_etcdutl(bump: Option<u32>) -> Option<(Story, Timestamp)> {
     let mut story = Story::begin()?;
     story.put("web", "old");
@@ -21,7 +23,7 @@ fn restored_by_etcdutl(bump: Option<u32>) -> Option<(Story, Timestamp)> {
     Some((story, before))
 }
 
-/// The new life goes on until it has more revisions than the old one.
+/// Writes until the new incarnation has passed the last revision of the previous one.
 fn pass_the_old_revision(story: &mut Story) {
     for number in 0..5 {
         story.put(&format!("later-{number}"), "of the new life");
@@ -90,7 +92,7 @@ fn what_happened_before_a_restore_is_still_known_after_it() {
     story.end();
 }
 
-/// A cluster that was restored with our own program, with these flags.
+/// Builds a cluster that etcd-lifeboat restored with `flags`.
 fn restored_by_lifeboat(flags: &[&str]) -> Option<(Story, Timestamp)> {
     let mut story = Story::begin()?;
     story.put("web", "old");
@@ -244,7 +246,8 @@ fn a_new_cluster_with_as_many_changes_as_the_lost_one_is_told_apart_from_it() {
     story.end();
 }
 
-/// An etcd was emptied, and everything in it was written again and compacted before its first backup. Gives the last backup of the lost cluster, too.
+/// Builds a cluster that was emptied, then rewritten and compacted before its first backup. Also
+/// returns the last backup of the previous cluster.
 fn emptied_and_compacted() -> Option<(Story, Timestamp, String)> {
     let mut story = Story::begin()?;
     story.put("web", "old");
@@ -274,7 +277,7 @@ fn a_lost_cluster_is_known_after_all_old_keys_of_the_new_one_are_compacted() {
     story.end();
 }
 
-/// Makes as many backups of the running life as retention keeps, and some more.
+/// Takes more backups of the current incarnation than retention keeps.
 fn replace_all_backups(story: &mut Story) {
     for day in 0..4 {
         story.put("web", &format!("day {day}"));
@@ -293,7 +296,7 @@ fn the_last_backup_of_a_lost_cluster_stays_after_all_old_keys_of_the_new_one_are
     story.end();
 }
 
-/// A copy of the data directory is put back, after `web` was changed and a backup was made.
+/// Builds a cluster whose data directory was replaced with an old copy after a change and a backup.
 fn with_a_copy_put_back() -> Option<(Story, Timestamp, String)> {
     let mut story = Story::begin()?;
     story.put("web", "old");

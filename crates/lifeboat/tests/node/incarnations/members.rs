@@ -1,4 +1,4 @@
-//! Several members of one cluster have one life, although each node has backups of its own.
+//! Tests that the members of a cluster share one incarnation, although each has its own backups.
 
 use crate::incarnations::scenario::{HOUR, Story};
 
@@ -24,7 +24,7 @@ fn two_nodes_with_backups_of_their_own_know_one_life_although_one_is_behind() {
         story.ask_get(*at);
         story.ask_restore_to(*at);
     }
-    // It goes on where it was.
+    // The lagging node resumes where it left off.
     story.put("web", "4");
     story.back_up();
     story.ask_restore_latest();

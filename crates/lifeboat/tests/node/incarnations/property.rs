@@ -1,4 +1,5 @@
-//! Random histories of a cluster, with new lives of all kinds: at each moment, `get` and `restore` give what a real etcd had then, or say that it is not known.
+//! Tests that in random histories with several incarnations, `get` and `restore` return the state
+//! that a real etcd had at the requested time, or report that it is unknown.
 
 use crate::incarnations::scenario::random::{NewLife, QUESTIONS, history, smallest, wrong_answers};
 

@@ -1,4 +1,4 @@
-//! What the commands for copies off the node say is all of the truth, and their advice leads on.
+//! Tests that the off-site commands give complete information and usable advice.
 
 use crate::offsite::fixture::{HOUR, Stage};
 use crate::support::node;
@@ -16,7 +16,7 @@ const MEMBERS: [&str; 3] = [
     "--initial-advertise-peer-urls=https://10.0.0.1:2380",
 ];
 
-/// Restores on a machine that has no backups, and returns whether that was possible, and what was said.
+/// Restores on a machine without local backups. Returns whether it succeeded, and its output.
 fn restore(stage: &Stage, source: &str, more: &[&str]) -> (bool, String) {
     let (key, data_dir, none) = (stage.at("private"), stage.at("data"), stage.at("none"));
     std::fs::create_dir_all(&none).unwrap();
@@ -75,7 +75,7 @@ fn probe_says_that_it_has_not_tried_to_change_the_bucket() {
         return;
     };
     let behind = store.address.clone();
-    // As a policy that allows everything, and denies to delete.
+    // Simulate a policy that allows everything except deletion.
     let line = HttpServer::start(move |request| {
         let body = request.body();
         match request.what.starts_with("DELETE") {
@@ -142,10 +142,10 @@ fn list_says_that_it_does_not_know_whether_a_copy_comes_back_and_knows_an_empty_
     let needs = String::from_utf8(found.output().unwrap().stdout).unwrap();
     let needs = needs.trim();
     assert!(!list().contains("cannot determine"), "{}", list());
-    // As with credentials that cannot read.
+    // Simulate credentials without read access.
     std::fs::remove_file(needs).unwrap();
     assert!(list().contains("cannot determine"), "{}", list());
-    // As after a `cp` that was interrupted.
+    // Simulate an interrupted `cp`.
     let manifest = needs.strip_suffix(".needs").unwrap();
     std::fs::remove_file(manifest).unwrap();
     std::fs::write(manifest, "").unwrap();
@@ -217,7 +217,7 @@ fn a_revision_that_only_a_former_cluster_has_a_copy_of_does_not_bring_that_one_b
     assert!(!is_done && !said.contains(&former), "{said}");
 }
 
-/// Adds an object of the node `b` to the manifests of a cluster, or of the one that is there.
+/// Adds a manifest object for node `b` to `cluster`, or by default to the existing cluster.
 fn of_node_b(stage: &Stage, cluster: Option<&str>, name: &str) {
     let classes = stage.path("store/lifeboat1").read_dir().unwrap().flatten();
     let mut dirs = classes.map(|class| class.path().join("manifest"));
@@ -278,7 +278,7 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
     stage.build_again();
     stage.create_cluster("second", "2026-06-12T10:00:00Z");
     stage.back_up();
-    // A block that both share.
+    // Corrupt a block that both backups contain.
     let of_before = stage.path(&format!("backups/{before}/snapshot_{before}.db"));
     let whole_before = std::fs::read(&of_before).unwrap();
     node::damage_value(&stage.path("backups"), &before, b"kube-system");
@@ -291,12 +291,12 @@ fn if_the_last_backup_of_a_lost_cluster_is_damaged_the_one_before_it_gets_the_co
     );
     let corrupt = format!("before etcd was reset or restored ({last}) is corrupt");
     assert!(said.contains(&corrupt), "{said}");
-    // Each try would send objects that stay for 13 months.
+    // No retry: each attempt would upload objects that are retained for 13 months.
     assert!(!stage.copy().contains("before etcd was reset or restored"));
     assert_eq!(stage.fetch(&before).0, before);
-    // A server can repair it later.
+    // Simulate a later repair by the server.
     std::fs::write(&snapshot, whole).unwrap();
-    // A copy does not need these.
+    // An upload does not need the block hashes.
     std::fs::write(snapshot.with_file_name("blocks.b3"), "").unwrap();
     assert!(stage.copy().contains(&format!("also uploaded {last}")));
 }
@@ -322,7 +322,7 @@ fn who_wants_the_latest_copy_learns_that_the_manifest_of_a_later_one_is_gone() {
         "{said}"
     );
     assert!(!stage.fetch(&first).1.contains(&second));
-    // Another node can have come further.
+    // Another node may have a more recent backup.
     of_node_b(&stage, None, "2099-01-01_000000-r9.age.needs");
     assert!(
         stage
@@ -356,7 +356,7 @@ fn fetch_says_if_it_cannot_look_for_higher_revisions_in_the_other_copies() {
             .success()
     );
     let behind = store.address.clone();
-    // As a policy that lets somebody list only what is below one cluster.
+    // Simulate a policy that only allows listing below one cluster's prefix.
     let line = HttpServer::start(move |request| {
         let body = request.body();
         match request.what.contains("delimiter=") {

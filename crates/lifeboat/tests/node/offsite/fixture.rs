@@ -1,4 +1,4 @@
-//! One etcd whose backups are copied to a directory, on a clock that a test moves.
+//! Provides an etcd on a fake clock whose backups are uploaded to a directory.
 
 use crate::support::node::clock::Clock;
 use crate::support::node::{backup_command, command, names, text, told};
@@ -24,7 +24,8 @@ impl Stage {
         let binaries = require_usual()?;
         let dir = TempDir::new().unwrap();
         let mut clock = Clock::new(dir.path())?;
-        // The first copy of a day stays longer, so no day may begin within the first hours of a test.
+        // The first upload of a day is retained longer, so avoid midnight in the first hours of a
+        // test.
         let hour = clock.now().as_second() / HOUR % 24;
         if hour >= 18 {
             clock.move_by((24 - hour) * HOUR);
@@ -70,7 +71,7 @@ impl Stage {
         }
     }
 
-    /// Gives the cluster the namespace by which it is known.
+    /// Writes the `kube-system` namespace that identifies the cluster.
     pub(crate) fn create_cluster(&self, uid: &str, created: &str) {
         let created: jiff::Timestamp = created.parse().unwrap();
         let metadata = [
@@ -104,12 +105,12 @@ impl Stage {
         let before = SystemTime::now();
         let copied = self.output_of(self.copy_command());
         assert!(copied.status.success(), "{}", told(&copied));
-        // The filesystem does not know the clock of the test.
+        // The filesystem does not use the fake clock.
         date(&self.path("store"), before, self.clock.now().into());
         told(&copied)
     }
 
-    /// The names of what came back, and what was said.
+    /// Downloads a backup. Returns the downloaded names and the command's output.
     pub(crate) fn fetch(&self, name: &str) -> (String, String) {
         self.fetch_with(&[name])
     }
@@ -124,7 +125,7 @@ impl Stage {
         (names(&to, "backup").concat(), told(&fetched))
     }
 
-    /// The same flags make the same ids again.
+    /// Restarts etcd without data. The same flags produce the same member and cluster IDs.
     pub(crate) fn build_again(&mut self) {
         self.server.stop();
         std::fs::remove_dir_all(self.server.data_dir()).unwrap();
@@ -144,7 +145,8 @@ impl Stage {
         self.server.start_again(&self.binaries);
     }
 
-    /// A cluster whose last backup has only a copy for a short time, and a new one with little data in its place. Returns that backup.
+    /// Replaces the cluster with a nearly empty one. Returns the last backup of the old cluster,
+    /// whose off-site backup has only a short retention.
     pub(crate) fn lose_a_cluster(&mut self) -> String {
         self.create_cluster("first", "2026-05-03T10:00:00Z");
         self.write(30);
@@ -161,7 +163,7 @@ impl Stage {
     }
 }
 
-/// Gives the files that are new since a time another one.
+/// Sets the modification time of all files modified since `since` to `time`.
 fn date(dir: &Path, since: SystemTime, time: SystemTime) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -173,7 +175,7 @@ fn date(dir: &Path, since: SystemTime, time: SystemTime) {
     }
 }
 
-/// Bytes or a message, as protobuf has them.
+/// Encodes a length-delimited protobuf field.
 fn field(number: u8, value: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2], &varint(value.len() as u64)[..], value].concat()
 }

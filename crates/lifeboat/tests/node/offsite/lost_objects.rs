@@ -1,4 +1,4 @@
-//! Copies off the node of which the store has lost a part: nobody is offered one that cannot come back.
+//! Tests that off-site backups with lost or corrupt objects are never offered as restorable.
 
 use crate::support::node;
 use crate::support::node::clock::Clock;
@@ -33,7 +33,7 @@ fn packs(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// A node that copies its backups into a directory.
+/// A node that uploads its backups to a directory.
 struct Place {
     server: Server,
     dir: TempDir,
@@ -66,7 +66,8 @@ impl Place {
         told(&output)
     }
 
-    /// Makes a backup with this value, and copies it for a key. Returns what the copy has said.
+    /// Writes `value`, takes a backup and uploads it encrypted for `key`. Returns the upload's
+    /// output.
     fn copy(&self, value: &str, key: &str) -> String {
         self.back_up(value);
         self.copy_newest(key)
@@ -95,7 +96,7 @@ impl Place {
         self.run(&["fetch", "latest", "--key", &key, "--to", &to])
     }
 
-    /// The names of the backups, and of what came back, oldest first.
+    /// Returns the names of the local and of the downloaded backups, oldest first.
     fn names(&self) -> [Vec<String>; 2] {
         ["backups", "to"].map(|dir| {
             let mut names = node::names(Path::new(&self.at(dir)), "backup");
@@ -142,7 +143,7 @@ fn what_the_disk_has_damaged_does_not_become_a_copy() {
     let name = &names[0];
     let snapshot = place.at(&format!("backups/{name}/snapshot_{name}.db"));
     let bytes = std::fs::read(&snapshot).unwrap();
-    // Also what says where everything is: the kind of each of the first pages.
+    // Also corrupt the structure: the page type of each of the first pages.
     const PAGE_BYTES: usize = 4096;
     let kinds = (0..5).map(|page| page * PAGE_BYTES + 8);
     for place_of_damage in kinds.chain([bytes.len() / 2, bytes.len() - 1]) {
@@ -243,7 +244,7 @@ fn who_wants_the_copy_of_a_node_that_died_early_learns_of_a_newer_one() {
         ])
     };
     assert!(!fetch().contains("has a more recent off-site backup"));
-    // That of another node, as the list of the store has it.
+    // Add a manifest that makes the store list a newer backup of another node.
     let dir = own.parent().unwrap().parent().unwrap();
     let other = dir.with_file_name("other-0000000000000007");
     let other = other.join(own.parent().unwrap().file_name().unwrap());

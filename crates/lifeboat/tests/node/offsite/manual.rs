@@ -1,4 +1,4 @@
-//! The commands in the off-site guides work as written, with a directory in place of the bucket.
+//! Tests that the off-site guides work as written, with a directory in place of the bucket.
 
 use crate::support::node::{backup_once, names, text, told};
 use serde_json::Value;

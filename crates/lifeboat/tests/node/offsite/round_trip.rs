@@ -1,4 +1,5 @@
-//! Copies outside of the node: what comes back is the backup, whatever happens to the node, the state or the store in between.
+//! Tests that a download reproduces the uploaded backup, despite faults in the node, its upload
+//! state or the store.
 
 use crate::support::node::{backup_once, command, fill_with_noise, lifeboat, text, told};
 use serde_json::Value;
@@ -11,7 +12,7 @@ use test_support::faulty_disk::{FaultyDisk, Filesystem};
 use test_support::object_stores::S3;
 use test_support::private_network::PrivateNetwork;
 
-/// What nobody may find outside of the node.
+/// Plaintext that must never appear in the store.
 const SECRET: &[u8] = b"the-password-of-the-database";
 
 struct Stage {
@@ -28,7 +29,7 @@ impl Stage {
         let keys = lifeboat(&["offsite", "keygen", &stage.at("private")]);
         assert!(keys.status.success(), "{}", told(&keys));
         std::fs::write(stage.path("public"), keys.stdout).unwrap();
-        // What cannot be packed well, as most of a real database.
+        // Add incompressible data, like most of a real database.
         fill_with_noise(&stage.server, 1);
         stage.change(0..200);
         stage.back_up();
@@ -92,7 +93,7 @@ impl Stage {
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    /// Into a new directory, which has nothing if this fails.
+    /// Downloads into a new directory, which must stay empty on failure.
     fn fetch(&self, name: &str, more: &[&str]) -> (TempDir, Output) {
         let to = TempDir::new().unwrap();
         let private = self.at("private");
@@ -115,7 +116,7 @@ impl Stage {
         (to, output)
     }
 
-    /// Each copy in the list is the backup that it says.
+    /// Asserts that every listed backup downloads and matches the local one.
     fn assert_all_come_back(&self, when: &str) {
         for name in self.copies() {
             let (to, output) = self.fetch(&name, &[]);
@@ -252,7 +253,7 @@ fn what_happened_on_a_lost_node_comes_back_with_its_copy() {
     let output = lifeboat(&[&args[..], &["--output", "json"]].concat());
     let lines = told(&output);
     let of_kind = |kind: &str| lines.matches(&format!("\"kind\":\"{kind}\"")).count();
-    // The newest copy is not in its own logbook.
+    // The newest upload is not in the logbook that it contains.
     assert_eq!((of_kind("backup"), of_kind("copy")), (2, 1), "{lines}");
 }
 
@@ -311,7 +312,7 @@ fn a_restore_of_the_cluster_finds_the_copy_that_its_plan_has_brought_but_takes_n
         assert!(!first.contains(refusal), "{first}");
     }
     assert_eq!(plan(), first);
-    // Something else has its name: it is neither taken for the copy, nor overwritten.
+    // A different backup with the same name is neither used nor overwritten.
     let path = stage.path("root").join(&name).join("backup.json");
     let json = std::fs::read_to_string(&path).unwrap();
     let node = record(&stage.path("root"), &name)["node"].to_string();
@@ -341,11 +342,11 @@ fn nothing_in_the_store_can_be_read_without_the_key() {
     for object in stage.objects() {
         let bytes = std::fs::read(&object).unwrap();
         assert!(!bytes.windows(SECRET.len()).any(|part| part == SECRET));
-        // It only has names, sizes and times.
+        // These objects contain only names, sizes and times.
         if text(&object).ends_with(".needs") {
             continue;
         }
-        // What is only packed begins with the number of zstd.
+        // An unencrypted object would begin with the zstd magic number.
         assert!(bytes.starts_with(b"age-encryption.org/v1\n"), "{object:?}");
     }
     let to = stage.at("backups");
@@ -558,7 +559,7 @@ fn two_machines_with_one_state_both_have_whole_copies() {
     stage.change(0..2);
     stage.back_up();
     stage.copy();
-    // The other one has the older state, and a newer backup.
+    // The clone has the older upload state and a newer backup.
     std::fs::rename(stage.path("backups"), stage.path("first")).unwrap();
     std::fs::rename(stage.path("clone"), stage.path("backups")).unwrap();
     stage.change(2..4);
@@ -594,7 +595,7 @@ fn a_copy_under_another_name_or_of_another_node_is_refused() {
         "{}",
         told(&other)
     );
-    // Somebody passes off a copy as that of another day.
+    // Replay the manifest under the name of another day.
     let name = old.file_name().unwrap().to_str().unwrap();
     let other_day = format!("2025{}", &name[4..]);
     std::fs::copy(&old, old.with_file_name(&other_day)).unwrap();

@@ -1,4 +1,4 @@
-//! A backup server that copies its backups off the node.
+//! Tests the off-site uploads of a backup server.
 
 use crate::support::node::{Agent, fill_with_noise, lifeboat, text, told, wait_until};
 use std::process::Command;
@@ -71,7 +71,7 @@ fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_ba
     );
     let lost = || metric(&agent, "etcd_lifeboat_offsite_lost_copies");
     assert_eq!(lost(), 0.0);
-    // Somebody empties the store, perhaps while a copy is made.
+    // Empty the store, possibly during an upload.
     std::fs::rename(format!("{}/lifeboat1", at("store")), at("gone")).unwrap();
     wait_until("lost copies", || (lost() > 0.0).then_some(()));
     agent.wait_for("not restorable");
@@ -87,7 +87,7 @@ fn a_store_that_is_away_holds_up_no_backup_and_gets_the_newest_one_when_it_is_ba
         text(dir.path()),
     ]);
     assert!(fetched.status.success(), "{}", told(&fetched));
-    // What was copied before counts after a new start.
+    // Earlier uploads still count after a restart.
     std::fs::create_dir(at("later")).unwrap();
     let rarely = [&["--schedule=@yearly"], &flags[1..5]].concat();
     let logs = dir.path().join("later");

@@ -1,4 +1,4 @@
-//! Every command and flag that a message recommends exists.
+//! Tests that every command and flag that a message recommends exists.
 
 use crate::support::node::told;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ const NODE: &str = "etcd-lifeboat";
 const PLUGIN: &str = "kubectl lifeboat";
 /// Commands that `--help` does not list.
 const RUN_BY_PODS: [&str; 4] = ["operator", "request-backup", "send-backup", "volume-server"];
-/// Messages in these places belong to one command, so a flag that they name must be one of its own.
+/// Source paths whose messages belong to one command, and may therefore name only its flags.
 const PLACES: [(&str, &str); 6] = [
     ("recovery/src/diagnosis", "cluster-restore"),
     ("recovery/src/operations/resume.rs", "cluster-restore"),
@@ -65,7 +65,7 @@ static HELP: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
     all
 });
 
-/// A flag that a command's output mentions but its help does not. Complete commands are ignored.
+/// Returns a flag that `output` mentions but `help` does not. Complete commands are ignored.
 pub(crate) fn unknown_flag(help: &str, output: &str) -> Option<String> {
     let own = flags_in(help);
     let clauses = output.split(['`', '\n', '"']);

@@ -1,4 +1,4 @@
-//! Situations from public bug reports.
+//! Tests recovery from situations described in public bug reports.
 
 use crate::recovery::damage::used_bytes;
 use crate::recovery::machine::{BACK_UP, BACKUPS, DB, LAZY_DATABASE, Machine, WAL};

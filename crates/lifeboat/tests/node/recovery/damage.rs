@@ -1,4 +1,4 @@
-//! Random damage to the files of a node.
+//! Injects random corruption into the files of a node.
 
 use crate::recovery::machine::{BACKUPS, DB, Machine, WAL};
 use crate::recovery::workload::Random;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// An earlier copy of the database.
 pub(crate) const STALE_DB: &str = "/root/stale-db";
-/// More than any file has data. The WAL is preallocated beyond it.
+/// An upper bound on the data in any file. The WAL is preallocated beyond it.
 const MAX_USED_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,10 +23,10 @@ pub(crate) enum Kind {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Damage {
-    /// On the host.
+    /// The path on the host.
     pub(crate) file: PathBuf,
     pub(crate) kind: Kind,
-    /// The bytes before it are intact.
+    /// The bytes before this offset are intact.
     pub(crate) offset: u64,
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn used_bytes(file: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Damages up to five files.
+/// Corrupts up to five files.
 pub(crate) fn apply(machine: &Machine, random: &mut Random) -> Vec<Damage> {
     let backups = files_in(&machine.path(BACKUPS), "");
     let mut done = Vec::new();

@@ -1,5 +1,6 @@
-//! `cluster-restore` after a crash, or with an etcd that does not come up: each state has a way out, and no way starts an old member beside a
-//! restored cluster.
+//! Tests `cluster-restore` after a crash, or when etcd does not start.
+//!
+//! Every state must be recoverable, and an old member must never start beside a restored cluster.
 
 use crate::support::node::told;
 use serde_json::Value;
@@ -32,7 +33,7 @@ ExecStart=/programs/etcd --name=m1 --data-dir=/var/lib/etcd \\
   --listen-peer-urls=http://127.0.0.11:2380 --initial-advertise-peer-urls=http://127.0.0.11:2380
 ";
 
-/// The same as a static pod.
+/// The same etcd as a static pod.
 const POD: &str = "apiVersion: v1
 kind: Pod
 metadata: {name: etcd, namespace: kube-system}
@@ -55,7 +56,7 @@ spec:
   - {name: data, hostPath: {path: /var/lib/etcd}}
 ";
 
-/// Runs that pod as long as its manifest is in its folder.
+/// A fake kubelet that runs the pod while its manifest exists.
 const KUBELET: &str = "
 while sleep 0.1; do
   if [ -e /etc/kubernetes/manifests/etcd.yaml ]; then
@@ -67,7 +68,7 @@ while sleep 0.1; do
   fi
 done";
 
-/// A cluster that was restored on another node, as this one sees it.
+/// A unit that stands in for a cluster restored on another node.
 const ELSEWHERE: &str = "[Unit]
 DefaultDependencies=no
 [Service]
@@ -77,16 +78,16 @@ ExecStart=/programs/real-etcd --name=m2 --data-dir=/var/lib/elsewhere --initial-
   --listen-peer-urls=http://127.0.0.12:2380 --initial-advertise-peer-urls=http://127.0.0.12:2380
 ";
 
-/// The directory of what was begun last.
+/// A shell expression for the working directory of the most recent operation.
 const OWN: &str = r#"/var/lib/etcd/lifeboat-$(sed -n 's/^  "id": "\(.\{8\}\).*/\1/p' /etc/etcd-lifeboat/journal.json)"#;
 
-/// Programs in the place of etcd.
+/// Scripts that replace etcd.
 const EXITS: &str = "exit 1";
 const HANGS: &str = "exec flock --no-fork /var/lib/etcd/member/snap/db sleep infinity";
 const SERVES_ANOTHER_CLUSTER: &str = "rm -rf /var/lib/another; exec /programs/real-etcd \"$@\" --data-dir=/var/lib/another --initial-cluster-token=another";
 
 const HANGS_WITHOUT_DATA: &str = "exec sleep infinity";
-/// etcd also answers `/readyz`.
+/// A fake API server: etcd also answers `/readyz`.
 const API_SERVER: &str = "exec /programs/real-etcd --data-dir=/var/lib/api --listen-client-urls=https://127.0.0.1:6443 --advertise-client-urls=https://127.0.0.1:6443 --cert-file=/pki/server.crt --key-file=/pki/server.key --listen-peer-urls=http://127.0.0.13:2380";
 
 struct Machine {
@@ -175,7 +176,7 @@ impl Machine {
         self.ok("systemctl daemon-reload");
     }
 
-    /// Puts a script in the place of a program.
+    /// Replaces a program with a script.
     fn replace(&self, program: &str, script: &str) {
         let new = self.programs.path().join("new");
         std::fs::write(&new, format!("#!/bin/bash\n{script}\n")).unwrap();
@@ -210,12 +211,12 @@ impl Machine {
         self.ok(&format!("etcd-lifeboat cluster-restore --yes {flags}"))
     }
 
-    /// What does not come up now never will.
+    /// Expects a failure. The start timeout is short, because the component will never start.
     fn refused(&self, flags: &str) -> String {
         self.refused_within(1, flags)
     }
 
-    /// `seconds` is how long each program has for its start.
+    /// Expects a failure, with a start timeout of `seconds` for each component.
     fn refused_within(&self, seconds: u32, flags: &str) -> String {
         let (code, said) = self.run(&format!(
             "LIFEBOAT_TEST_STARTS_WITHIN_S={seconds} etcd-lifeboat cluster-restore --yes {flags}"
@@ -245,7 +246,7 @@ impl Machine {
             .contains(key)
     }
 
-    /// Begins something that is killed when this step of the journal comes next.
+    /// Starts `action` and kills it when `next` is the next step in the journal.
     fn kill_before(&self, next: &str, action: &str) {
         let (mut action, mut step) = (action, 10);
         let comes_next = |name: &str| {
@@ -258,7 +259,7 @@ impl Machine {
             );
             assert_eq!(self.run(&command).0, Some(134));
             action = "--resume";
-            // The steps after the new member was built are few.
+            // Few steps remain once the new member is built.
             step = match comes_next("build") {
                 true => step + 10,
                 false if step >= 10 => 1,
@@ -267,7 +268,8 @@ impl Machine {
         }
     }
 
-    /// Each time, it comes further before it is killed.
+    /// Runs `--rollback` repeatedly, killing it at a later step each time, until the node is
+    /// fenced.
     fn roll_back_killed_again_and_again(&self) {
         let mut step = 1;
         while self.diagnosis().0 != "stood-down" {
@@ -280,7 +282,7 @@ impl Machine {
         }
     }
 
-    /// What `cluster-restore` finds: the situation, and the commands that come next.
+    /// Returns the situation that `cluster-restore` diagnoses, and the commands that it proposes.
     fn diagnosis(&self) -> (String, Vec<String>) {
         let output = self
             .machine
@@ -322,7 +324,7 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
         machine.ok("systemctl stop etcd");
         if !has_old {
             machine.ok("rm -rf /var/lib/etcd/*");
-            // There is nothing that etcd could go back to.
+            // There is no old data to roll back to.
             machine.kill_before("place", "latest");
             machine.restore("--rollback");
             assert!(!machine.etcd_can_start(), "{fault}");
@@ -345,7 +347,8 @@ fn a_restore_whose_etcd_does_not_come_up_gives_way_to_another_one() {
         }
         machine.roll_back_killed_again_and_again();
 
-        // Nothing is lost, and the old member does not start beside what may have served.
+        // Nothing is lost, and the old member stays down because the new one may have served
+        // clients.
         assert_eq!(machine.diagnosis().0, "stood-down", "{fault}");
         assert!(!machine.etcd_can_start(), "{fault}");
         machine.ok(&format!("ls {OWN}/given-up/member/snap/db"));
@@ -400,14 +403,14 @@ fn the_old_member_runs_again_after_a_rollback_that_was_killed() {
         );
         assert_eq!(machine.run(&command).0, Some(134));
     }
-    // As if it was killed after it let systemd start etcd, and before systemd did.
+    // Simulate a kill after etcd was unblocked but before systemd started it.
     machine.ok("rm /etc/systemd/system/etcd.service.d/etcd-lifeboat.conf");
     assert_ne!(machine.run("systemctl is-active etcd").0, Some(0));
     machine.restore("--rollback");
     machine.wait_until_healthy();
     assert!(machine.has("after-the-backup"));
 
-    // While a person thinks about the question, a restore goes on in another terminal.
+    // While the confirmation prompt is open, the restore continues in another terminal.
     machine.ok("systemctl stop etcd");
     machine.kill_before("start-etcd", "latest");
     machine.ok("mkfifo /root/answer && (setsid script -qfc 'etcd-lifeboat cluster-restore --rollback' /root/said <> /root/answer > /root/shown 2>&1 &)");
@@ -439,7 +442,7 @@ fn a_static_pod_whose_etcd_does_not_come_up_gives_way_to_another_restore() {
     assert_eq!(machine.diagnosis().0, "stood-down");
     machine.ok(&format!("test ! -e {MANIFEST}"));
     machine.repair_etcd();
-    // No containerd has the image of etcd here, but a member that was stopped cleanly needs no replay.
+    // There is no containerd with an etcd image here, but a cleanly stopped member needs no replay.
     machine.restore("--from-this-disk --plan");
     machine.restore("latest");
     assert_eq!(machine.diagnosis().0, "healthy");
@@ -455,12 +458,12 @@ fn an_old_member_never_starts_beside_a_cluster_that_was_restored_elsewhere() {
     let other = added.split_whitespace().nth(1).unwrap();
     machine.ok("systemctl stop etcd");
     machine.kill_before("place", &format!("latest --without {other}"));
-    // Meanwhile, another node was restored. Then that one is silent for a moment, again and again.
+    // Meanwhile, another node was restored. That node is intermittently unreachable.
     let all = "/etc/etcd-lifeboat /etc/systemd/system /var/lib/etcd";
     machine.ok(&format!("tar -cf /root/begun.tar {all}"));
     let put_back =
         format!("rm -rf {all} && tar -xf /root/begun.tar -C / && systemctl daemon-reload");
-    // Version 0.1.0 did not say in its journal that the node is to be stood down.
+    // Journals of version 0.1.0 do not record that the node must be fenced.
     let undone =
         "sed -i 's/\"is_undone\": false/\"is_undone\": true/' /etc/etcd-lifeboat/journal.json";
     for begun in ["true", undone] {
@@ -473,7 +476,7 @@ fn an_old_member_never_starts_beside_a_cluster_that_was_restored_elsewhere() {
         assert_eq!(machine.diagnosis().0, "stood-down");
         machine.ok("ls /var/lib/etcd/lifeboat-*/old/member/snap/db");
     }
-    // First, each change of the journal is a few steps.
+    // Try every early step, because a journal update takes only a few.
     for step in (1..12).chain((12..).step_by(5)) {
         machine.ok(&format!("{put_back} && systemctl start elsewhere"));
         let (code, _) = machine.run(&format!(
@@ -494,14 +497,14 @@ fn an_old_member_never_starts_beside_a_cluster_that_was_restored_elsewhere() {
         }
     }
 
-    // It can only join that one, also if its new member does not start at first.
+    // The node can only join the restored cluster, even if its new member fails to start at first.
     machine.ok("systemctl start elsewhere && for n in 1 2 3; do etcdctl --endpoints=http://127.0.0.12:2379 put elsewhere $n; done");
     assert_eq!(machine.diagnosis().1, [JOIN]);
     machine.break_etcd(EXITS);
     machine.refused("--join");
     assert_eq!(machine.diagnosis().1, [RESUME, ROLLBACK]);
     machine.roll_back_killed_again_and_again();
-    // The cluster is silent for a moment again.
+    // The restored cluster is unreachable again.
     machine.ok("systemctl stop elsewhere");
     let said = machine.refused(&format!("--rollback --without m2,{other}"));
     assert!(said.contains("restarting the old etcd member"), "{said}");
@@ -530,7 +533,7 @@ fn wrong_data_gives_way_to_other_data_before_controllers_act_on_it() {
     let said = machine.refused("--rollback");
     assert!(said.contains("--stand-down"), "{said}");
 
-    // What was written since stays that of this node.
+    // Writes since the restore are preserved.
     machine.put("after-the-restore");
     machine.restore("--stand-down");
     assert_eq!(machine.diagnosis().0, "stood-down");
@@ -543,7 +546,7 @@ fn wrong_data_gives_way_to_other_data_before_controllers_act_on_it() {
     machine.restore("--resume");
     assert_eq!(machine.diagnosis().1, [CONTINUE, STAND_DOWN]);
 
-    // A person rejects this data, and then another restore does not come to its end.
+    // The user rejects this data, and the next restore is interrupted.
     let controllers = "systemctl is-active kube-controller-manager";
     machine.restore("--stand-down");
     machine.kill_before("place", "latest");
@@ -554,7 +557,7 @@ fn wrong_data_gives_way_to_other_data_before_controllers_act_on_it() {
     assert_ne!(machine.run(controllers).0, Some(0));
     assert_eq!(machine.diagnosis().1, [CONTINUE, STAND_DOWN]);
 
-    // Before a person has looked at it, etcd dies.
+    // etcd dies before the user has inspected the data.
     machine.break_etcd(EXITS);
     machine.ok("systemctl stop etcd");
     let said = machine.refused("--resume");

@@ -1,4 +1,4 @@
-//! A machine on which systemd runs a single etcd member.
+//! Provides a machine on which systemd runs a single etcd member.
 
 use crate::support::node::{told, wait_until};
 use base64::Engine;
@@ -19,7 +19,8 @@ pub(crate) const WAL: &str = "/var/lib/etcd/member/wal/0000000000000000-00000000
 pub(crate) const BACKUPS: &str = "/var/lib/etcd-auto-backup";
 pub(crate) const BACK_UP: &str =
     "etcd-lifeboat cluster-backup --backup-dir /var/lib/etcd-auto-backup --min-free 1";
-/// etcd then writes its database only for a snapshot, so that everything since is only in the WAL.
+/// Flags that make etcd commit its database only for a snapshot, so later changes are only in the
+/// WAL.
 pub(crate) const LAZY_DATABASE: &str = "--backend-batch-interval=1h --backend-batch-limit=1000000";
 const ENDPOINT: &str = "http://127.0.0.1:2379";
 /// Names another binary to test, such as that of a release.
@@ -34,7 +35,8 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Also moves this thread into the machine's network.
+    /// Starts the machine and etcd, and moves the calling thread into the machine's network
+    /// namespace.
     pub(crate) fn start(binaries: &Binaries, flags: &str) -> Option<Machine> {
         let Some(network) = PrivateNetwork::create() else {
             skip("no network of its own can be made here: run as root");

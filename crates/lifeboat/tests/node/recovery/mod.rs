@@ -1,4 +1,5 @@
-//! The diagnosis of `cluster-restore` proposes a command that works, and that loses the least data.
+//! Tests that the `cluster-restore` diagnosis proposes a command that works and loses the least
+//! data.
 
 mod advice;
 mod bug_reports;

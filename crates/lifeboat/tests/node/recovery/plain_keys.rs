@@ -1,4 +1,4 @@
-//! Reading and restoring keys in an etcd without Kubernetes (etcd-io/etcd#13328 and #14365).
+//! Tests reading and restoring keys in an etcd without Kubernetes (etcd-io/etcd#13328 and #14365).
 
 use crate::recovery::machine::{BACK_UP, Machine};
 use crate::recovery::workload::{Random, Workload};
@@ -87,7 +87,7 @@ fn keys_are_read_at_any_revision_and_written_back_after_a_plan() {
         json!(["first", "\\xff\\x1b[2J", "changed", "new"])
     );
 
-    // A key that changes while the question is open is left alone.
+    // A key that changes while the confirmation prompt is open is left alone.
     machine.ok(&format!(
         "mkfifo /root/answer && (setsid script -qfc '{restore} /gateway/ --overwrite' /root/said \
          <> /root/answer > /dev/null 2>&1 &)"

@@ -1,25 +1,25 @@
-//! What a cluster really had, in each of its lives.
+//! Records the actual states of a cluster in each incarnation, to check answers against.
 
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
-/// The ConfigMaps with what is in them.
+/// The value of each ConfigMap, by name.
 pub(crate) type State = BTreeMap<String, String>;
 
-/// etcd had this state from a revision on.
+/// The state of etcd from a revision onward.
 #[derive(Debug, Clone)]
 pub(crate) struct Moment {
-    /// Counts the lives from 0.
+    /// The incarnation, counted from 0.
     pub life: usize,
     pub at: Timestamp,
     pub revision: i64,
     pub state: State,
 }
 
-/// The number of moments at each look of the program, and when it was.
+/// The time of each read by etcd-lifeboat, and the number of states recorded until then.
 pub(crate) type Looks = Vec<(Timestamp, usize)>;
 
-/// All moments in their order, and which of them the program could have read.
+/// All states in order, and the points at which etcd-lifeboat observed them.
 #[derive(Debug, Default)]
 pub(crate) struct Truth {
     moments: Vec<Moment>,
@@ -47,7 +47,7 @@ impl Truth {
         self.moments.push(next);
     }
 
-    /// The program reads the member, for a backup or for the change log.
+    /// Records that etcd-lifeboat read the member, for a backup or for the change log.
     pub(crate) fn look(&mut self, at: Timestamp) {
         self.looks.push((at, self.moments.len()));
     }
@@ -56,7 +56,8 @@ impl Truth {
         self.moments.last().unwrap()
     }
 
-    /// What is right for a time: the state then, or one since the last look before it. The program says the time of an answer, and knows it this exactly.
+    /// Returns the acceptable states for `time`: the actual one, or any since the preceding
+    /// observation. etcd-lifeboat cannot be more precise, and reports the time of its answer.
     pub(crate) fn at(&self, time: Timestamp) -> Vec<&State> {
         let until = self.moments.iter().take_while(|one| one.at <= time).count();
         let life = self.moments[until - 1].life;
@@ -67,7 +68,7 @@ impl Truth {
         of_life.map(|one| &one.state).collect()
     }
 
-    /// The moments of a life that the program could read.
+    /// Returns the states of an incarnation up to its last observation.
     fn read_of(&self, life: usize) -> Vec<&Moment> {
         let mut looks = self.looks.iter().map(|(_, count)| *count);
         let last = looks.rfind(|count| self.moments[count - 1].life == life);
@@ -75,7 +76,7 @@ impl Truth {
         read.filter(|one| one.life == life).collect()
     }
 
-    /// The states that the cluster had at a revision, as far as the program could read them. There can be several, of different lives.
+    /// Returns the distinct observed states at `revision`, at most one per incarnation.
     pub(crate) fn at_revision(&self, revision: i64) -> Vec<&State> {
         let mut found: Vec<&State> = Vec::new();
         for life in 0..=self.now().life {
@@ -91,7 +92,7 @@ impl Truth {
         found
     }
 
-    /// The states before and after the changes with this revision: one in each life.
+    /// Returns the states before and after the change at `revision`, one pair per incarnation.
     pub(crate) fn changes_at(&self, revision: i64) -> impl Iterator<Item = (&State, &State)> {
         let pairs = self.moments.windows(2);
         pairs
@@ -99,7 +100,7 @@ impl Truth {
             .map(|pair| (&pair[0].state, &pair[1].state))
     }
 
-    /// How many changes after a time the program could read.
+    /// Counts the observed changes after `since`.
     pub(crate) fn changes_read(&self, since: Timestamp) -> usize {
         let lives = (0..=self.now().life).map(|life| self.read_of(life));
         let of_life = |read: Vec<&Moment>| {
@@ -109,13 +110,13 @@ impl Truth {
         lives.map(of_life).sum()
     }
 
-    /// The state at the last look.
+    /// Returns the state at the last observation.
     pub(crate) fn newest_read(&self) -> &State {
         let read = self.looks.last().unwrap().1;
         &self.moments[read - 1].state
     }
 
-    /// The times at which the program has read the member.
+    /// Returns the times of all observations.
     pub(crate) fn looks(&self) -> Vec<Timestamp> {
         self.looks.iter().map(|(at, _)| *at).collect()
     }

@@ -1,6 +1,8 @@
-//! The life of a cluster as steps, on a real etcd and a clock that is moved. `questions` then asks the program about it.
+//! Drives a real etcd through a sequence of steps on a fake clock.
 //!
-//! A life is one history of changes. It ends when etcd begins again with nothing or with older data.
+//! An incarnation is one continuous history of changes. It ends when etcd restarts empty or with
+//! older data. `ground_truth` records the actual states, `queries` checks the answers of
+//! etcd-lifeboat against them, and `random` generates step sequences.
 
 mod ground_truth;
 mod queries;
@@ -24,24 +26,24 @@ const MAPS: &str = "/registry/configmaps/shop/";
 pub(crate) const HOUR: i64 = 60;
 pub(crate) const DAY: i64 = 24 * HOUR;
 
-/// A cluster of one member with all that has happened to it.
+/// A single-member cluster and the record of everything that happened to it.
 pub(crate) struct Story {
     pub server: Server,
     pub truth: Truth,
     clock: Clock,
     dir: TempDir,
-    /// The name of the member, and its URL for other members.
+    /// The member's name and peer URL.
     member: [String; 2],
-    /// The other node of this cluster, and what its program has read.
+    /// The cluster's other node and its observations.
     other: Option<(Server, Looks)>,
     is_on_other: bool,
-    /// For whoever reads what is wrong.
+    /// The transcript for failure messages.
     steps: Vec<String>,
     answers: Vec<String>,
     faults: Vec<String>,
 }
 
-/// A namespace as the API server stores it. Its uid shows a cluster that was made anew.
+/// Encodes `kube-system` as the API server stores it. Its UID identifies the cluster.
 fn namespace(uid: &str) -> Vec<u8> {
     let field = |number: u8, content: &[u8]| {
         let head = [number << 3 | 2, content.len() as u8];
@@ -54,7 +56,7 @@ fn namespace(uid: &str) -> Vec<u8> {
 }
 
 impl Story {
-    /// `None` if etcd or a library is missing, and the test is skipped.
+    /// Returns `None` if etcd or a library is missing, in which case the test is skipped.
     pub(crate) fn begin() -> Option<Story> {
         let mut story = Story::begin_without_kubernetes()?;
         story.install_kubernetes();
@@ -102,7 +104,7 @@ impl Story {
             .push(format!("{at} {what} -> revision {revision}"));
     }
 
-    /// What the API server writes into an empty etcd.
+    /// Writes the namespace that the API server creates in an empty etcd.
     fn install_kubernetes(&mut self) {
         let uid = format!("uid-{}", self.truth.now().life);
         let client = self.server.client();
@@ -116,7 +118,7 @@ impl Story {
         self.truth.begin_life(self.now(), revision, state);
     }
 
-    /// What etcd itself has.
+    /// Reads the current state directly from etcd.
     fn read_etcd(&self) -> State {
         let all = ["get", MAPS, "--prefix", "--print-value-only"];
         let all = self.server.etcdctl_ok(&all);
@@ -157,7 +159,7 @@ impl Story {
         self.step(&format!("delete {name}"));
     }
 
-    /// Writes everything again as it is. After a compaction, nothing then shows how old it is.
+    /// Rewrites every object unchanged, so that after a compaction nothing reveals its age.
     pub(crate) fn write_all_again(&mut self) {
         for (name, value) in self.truth.now().state.clone() {
             self.put(&name, &value);
@@ -169,7 +171,7 @@ impl Story {
     pub(crate) fn compact(&mut self) {
         let revision = self.server.client().member_id_and_revision().1.to_string();
         let compacted = self.server.etcdctl(&["compact", "--physical", &revision]);
-        // Without a change since the last time, there is nothing to do.
+        // etcd reports an error if nothing has changed since the last compaction.
         let is_done = told(&compacted).contains("has been compacted");
         assert!(
             compacted.status.success() || is_done,
@@ -179,7 +181,7 @@ impl Story {
         self.step("compact");
     }
 
-    /// Makes a backup, which also goes into the change log. Returns its name.
+    /// Takes a backup, adds its changes to the change log, and returns its name.
     pub(crate) fn back_up(&mut self) -> String {
         self.back_up_with(&[])
     }
@@ -214,7 +216,7 @@ impl Story {
         self.step("prune");
     }
 
-    /// The change log reads the member, as a backup server lets it do every few minutes.
+    /// Updates the change log from the member, as a backup server does every few minutes.
     pub(crate) fn read_changes(&mut self) {
         self.later(1);
         let status = ["endpoint", "status", "-w", "json"];
@@ -233,7 +235,8 @@ impl Story {
         self.later(1);
     }
 
-    /// Stops etcd, lets `make` make another data directory, and starts it again, with the same name and URLs. A new life begins, unless `make` refuses.
+    /// Restarts etcd with the same name and URLs on a data directory that `make` creates. This
+    /// starts a new incarnation, unless `make` fails.
     fn begin_with(&mut self, what: &str, make: impl FnOnce(&Story, &Path) -> Result<(), String>) {
         self.later(1);
         self.server.stop();
@@ -257,13 +260,13 @@ impl Story {
         }
     }
 
-    /// A new life: etcd starts with an empty data directory.
+    /// Starts a new incarnation with an empty data directory.
     pub(crate) fn empty_etcd(&mut self) {
         self.begin_with("the data directory is emptied", |_, _| Ok(()));
         self.install_kubernetes();
     }
 
-    /// A new life: `etcdutl snapshot restore` of a backup, with the token that is its default.
+    /// Starts a new incarnation with `etcdutl snapshot restore` and its default token.
     pub(crate) fn restore_with_etcdutl(&mut self, backup: &str, bump: Option<u32>) {
         let bump = bump.map(|bump| format!("--bump-revision={bump} --mark-compacted"));
         let bump = bump.unwrap_or_default();
@@ -280,7 +283,7 @@ impl Story {
         });
     }
 
-    /// A new life: our own restore, with these arguments. It can refuse, and the old life goes on.
+    /// Starts a new incarnation with `etcd-lifeboat restore`, unless the restore is refused.
     pub(crate) fn restore_with_lifeboat(&mut self, args: &[&str]) {
         let what = format!("etcd-lifeboat restore {}", args.join(" "));
         self.begin_with(&what, |story, data_dir| {
@@ -293,7 +296,7 @@ impl Story {
         });
     }
 
-    /// Copies the data directory of the stopped member, which then goes on.
+    /// Stops the member, copies its data directory, and restarts it.
     pub(crate) fn copy_data_dir(&mut self) -> PathBuf {
         self.server.stop();
         let copy = self.dir.path().join(format!("copy-{}", self.steps.len()));
@@ -304,7 +307,7 @@ impl Story {
         copy
     }
 
-    /// A new life: the member begins again with the copy.
+    /// Starts a new incarnation from a copy of the data directory.
     pub(crate) fn put_copy_back(&mut self, copy: &Path) {
         self.begin_with("the copy of the data directory is put back", |_, to| {
             copy_dir(copy, to);
@@ -312,14 +315,14 @@ impl Story {
         });
     }
 
-    /// Not a new life: another member takes the place of this one.
+    /// Replaces the member with a new one. The incarnation continues.
     pub(crate) fn replace_member(&mut self) {
         let learner = Server::start_learner(&self.server);
         self.server.promote(&learner);
         let (id, _) = self.server.client().member_id_and_revision();
         let old = std::mem::replace(&mut self.server, learner);
         let id = format!("{id:x}");
-        // For five seconds, etcd does not trust a new member.
+        // etcd rejects the removal until the new member has been connected for five seconds.
         wait_until("the old member is removed", || {
             let removed = self.server.etcdctl(&["member", "remove", &id]);
             removed.status.success().then_some(())
@@ -329,7 +332,8 @@ impl Story {
         self.step("another member takes the place of the old one");
     }
 
-    /// From now on, the other node is asked and makes backups. It joins the cluster at the first time. No new life can begin then.
+    /// Switches queries and backups to the other node, which joins the cluster on the first call.
+    /// No new incarnation can be started after that.
     pub(crate) fn on_other_node(&mut self) {
         let (other, looks) = self.other.take().unwrap_or_else(|| {
             let learner = Server::start_learner(&self.server);
@@ -354,7 +358,7 @@ impl Story {
         ]
     }
 
-    /// The program on the clock of the story, with its repository.
+    /// Builds an etcd-lifeboat command that uses the scenario's clock and repository.
     fn program(&self, args: &[&str]) -> Command {
         let mut command = command(args);
         command.arg("--backup-path").arg(self.repository());
@@ -362,7 +366,7 @@ impl Story {
         command
     }
 
-    /// What has happened, and which answers were wrong.
+    /// Returns the steps and the wrong answers, if any answer was wrong.
     fn wrong(&self) -> Option<String> {
         let (steps, faults) = (self.steps.join("\n"), self.faults.join("\n\n"));
         (!self.faults.is_empty()).then(|| format!("\n{steps}\n\n{faults}\n"))

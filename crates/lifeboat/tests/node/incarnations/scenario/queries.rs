@@ -1,6 +1,7 @@
-//! Questions to the program about any moment, and whether its answers are right.
+//! Queries etcd-lifeboat about past state and checks its answers.
 //!
-//! An answer is right, or it says that something is not known, or it names the other life. Everything else is a fault.
+//! An answer must be correct, report that the state is unknown, or state that it comes from another
+//! incarnation. Anything else is a fault.
 
 use super::{Story, content_of};
 use crate::incarnations::scenario::ground_truth::State;
@@ -9,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use std::process::Output;
 
-/// How the program says that something is of another life.
+/// Phrases that indicate that an answer concerns another incarnation.
 const NAMES_ANOTHER_LIFE: [&str; 4] = [
     "reset or restored",
     "another cluster",
@@ -17,15 +18,15 @@ const NAMES_ANOTHER_LIFE: [&str; 4] = [
     "is ambiguous",
 ];
 
-/// `restore` prints these warnings for correct recovery points too, so they do not excuse a wrong one.
+/// `restore` also prints these warnings for correct recovery points, so they excuse no wrong one.
 const EARLIER_POINT: &str = "this recovery point is from before etcd was reset or restored";
 const REUSED_REVISION: &str =
     "this revision number was also used before etcd was reset or restored";
 
-/// What the program has answered.
+/// The result of a query.
 pub(crate) struct Answer {
     command: String,
-    /// `None` if it says that this is not known.
+    /// `None` if the command reported that the state is unknown.
     pub state: Option<State>,
     said: String,
 }
@@ -62,7 +63,7 @@ fn state_in(output: &Output) -> State {
 }
 
 impl Story {
-    /// All ConfigMaps at a time.
+    /// Gets all ConfigMaps as of `at`.
     pub(crate) fn get_all(&self, at: Timestamp) -> Answer {
         let at = at.to_string();
         let args = ["get", "configmaps", "-n", "shop", "--at", &at, "-o", "json"];
@@ -74,7 +75,7 @@ impl Story {
         }
     }
 
-    /// One ConfigMap at a time. The state is empty if it did not exist.
+    /// Gets one ConfigMap as of `at`. The state is empty if it did not exist.
     pub(crate) fn get_one(&self, name: &str, at: Timestamp) -> Answer {
         let at = at.to_string();
         let args = [
@@ -104,7 +105,7 @@ impl Story {
         }
     }
 
-    /// What `restore latest` gives with these flags.
+    /// Runs `restore latest` with `flags` and returns the restored state.
     pub(crate) fn restored(&self, flags: &[&str]) -> Answer {
         let args = [&["restore", "latest"], flags].concat();
         let out = self.repository().with_file_name("restored.db");
@@ -157,7 +158,7 @@ impl Story {
         self.judge(&answer, &right);
     }
 
-    /// A revision that different lives had must not be restored in silence.
+    /// Checks that a revision that occurred in several incarnations is not restored silently.
     pub(crate) fn ask_restore_to_revision(&mut self, revision: i64) {
         let right: Vec<_> = self
             .truth
@@ -183,7 +184,7 @@ impl Story {
         self.judge(&answer, &right);
     }
 
-    /// An answer that says nothing is allowed anywhere. Here the program must know.
+    /// Requires the correct state. Unlike the other checks, it does not accept "unknown".
     pub(crate) fn must_know(&mut self, answer: &Answer, right: &State) {
         if answer.state.as_ref() != Some(right) {
             self.faults.push(answer.fault(&format!("{right:?}")));
@@ -198,22 +199,21 @@ impl Story {
         }
     }
 
-    /// What `list` prints.
     pub(crate) fn list(&self) -> String {
         told(&self.program(&["list"]).output().unwrap())
     }
 
-    /// What the program prints.
+    /// Runs a command and returns its output.
     pub(crate) fn says(&self, args: &[&str]) -> String {
         told(&self.program(args).output().unwrap())
     }
 
-    /// Whether the program refuses a command.
+    /// Returns whether a command fails.
     pub(crate) fn refuses(&self, args: &[&str]) -> bool {
         !self.program(args).output().unwrap().status.success()
     }
 
-    /// `list` says from when to when any moment can be restored. The last one of each such time must be.
+    /// Checks that the end of each recovery window in `list` can be restored.
     pub(crate) fn ask_list(&mut self) {
         let listed = self.list();
         self.answers.push(listed.clone());
@@ -237,7 +237,8 @@ impl Story {
         }
     }
 
-    /// Asks `log` for all changes. Each one must be a change that etcd really had, and none that the program has read may be missing, unless it says so.
+    /// Checks that `log` shows only real changes, and omits no observed one without reporting a
+    /// gap.
     pub(crate) fn ask_log(&mut self) {
         let args = ["log", "configmaps", "-n", "shop", "-p", "-o", "json"];
         let output = self.program(&args).output().unwrap();

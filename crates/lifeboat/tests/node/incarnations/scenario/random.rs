@@ -1,9 +1,9 @@
-//! Random histories: the same for a seed in each run. A wrong answer is reported with the fewest steps that lead to it.
+//! Generates seeded random histories and shrinks those that lead to a wrong answer.
 
 use super::{DAY, HOUR, Story};
 use std::path::PathBuf;
 
-/// A step of a history. What it needs and does not have, such as a backup, makes it do nothing.
+/// A step of a history. It does nothing if a prerequisite, such as a backup, is missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Put(u64, u64),
@@ -17,7 +17,7 @@ pub(crate) enum Step {
     NewLife(NewLife, u64),
 }
 
-/// How a new life begins.
+/// The way in which a new incarnation starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NewLife {
     Emptied,
@@ -28,7 +28,7 @@ pub(crate) enum NewLife {
     CopyPutBack,
 }
 
-/// What is asked at the end of a history, about each moment at which the program has read the member.
+/// A query that runs at the end of a history, for each time that etcd-lifeboat read the member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Question {
     Get,
@@ -44,7 +44,7 @@ pub(crate) const QUESTIONS: [Question; 4] = [
     Question::RestoreLatest,
 ];
 
-/// Numbers that follow from a seed (Marsaglia's xorshift).
+/// A seeded generator (Marsaglia's xorshift).
 struct Random(u64);
 
 impl Random {
@@ -56,7 +56,7 @@ impl Random {
     }
 }
 
-/// The history of a seed, with new lives of these kinds only.
+/// Generates the history for `seed`, starting incarnations only in the given ways.
 pub(crate) fn history(seed: u64, new_lives: &[NewLife]) -> Vec<Step> {
     let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let mut steps = Vec::new();
@@ -78,7 +78,7 @@ pub(crate) fn history(seed: u64, new_lives: &[NewLife]) -> Vec<Step> {
                 _ => Step::ReplaceMember,
             });
         }
-        // What the program has never seen of a life is no question.
+        // End each incarnation with a backup, because unobserved states cannot be queried.
         steps.extend([Step::Put(4, life), Step::BackUp, Step::Later(HOUR)]);
     }
     steps
@@ -88,7 +88,7 @@ struct Run {
     story: Story,
     backups: Vec<String>,
     copy: Option<PathBuf>,
-    /// The new member was made for a cluster that exists, and cannot begin with nothing.
+    /// A replacement member is configured to join an existing cluster, so it cannot start empty.
     is_replaced: bool,
 }
 
@@ -150,7 +150,7 @@ fn ask(story: &mut Story, question: Question) {
     }
 }
 
-/// Lives a history, and asks. Returns what is wrong.
+/// Runs the steps and then the queries. Returns a report if any answer was wrong.
 pub(crate) fn wrong_answers(steps: &[Step], questions: &[Question]) -> Option<String> {
     let mut run = Run {
         story: Story::begin()?,
@@ -168,7 +168,7 @@ pub(crate) fn wrong_answers(steps: &[Step], questions: &[Question]) -> Option<St
     Some(format!("{steps:?}\n{wrong}"))
 }
 
-/// The same with only those steps that a wrong answer needs.
+/// Like [`wrong_answers`], but shrinks the history to the steps that the failure needs.
 pub(crate) fn smallest(mut steps: Vec<Step>, question: Question) -> Option<String> {
     let mut wrong = wrong_answers(&steps, &[question])?;
     for size in [8, 4, 2, 1, 1] {

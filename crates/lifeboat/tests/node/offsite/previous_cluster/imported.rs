@@ -1,4 +1,4 @@
-//! A backup that a node did not make is never treated as its own, however it got there.
+//! Tests that a node never treats a backup that it did not take as its own.
 
 use crate::offsite::fixture::{HOUR, Stage};
 use crate::support::node::{backup_command, list, names, text, told, wait_until};

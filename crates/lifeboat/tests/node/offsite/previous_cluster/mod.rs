@@ -1,4 +1,5 @@
-//! Copies of a cluster that was built again: those of the former one stay, and `latest` means what it means on a node.
+//! Tests off-site backups of rebuilt clusters: backups of the previous cluster are retained, and
+//! `latest` resolves as it does on a node.
 
 mod imported;
 
@@ -22,7 +23,7 @@ fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year(
     let last = stage.lose_a_cluster();
     let said = stage.copy();
     assert!(said.contains(&format!("{SENT} {last}")), "{said}");
-    // Once, also if the node has lost its state.
+    // The backup is uploaded only once, even if the node loses its upload state.
     assert!(!stage.copy().contains(SENT));
     std::fs::remove_dir_all(stage.path("backups/.offsite")).unwrap();
     assert!(!stage.copy().contains(SENT));
@@ -39,7 +40,7 @@ fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year(
     let restored = stage.run(&[&restore[..], &[&stage.at("restored")]].concat());
     assert!(told(&restored).contains("To use the other backup"));
 
-    // The copy of the next hour stays for two days.
+    // The upload of the next hour is retained for two days.
     for pause in [HOUR, 2 * DAY, 2 * DAY, 2 * DAY] {
         stage.clock.move_by(pause);
         stage.write(1);
@@ -49,7 +50,7 @@ fn the_last_copy_of_a_lost_cluster_is_the_latest_for_a_day_and_stays_for_a_year(
     let pruned = told(&stage.run(&["offsite", "prune", &url]));
     assert!(!pruned.starts_with("deleted 0"), "{pruned}");
     assert_eq!(stage.fetch(&last).0, last);
-    // The new one has lived for a day.
+    // The new cluster has existed for more than a day.
     let newest = names(&stage.path("backups"), "backup").remove(0);
     assert_eq!(stage.fetch("latest").0, newest);
 
@@ -84,7 +85,7 @@ fn a_failure_with_the_copy_of_a_lost_cluster_is_a_warning_and_the_next_run_makes
         if !output.status.success() {
             continue;
         }
-        // The last step that fails is one after the copy exists.
+        // The last steps come after the upload has completed.
         if !told(&output).contains("warning: cannot upload the last backup taken before") {
             break;
         }
@@ -129,7 +130,7 @@ fn of_three_clusters_on_one_node_the_one_that_ran_until_now_is_the_latest() {
         std::fs::remove_dir_all(stage.path("backups")).unwrap();
         stage.clock.move_by(HOUR);
     };
-    // The oldest one had the most data, and somebody gave it up.
+    // The oldest cluster had the most data, and was abandoned.
     stage.write(150);
     stage.back_up();
     stage.copy();
@@ -165,7 +166,7 @@ fn an_old_copy_that_comes_back_among_newer_backups_is_not_the_latest_one() {
     };
     let before = make(&mut stage, 3);
     stage.copy();
-    // The disk of the backups was replaced, so their numbers begin again.
+    // The backup disk was replaced, so sequence numbers restart.
     std::fs::remove_dir_all(stage.path("backups")).unwrap();
     let after = make(&mut stage, 2);
     let (url, key, backups) = (stage.url(), stage.at("private"), stage.at("backups"));
@@ -228,7 +229,7 @@ fn a_clock_that_was_wrong_for_a_while_does_not_make_the_latest_copy_an_old_one()
     stage.back_up();
     stage.clock.move_by(-300 * DAY);
     stage.write(1);
-    // Its name comes after the one that the wrong clock made.
+    // This backup's name sorts after the one taken with the wrong clock.
     let ahead = stage.back_up();
     stage.copy();
     assert_eq!(stage.fetch("latest").0, ahead);
@@ -245,7 +246,7 @@ fn two_clusters_with_the_same_names_in_one_place_are_noticed_and_not_confused() 
     let Some(mut stage) = Stage::set() else {
         return;
     };
-    // Another site was built from the same image, so its etcd has the same addresses, and IDs.
+    // Another site was built from the same image, so its etcd has the same addresses and IDs.
     stage.create_cluster("first", "2026-05-03T10:00:00Z");
     stage.write(30);
     stage.back_up();
@@ -357,7 +358,7 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
             "{said}"
         );
     }
-    // On a new machine, only the copies show where the first restore has begun.
+    // On a new machine, only the off-site backups reveal the revisions after the first restore.
     let seen = stage.server.client().member_id_and_revision().1;
     let (url, key, new) = (stage.url(), stage.at("private"), stage.at("new"));
     let fetch = ["offsite", "fetch", &url, &before, "--key", &key, "--to"];
@@ -379,7 +380,7 @@ fn after_a_restore_latest_is_a_copy_of_the_restored_cluster_though_it_has_anothe
         let revision = planned["revision"].as_i64().unwrap();
         assert!(revision >= seen + age_margin, "{planned}");
     }
-    // What was there before knows nothing of it.
+    // The existing local backup does not record the higher revision, so `fetch` reports it.
     let there = stage.at("backups");
     let again = stage.output_of(node::command(&[&fetch[..], &[&there]].concat()));
     let wanted = format!("the cluster reached revision {seen}");
@@ -402,7 +403,7 @@ fn a_lost_cluster_is_not_forgotten_because_the_next_one_has_passed_its_revision(
     let lost = stage.back_up();
     stage.copy();
     stage.build_again();
-    // As `rm -r DIRECTORY/*` does it: the state of the copies stays.
+    // Like `rm -r DIRECTORY/*`, this keeps the hidden upload state.
     for name in names(&stage.path("backups"), "backup") {
         std::fs::remove_dir_all(stage.path("backups").join(name)).unwrap();
     }
@@ -491,7 +492,7 @@ fn a_cleanup_soon_after_a_new_key_or_disk_is_not_taken_for_a_loss() {
         let Some(mut stage) = Stage::set() else {
             return;
         };
-        // Without it, nothing shows that the cluster has outlived its backups.
+        // Without the namespace, nothing shows that the cluster outlived its local backups.
         if lost == "backups" {
             stage.create_cluster("first", "2026-05-03T10:00:00Z");
         }
