@@ -122,7 +122,7 @@ impl<'c> BackupServer<'c> {
 fn parse_report<R: DeserializeOwned>(said: Said) -> Result<R, RemoteError> {
     let report = serde_json::from_slice(&said.stdout);
     report.map_err(|error| match said.complaint {
-        Some(message) if message.contains("unrecognized subcommand") => RemoteError::TooOld,
+        Some(message) if exec::Unsupported::detect(&message) == Some(exec::Unsupported::Command) => RemoteError::TooOld,
         Some(message) => RemoteError::Command(message),
         None => RemoteError::Parse(error),
     })

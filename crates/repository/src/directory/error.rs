@@ -1,4 +1,4 @@
-//! Why a repository cannot be used.
+//! Defines the errors of repository operations.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 #[error("{0}")]
 pub struct BackupFileError(pub(crate) String);
 
-/// Why a repository cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RepositoryError {
@@ -40,7 +39,6 @@ impl RepositoryError {
         }
     }
 
-    /// Whether an operation failed because the disk is full.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         matches!(self, RepositoryError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)

@@ -72,7 +72,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<u8> {
             .map_err(|problem| on_a_node(&problem, &args.how))?;
         let look = args.how.look_command();
         let first = async {
-            let nodes = args.nodes.nodes(&client).await?;
+            let nodes = args.nodes.servers(&client).nodes().await?;
             anyhow::Ok(BackupServer::first(&client, nodes, &look, &output::note).await?)
         };
         let (server, report): (_, Report) = first

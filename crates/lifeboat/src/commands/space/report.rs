@@ -12,7 +12,6 @@ use policy::quota::advice::advice;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use text::shell::ShellCommand;
-use text::time::local;
 
 /// How many kinds of objects are named.
 const SHOWN: usize = 8;
